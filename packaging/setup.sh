@@ -3,7 +3,7 @@
 # in it. A second run is instant. On a fresh Debian 12 nothing needs to be there but Python and make.
 #
 # Usage: packaging/setup.sh [--no-system-packages]
-#   PYTHON=/path/to/python3   the interpreter to use (3.11 or newer; default: the first one found)
+#   PYTHON=/path/to/python3   the interpreter to use (3.11 or newer; default: the system's, else the first one found)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -92,9 +92,11 @@ fetch_promtool() {
 # --- Python -----------------------------------------------------------------------------------------
 is_usable() { "$1" -c 'import sys, ensurepip, venv; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; }
 
+# The system's Python comes first: the Debian package runs on it, and it is a quarter faster than one that was
+# compiled without optimization, as version managers do by default.
 choose_python() {
   local candidate
-  for candidate in ${PYTHON:+"$PYTHON"} python3.11 python3.12 python3.13 python3; do
+  for candidate in ${PYTHON:+"$PYTHON"} /usr/bin/python3 python3.11 python3.12 python3.13 python3; do
     if has "$candidate" && is_usable "$candidate"; then
       command -v "$candidate"
       return 0
