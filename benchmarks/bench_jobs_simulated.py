@@ -20,7 +20,7 @@ sys.path[:0] = [str(ROOT), str(ROOT / "benchmarks")]
 
 from report import publish, row  # noqa: E402
 
-from agent.simulation.job_chaos import Ending, live_all, told  # noqa: E402
+from agent.simulation.job_chaos import JobSeedResult, live_all, told  # noqa: E402
 
 FIRST = 501
 SEEDS_EACH = 25
@@ -37,7 +37,7 @@ def main() -> None:
     ]
     began = time.monotonic()
     with ProcessPoolExecutor(mp_context=get_context("spawn")) as executor:
-        endings: list[Ending] = list(chain.from_iterable(executor.map(live_all, parts)))
+        endings: list[JobSeedResult] = list(chain.from_iterable(executor.map(live_all, parts)))
     took_s = time.monotonic() - began
     totals = told(endings)
     for ending in endings:

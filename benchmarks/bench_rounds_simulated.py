@@ -25,9 +25,9 @@ from report import Row, publish, row  # noqa: E402
 
 from agent.federation import events as job_events  # noqa: E402
 from agent.foundation.ids import Digest  # noqa: E402
-from agent.simulation.job_fleet import Parts, Scenario  # noqa: E402
+from agent.simulation.job_fleet import JobScenario, JobsUnderTest  # noqa: E402
 from agent.simulation.job_site_effects import PART, RANGE, SimulatedEffects, Work  # noqa: E402
-from agent.simulation.job_world import World  # noqa: E402
+from agent.simulation.job_world import JobWorld  # noqa: E402
 from agent.training.update_ranges import cut, parts_of  # noqa: E402
 from agent.workers.mean import Mean, blocks, make_all  # noqa: E402
 from agent.workers.parameter_files import Parameters, Stored, parse, write  # noqa: E402
@@ -74,7 +74,7 @@ class RealMeans(SimulatedEffects):
         return self.blob_bytes / parts
 
 
-class Calm(World):
+class Calm(JobWorld):
     """No faults; sites that start at the same time cause one change of the views."""
 
     _views_at = -1.0
@@ -88,14 +88,14 @@ class Calm(World):
 
 def measured(sites: int, regions: int, ranges: int) -> tuple[list[float], float]:
     """Virtual seconds of each round but the first, and real seconds a round of all sites together."""
-    scenario = Scenario(
+    scenario = JobScenario(
         sites=sites, committee=5, rounds=ROUNDS, seconds=0.1, late=0.0, loss=0.0, duplicate=0.0,
         delay_mean_s=0.01, fault_every_s=1e9, kills=0, gone=0, train_mean_s=0.02, fetch_failure=0.0,
         attempt_failure=0.0, poison=0.0, work_failure=0.0, idle_sites=0.0, publish="", regions=regions,
         has_loners=False, link_bytes_per_s=GIGABIT_BYTES_PER_S, work_s=(0.01, 0.02), ranges=ranges,
     )  # fmt: skip
     began = time.perf_counter()
-    world = Calm(Random(1), scenario, Parts(outside=RealMeans))
+    world = Calm(Random(1), scenario, JobsUnderTest(outside=RealMeans))
     report = world.run()
     took_s = time.perf_counter() - began
     assert not report.violations, report.violations[:5]

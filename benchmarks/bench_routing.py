@@ -33,7 +33,7 @@ from wan_cluster import five_sites, truths_s  # noqa: E402
 from wan_switch import WideNetwork, why_not  # noqa: E402
 
 from agent.cli.demo.triton_client import FileTypes  # noqa: E402
-from agent.simulation.routing_world import Plan, p99_s, run_world  # noqa: E402
+from agent.simulation.routing_world import RoutingScenario, p99_s, run_world  # noqa: E402
 
 SERVING, ASKING = ("paris", "lisbon"), ("frankfurt", "madrid", "warsaw")
 ASKED = 60
@@ -156,7 +156,7 @@ def simulated() -> list[Row]:
     """A hundred sites under a skewed load, beside an oracle that knows every queue."""
     ratios = []
     for seed in SEEDS:
-        plan = Plan(seed, requests=SIMULATED)
+        plan = RoutingScenario(seed, requests=SIMULATED)
         oracle, ours = (p99_s(run_world(plan, is_oracle=which)) for which in (True, False))
         ratios.append(ours / oracle)
     return [

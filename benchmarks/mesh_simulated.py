@@ -200,7 +200,7 @@ class _Cluster:
         from agent.identity.trust_log_entries import Genesis
         from agent.identity.trust_log_signing import sign_entry
         from agent.membership.settings import Settings
-        from agent.site.restored_state import SiteSettings, StoredState
+        from agent.site.restored_state import SiteCapabilities, StoredState
         from agent.site.site import Site
         from agent.wire.membership_records import Endpoint
 
@@ -212,7 +212,7 @@ class _Cluster:
         identity = verify_passport(passport, self.root.certificate, NOW, frozenset())
         site = Site(
             identity=identity, passport=passport, endpoint=Endpoint("10.0.0.1", 7411, 7412),
-            boot_epoch=1, settings=SiteSettings({}, False, "", 1.0),
+            boot_epoch=1, settings=SiteCapabilities({}, False, "", 1.0),
             swim_settings=Settings.lan(MEMBERS), signer=SiteSigner(private, identities), identities=identities,
             trust=trust, stored=StoredState(), rng=Random(SEED), now=0.0,
             wall_offset_s=NOW.timestamp(),

@@ -20,10 +20,10 @@ from agent.admin_api.job_spec_code_keys import (
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.toml_reading import (
-    AtMost,
     Between,
+    DeclaredKey,
     Each,
-    Key,
+    LengthLimit,
     Matches,
     Problem,
     Rule,
@@ -80,15 +80,15 @@ class JobSpec:
     """A model with its loss and local training; see ``agent.workers.recipes``. Exactly one of it and ``code``."""
     code: str = ""
     """The job's own code: a file or folder beside the job file; for the agent, the digest of its bundle."""
-    needs: Annotated[tuple[str, ...], AtMost(64), Each(package_requirement)] = ()
+    needs: Annotated[tuple[str, ...], LengthLimit(64), Each(package_requirement)] = ()
     """Packages that the code needs. Wheels of those that sites may lack travel with the job."""
     wheels: str = ""
     """A folder beside the job file with these wheels, instead of pip's index; for the agent, the digest of their blob."""
-    classes: Annotated[dict[str, Any], AtMost(64)] = field(default_factory=dict)
+    classes: Annotated[dict[str, Any], LengthLimit(64)] = field(default_factory=dict)
     """The classes of each column that has some, in the order of their numbers."""
     arguments: dict[str, Any] = field(default_factory=dict)
     """Keyword arguments of the code's ``train``."""
-    share: Annotated[tuple[str, ...], AtMost(64), Each(IS_PATTERN)] = ()
+    share: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_PATTERN)] = ()
     """Patterns of the parameters that travel; empty: all."""
     base: str = ""
     """The fixed part of the model: a safetensors file beside the job file; for the agent, the digest of its blob."""
@@ -223,14 +223,14 @@ _OF_REGIONS = {"region_sites_min", "local_rounds_max"}
 _OF_OUTER = {"outer_rate", "outer_momentum", "outer_second", "outer_floor"}
 
 
-def _keys() -> dict[str, Key]:
+def _keys() -> dict[str, DeclaredKey]:
     """The keys of a job file. Numbers and lists have the bounds of the field of ``Job`` with their name."""
     document = keys_of(Job)
     bounds: dict[str, list[Rule]] = {
         name: [
             Between(one.low, one.high)
             if isinstance(one, messagepack_codec.Range)
-            else AtMost(one.most)
+            else LengthLimit(one.most)
             for one in key.notes
             if isinstance(one, messagepack_codec.Range)
             or (isinstance(one, messagepack_codec.AtMost) and key.kind not in {str, bytes})

@@ -84,7 +84,7 @@ def describe(decision: Decision, receiver: Receiver | None, groups: Sequence[Gro
     )
 
 
-class Report:
+class EgressReport:
     """Adds up entries."""
 
     def __init__(self, jurisdiction: str = "") -> None:

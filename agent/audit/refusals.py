@@ -23,7 +23,7 @@ _DETAIL = re.compile(r"refused (\d+) of (.*?): (.*)", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
-class Refusal:
+class RefusedRequests:
     """Equal requests that were refused."""
 
     subject: str
@@ -49,28 +49,28 @@ class Refusals:
             key = _OTHERS
         self._counts[key] = self._counts.get(key, 0) + 1
 
-    def take(self, now: float) -> Iterator[Refusal]:
+    def take(self, now: float) -> Iterator[RefusedRequests]:
         """Yield what is to be written now (monotonic seconds)."""
         for key, count in tuple(self._counts.items()):
             if now - self._written_at.get(key, -AGAIN_S) < AGAIN_S:
                 continue
             if count:
                 self._counts[key], self._written_at[key] = 0, now
-                yield Refusal(*key, count)
+                yield RefusedRequests(*key, count)
             else:
                 del self._counts[key], self._written_at[key]
 
 
-def decision_about(refusal: Refusal, site: SiteId) -> Decision:
+def decision_about(refusal: RefusedRequests, site: SiteId) -> Decision:
     """Return the entry for ``site``, which has refused."""
     who = refusal.who.replace(": ", " ")[:60]
     detail = f"refused {refusal.count} of {who}: {refusal.why}"
     return Decision("other", refusal.subject[:TEXT_CHARS_MAX], site, (), 0, detail[:TEXT_CHARS_MAX])
 
 
-def refusal_in(decision: Decision) -> Refusal | None:
+def refusal_in(decision: Decision) -> RefusedRequests | None:
     """Return the refusal that an entry is about; None for other entries."""
     found = _DETAIL.fullmatch(decision.detail) if decision.kind == "other" else None
     if found is None:
         return None
-    return Refusal(decision.subject, found[2], found[3], int(found[1]))
+    return RefusedRequests(decision.subject, found[2], found[3], int(found[1]))

@@ -32,7 +32,7 @@ from agent.wire.catalog_documents import (
     Scope,
     Stamp,
     Submitter,
-    Unknown,
+    UnknownDocument,
     key_of,
 )
 from agent.wire.limits import (
@@ -410,7 +410,7 @@ def _require_names(body: Body) -> None:
             names = [body.model, body.version]
         case Job():
             names = [body.id, body.recipe, body.dataset, *([body.publish] if body.publish else [])]
-        case Policy() | Scope() | Submitter() | Release() | Unknown():
+        case Policy() | Scope() | Submitter() | Release() | UnknownDocument():
             names = [body.kind, body.name]
         case _:
             assert_never(body)

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from agent.catalog.deployment_site_matching import Place, selects
+from agent.catalog.deployment_site_matching import SiteProperties, selects
 from agent.catalog.replica_placement import ReplicaCandidate, holders
 from agent.foundation.ids import SiteId
 from agent.wire.catalog_documents import Deployment, ModelVersion
@@ -15,7 +15,7 @@ class Holder:
     """A site's state for one model."""
 
     site: SiteId
-    place: Place
+    place: SiteProperties
     capacity: float
     is_alive: bool
     serves: bool

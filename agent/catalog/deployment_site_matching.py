@@ -17,7 +17,7 @@ from agent.wire.residency_matching import Group, is_within
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class SiteProperties:
     """The properties of a site that deployments select by; all but the name are from its certificate."""
 
     name: str
@@ -26,9 +26,9 @@ class Place:
     jurisdiction: str
 
 
-def place_of(claims: Claims) -> Place:
+def place_of(claims: Claims) -> SiteProperties:
     """Return a site's place from its certificate."""
-    return Place(claims.name, claims.region, claims.tier, claims.jurisdiction)
+    return SiteProperties(claims.name, claims.region, claims.tier, claims.jurisdiction)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,11 +44,11 @@ class Abilities:
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class PlacementCandidate:
     """A site that could hold a replica."""
 
     site: SiteId
-    place: Place
+    place: SiteProperties
     capacity: float
     is_taking: bool
     """Alive and not draining."""
@@ -73,7 +73,7 @@ class Placement:
     """Why this site cannot serve it; then another site is chosen."""
 
 
-class Models(Protocol):
+class ModelCatalog(Protocol):
     """The part of the catalog that placement needs."""
 
     def model(self, name: str, version: str) -> ModelVersion | None:
@@ -86,9 +86,9 @@ class Models(Protocol):
 
 
 def placements(
-    catalog: Models,
-    me: Member,
-    others: Sequence[Member] = (),
+    catalog: ModelCatalog,
+    me: PlacementCandidate,
+    others: Sequence[PlacementCandidate] = (),
     abilities: Abilities = Abilities(),
     groups: Sequence[Group] = (),
 ) -> list[Placement]:
@@ -109,7 +109,7 @@ def unable(placed: Sequence[Placement]) -> dict[bytes, str]:
 
 
 def selects(
-    deployment: Deployment, model: ModelVersion, place: Place, groups: Sequence[Group]
+    deployment: Deployment, model: ModelVersion, place: SiteProperties, groups: Sequence[Group]
 ) -> bool:
     """Whether a deployment selects a site, by properties that all sites know; resources are ignored."""
     return not _why_not_selected(deployment, place, groups) and is_within(
@@ -119,9 +119,9 @@ def selects(
 
 def _evaluate(
     deployment: Deployment,
-    catalog: Models,
-    me: Member,
-    others: Sequence[Member],
+    catalog: ModelCatalog,
+    me: PlacementCandidate,
+    others: Sequence[PlacementCandidate],
     can: Abilities,
     groups: Sequence[Group],
 ) -> Placement:
@@ -150,8 +150,8 @@ def _evaluate(
 def _chosen(
     deployment: Deployment,
     model: ModelVersion,
-    me: Member,
-    others: Sequence[Member],
+    me: PlacementCandidate,
+    others: Sequence[PlacementCandidate],
     groups: Sequence[Group],
 ) -> list[SiteId]:
     """Choose the sites for the replicas. A chosen site that lacks resources reports a refusal and is skipped."""
@@ -188,7 +188,9 @@ def _lacking(deployment: Deployment, model: ModelVersion, can: Abilities) -> str
     return ""
 
 
-def _why_not_selected(deployment: Deployment, place: Place, groups: Sequence[Group]) -> str:
+def _why_not_selected(
+    deployment: Deployment, place: SiteProperties, groups: Sequence[Group]
+) -> str:
     """Return why the deployment does not select a site; empty if it does."""
     if not deployment.is_active:
         return "the deployment was withdrawn"

@@ -16,7 +16,7 @@ FORMER_MAX = 10
 """Former versions kept of each document."""
 
 
-class History:
+class DocumentHistory:
     """Index of the former documents in the database."""
 
     def __init__(self, stored: Iterable[tuple[Key, int, Stamp]] = ()) -> None:

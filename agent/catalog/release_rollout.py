@@ -12,11 +12,11 @@ from typing import Literal
 
 from packaging.version import InvalidVersion, Version
 
-from agent.catalog.rollout import LocalVersion, Part, RolloutPeer, RolloutState
-from agent.catalog.rollout_gates import ERRORS_OF_MIN, Counts, evaluate_gates
+from agent.catalog.rollout import LocalVersion, RolloutPeer, RolloutState, SiteRollout
+from agent.catalog.rollout_gates import ERRORS_OF_MIN, RequestCounts, evaluate_gates
 from agent.foundation.ids import SiteId
 from agent.wire.catalog_documents import Release, Rollout
-from agent.wire.membership_records import Gate, Stage, Trial
+from agent.wire.membership_records import Gate, RolloutProgress, Stage
 from agent.wire.messagepack_codec import pack
 
 SHARE_DOWN_MAX = 0.1
@@ -43,7 +43,7 @@ def release_id(release: Release) -> bytes:
     return hashlib.sha256(b"atoll release\0" + pack(named)).digest()[:8]
 
 
-class ReleasePart(Part):
+class ReleasePart(SiteRollout):
     """This site's state machine for one release."""
 
     is_up = False
@@ -52,8 +52,8 @@ class ReleasePart(Part):
     """Why it must not restart now."""
 
     @property
-    def trial(self) -> Trial:
-        """See ``Part``; a site that takes part and waits says so too, as older ones do not know of releases."""
+    def trial(self) -> RolloutProgress:
+        """See ``SiteRollout``; a site that takes part and waits says so too, as older ones do not know of releases."""
         is_up = self.is_up and self.state.stage is Stage.TRYING
         return replace(super().trial, is_up=is_up)
 
@@ -86,7 +86,7 @@ class ReleasePart(Part):
         return evaluate_gates(limits(terms, self.counts, here.former), self.counts, here.former)
 
 
-def limits(terms: Rollout, tried: Counts, former: Counts) -> Rollout:
+def limits(terms: Rollout, tried: RequestCounts, former: RequestCounts) -> Rollout:
     """Return the rollout's terms, relaxed by the error rate that this site had with the former version."""
     share = former.errors / former.requests if former.requests >= ERRORS_OF_MIN else 0.0
     ratio = terms.p99_ratio_max if tried.p99_ms > P99_MS_MIN else 0.0

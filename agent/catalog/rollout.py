@@ -22,12 +22,12 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Final, Literal
 
-from agent.catalog.rollout_gates import NO_COUNTS, Counts, evaluate_gates, rounded
+from agent.catalog.rollout_gates import NO_COUNTS, RequestCounts, evaluate_gates, rounded
 from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.wire.catalog_documents import Deployment, Rollout
-from agent.wire.membership_records import Gate, Stage, Trial
+from agent.wire.membership_records import Gate, RolloutProgress, Stage
 from agent.wire.messagepack_codec import pack
 
 TABLE = "rollouts"
@@ -57,7 +57,7 @@ class RolloutPeer:
     presence: Literal["alive", "suspect", "away"]
     """Later waves wait for a suspect to pass, but it does not count as evidence. They do not wait for dead or
     draining sites (away)."""
-    trial: Trial | None = None
+    trial: RolloutProgress | None = None
     """Its reported state; None: waiting."""
 
     @property
@@ -73,9 +73,9 @@ class LocalVersion:
     state: Literal["absent", "loading", "ready", "refused", "crashed", "unable"]
     reason: str = ""
     """Reason for ``refused``, ``crashed`` and ``unable``."""
-    tried: Counts = NO_COUNTS
+    tried: RequestCounts = NO_COUNTS
     """Counters of the new version, cumulative."""
-    former: Counts = NO_COUNTS
+    former: RequestCounts = NO_COUNTS
     """Counters of the previous version."""
 
 
@@ -164,7 +164,7 @@ def waves(terms: Rollout, version: str, sites: Collection[SiteId]) -> list[list[
 
 
 @dataclass(slots=True)
-class Part:
+class SiteRollout:
     """This site's state machine for one rollout."""
 
     me: SiteId
@@ -176,9 +176,9 @@ class Part:
     """Why it waits, for the operator; else empty."""
     observed_since: float | None = field(default=None, init=False)
     """Start of the observation (monotonic); None while the version is not ready here."""
-    counts: Counts = field(default=NO_COUNTS, init=False)
+    counts: RequestCounts = field(default=NO_COUNTS, init=False)
     """Counters of the new version since the observation started."""
-    _base: Counts = field(default=NO_COUNTS, init=False)
+    _base: RequestCounts = field(default=NO_COUNTS, init=False)
     _wake_at: float = field(default=NEVER, init=False)
 
     def step(
@@ -214,12 +214,12 @@ class Part:
         return self.state.stage in (Stage.TRYING, Stage.PASSED)
 
     @property
-    def trial(self) -> Trial:
+    def trial(self) -> RolloutProgress:
         """The state that is reported to other sites."""
         state = self.state
         if state.stage in (Stage.ENDED, Stage.UNABLE, Stage.STOPPED):
-            return Trial(self.id, state.stage)
-        return Trial(
+            return RolloutProgress(self.id, state.stage)
+        return RolloutProgress(
             self.id, state.stage, rounded(self.counts.requests), rounded(self.counts.errors),
             rounded(self.counts.p99_ms), state.gate,
         )  # fmt: skip
@@ -285,7 +285,7 @@ class Part:
             return self.state
         if self.observed_since is None:
             self.observed_since = now
-            self._base, self.counts = here.tried, Counts()
+            self._base, self.counts = here.tried, RequestCounts()
         self._wake_at = self.observed_since + terms.observe_s
         return RolloutState(Stage.PASSED) if now >= self._wake_at else self.state
 
@@ -340,7 +340,7 @@ def restored(id_: bytes, stored: Mapping[bytes, RolloutState]) -> RolloutState:
     return found if found.stage in _LASTING else RolloutState()
 
 
-def has_ended_elsewhere(trials: Iterable[Trial]) -> bool:
+def has_ended_elsewhere(trials: Iterable[RolloutProgress]) -> bool:
     """Whether the rollout has succeeded at other sites, so that a site outside of it can use the new version."""
     stages = {trial.stage for trial in trials}
     return Stage.ENDED in stages and not stages & {Stage.FAILED, Stage.STOPPED}

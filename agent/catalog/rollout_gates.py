@@ -19,11 +19,11 @@ P99_OF_MIN = 100
 BOUNDS_S = tuple(0.0005 * 1.25**step for step in range(53))
 """Histogram bounds from half a millisecond to a minute, with about 10 % precision for the p99."""
 REPORTED_MAX = 2**31
-"""Largest reported number (``wire.membership_records.Trial``)."""
+"""Largest reported number (``wire.membership_records.RolloutProgress``)."""
 
 
 @dataclass(frozen=True, slots=True)
-class Counts:
+class RequestCounts:
     """Request counters of one version at this site."""
 
     requests: int = 0
@@ -35,23 +35,23 @@ class Counts:
     invalid: int = 0
     """Status 400; not included in ``requests``."""
 
-    def minus(self, former: "Counts") -> "Counts":
+    def minus(self, former: "RequestCounts") -> "RequestCounts":
         """Return the increase since ``former``, or everything if the counters were reset in between."""
         if former.all > self.all or len(former.times) not in (0, len(self.times)):
             return self
         before = former.times or (0,) * len(self.times)
-        return Counts(
+        return RequestCounts(
             self.requests - former.requests,
             max(0, self.errors - former.errors),
             tuple(max(0, b - a) for a, b in zip(before, self.times, strict=True)),
             max(0, self.invalid - former.invalid),
         )
 
-    def plus(self, more: "Counts") -> "Counts":
+    def plus(self, more: "RequestCounts") -> "RequestCounts":
         """Return the sum."""
         a, b = self.times or (0,) * len(more.times), more.times or (0,) * len(self.times)
         times = tuple(x + y for x, y in zip(a, b, strict=True))
-        return Counts(
+        return RequestCounts(
             self.requests + more.requests, self.errors + more.errors, times,
             self.invalid + more.invalid,
         )  # fmt: skip
@@ -78,23 +78,23 @@ class Counts:
         return 1000.0 * 2 * BOUNDS_S[-1]  # above the last bound: assume twice that
 
 
-NO_COUNTS = Counts()
+NO_COUNTS = RequestCounts()
 
 
 class Meter:
     """Sums up counters that are reset when the counting process restarts."""
 
     def __init__(self) -> None:
-        self.total = Counts()
-        self._seen = Counts()
+        self.total = RequestCounts()
+        self._seen = RequestCounts()
 
-    def note(self, counts: Counts) -> None:
+    def note(self, counts: RequestCounts) -> None:
         """Add the current counters."""
         self.total = self.total.plus(counts.minus(self._seen))
         self._seen = counts
 
 
-def evaluate_gates(terms: Rollout, tried: Counts, former: Counts) -> tuple[Gate, str]:
+def evaluate_gates(terms: Rollout, tried: RequestCounts, former: RequestCounts) -> tuple[Gate, str]:
     """Return the first failed gate with the reason; ``Gate.NONE`` if all pass.
 
     Args:

@@ -29,7 +29,7 @@ from types import MappingProxyType
 from typing import Annotated, Literal
 
 from agent.foundation.ids import Digest
-from agent.foundation.toml_reading import AtMost, Between, Each, Keys, Matches, read_toml
+from agent.foundation.toml_reading import Between, Each, Keys, LengthLimit, Matches, read_toml
 from agent.foundation.valid_name_patterns import JURISDICTION, MODEL, NAME, SCOPE
 from agent.wire.catalog_documents import (
     Body,
@@ -43,7 +43,7 @@ from agent.wire.catalog_documents import (
     Rollout,
     Scope,
     Submitter,
-    Unknown,
+    UnknownDocument,
     key_of,
 )
 from agent.wire.limits import BLOB_BYTES_MAX, DOCUMENTS_MAX, GOLDEN_CHARS_MAX, UPSTREAM_CHARS_MAX
@@ -105,21 +105,21 @@ class ModelTable:
     digest: Annotated[str, _IS_DIGEST]
     bytes: Annotated[int, Between(1, BLOB_BYTES_MAX)]
     format: Literal["onnx"] = "onnx"
-    residency: Annotated[tuple[str, ...], AtMost(64), Each(_IS_PLACE)] = ()
+    residency: Annotated[tuple[str, ...], LengthLimit(64), Each(_IS_PLACE)] = ()
     source: str = ""
     golden: Annotated[str, golden_question] = ""
     is_retired: bool = False
     weights: Annotated[str, _IS_DIGEST_OR_EMPTY] = ""
     is_code: bool = False
     is_language: bool = False
-    upstream: Annotated[str, AtMost(UPSTREAM_CHARS_MAX)] = ""
+    upstream: Annotated[str, LengthLimit(UPSTREAM_CHARS_MAX)] = ""
 
 
 @dataclass(frozen=True, slots=True)
 class RolloutTable:
     """``[deployment.MODEL.rollout]``: a ``Rollout`` without the fields that the command line fills in."""
 
-    waves: Annotated[tuple[float, ...], AtMost(8), Each(Between(0.0, 100.0)), ascending] = (
+    waves: Annotated[tuple[float, ...], LengthLimit(8), Each(Between(0.0, 100.0)), ascending] = (
         5.0, 25.0, 100.0,
     )  # fmt: skip
     observe_s: Annotated[float, Between(1.0, 604_800.0)] = 60.0
@@ -137,10 +137,10 @@ class DeploymentTable:
     """``[deployment.MODEL]``."""
 
     version: Annotated[str, _IS_MODEL]
-    sites: Annotated[tuple[str, ...], AtMost(1024), Each(_IS_NAME)] = ()
-    tiers: Annotated[tuple[Literal["edge", "regional", "core"], ...], AtMost(3)] = ()
-    regions: Annotated[tuple[str, ...], AtMost(64), Each(_IS_NAME)] = ()
-    jurisdictions: Annotated[tuple[str, ...], AtMost(64), Each(_IS_PLACE)] = ()
+    sites: Annotated[tuple[str, ...], LengthLimit(1024), Each(_IS_NAME)] = ()
+    tiers: Annotated[tuple[Literal["edge", "regional", "core"], ...], LengthLimit(3)] = ()
+    regions: Annotated[tuple[str, ...], LengthLimit(64), Each(_IS_NAME)] = ()
+    jurisdictions: Annotated[tuple[str, ...], LengthLimit(64), Each(_IS_PLACE)] = ()
     replicas: Annotated[int, Between(0, 10_000)] = 0
     accelerator: Literal["", "gpu"] = ""
     memory_bytes_min: Annotated[int, Between(0, 2**62)] = 0
@@ -153,10 +153,10 @@ class DeploymentTable:
 class PolicyTable:
     """``[policy.NAME]``."""
 
-    answer_in: Annotated[tuple[str, ...], AtMost(64), Each(_IS_PLACE)] = ()
-    models: Annotated[tuple[str, ...], AtMost(64), Each(_IS_PATTERN)] = ()
-    origins: Annotated[tuple[str, ...], AtMost(64), Each(_IS_PLACE)] = ()
-    applications: Annotated[tuple[str, ...], AtMost(64), Each(_IS_PATTERN)] = ()
+    answer_in: Annotated[tuple[str, ...], LengthLimit(64), Each(_IS_PLACE)] = ()
+    models: Annotated[tuple[str, ...], LengthLimit(64), Each(_IS_PATTERN)] = ()
+    origins: Annotated[tuple[str, ...], LengthLimit(64), Each(_IS_PLACE)] = ()
+    applications: Annotated[tuple[str, ...], LengthLimit(64), Each(_IS_PATTERN)] = ()
     needs_label: bool = False
     is_active: bool = True
 
@@ -165,10 +165,10 @@ class PolicyTable:
 class ScopeTable:
     """``[scope.APPLICATION]``; first created by ``atoll app token create --fleet``."""
 
-    tokens: Annotated[tuple[str, ...], AtMost(4), Each(_IS_DIGEST)]
-    scopes: Annotated[tuple[str, ...], AtMost(64), Each(_IS_SCOPE)]
+    tokens: Annotated[tuple[str, ...], LengthLimit(4), Each(_IS_DIGEST)]
+    scopes: Annotated[tuple[str, ...], LengthLimit(64), Each(_IS_SCOPE)]
     expires_at_s: Annotated[int, Between(0, 2**62)] = 0
-    jurisdictions: Annotated[tuple[str, ...], AtMost(64), Each(_IS_PLACE)] = ()
+    jurisdictions: Annotated[tuple[str, ...], LengthLimit(64), Each(_IS_PLACE)] = ()
     is_active: bool = True
 
 
@@ -185,7 +185,7 @@ _JOB_KEYS_ADDED = (
     "precision", "wheels",
 )  # fmt: skip
 """Omitted if they have their default, because programs compare the output of `atoll get` with earlier ones."""
-Policies = Annotated[Mapping[str, PolicyTable], AtMost(DOCUMENTS_PER_FILE_MAX), Keys(_IS_NAME)]
+Policies = Annotated[Mapping[str, PolicyTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_NAME)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,17 +193,17 @@ class CatalogFile:
     """A catalog file."""
 
     model: Annotated[
-        Mapping[str, ModelTable], AtMost(DOCUMENTS_PER_FILE_MAX), Keys(_IS_VERSION)
+        Mapping[str, ModelTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_VERSION)
     ] = field(default_factory=lambda: MappingProxyType({}))
     deployment: Annotated[
-        Mapping[str, DeploymentTable], AtMost(DOCUMENTS_PER_FILE_MAX), Keys(_IS_MODEL)
+        Mapping[str, DeploymentTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_MODEL)
     ] = field(default_factory=lambda: MappingProxyType({}))
     policy: Policies = field(default_factory=lambda: MappingProxyType({}))
-    scope: Annotated[Mapping[str, ScopeTable], AtMost(DOCUMENTS_PER_FILE_MAX), Keys(_IS_NAME)] = (
-        field(default_factory=lambda: MappingProxyType({}))
-    )
+    scope: Annotated[
+        Mapping[str, ScopeTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_NAME)
+    ] = field(default_factory=lambda: MappingProxyType({}))
     submitter: Annotated[
-        Mapping[str, SubmitterTable], AtMost(DOCUMENTS_PER_FILE_MAX), Keys(_IS_NAME)
+        Mapping[str, SubmitterTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_NAME)
     ] = field(default_factory=lambda: MappingProxyType({}))
 
 
@@ -302,7 +302,7 @@ def table_of(body: Body) -> dict[str, object]:
         plain = {one.name: getattr(body, one.name) for one in fields(ScopeTable)}
         plain["tokens"] = tuple(one.hex() for one in body.tokens)
         return _without_defaults(plain, ScopeTable)
-    if isinstance(body, Submitter | Release | Unknown):
+    if isinstance(body, Submitter | Release | UnknownDocument):
         plain = (
             {"key": body.key.hex(), "is_active": body.is_active}
             if isinstance(body, Submitter)

@@ -34,7 +34,7 @@ from agent.wire.catalog_documents import (
     Policy,
     Release,
     Stamp,
-    Unknown,
+    UnknownDocument,
     key_of,
 )
 
@@ -99,12 +99,12 @@ def get(args: argparse.Namespace) -> int:
         return 0
     texts = []
     for _, body in rows:
-        text = "" if isinstance(body, Release | Unknown) else write(body)
+        text = "" if isinstance(body, Release | UnknownDocument) else write(body)
         if isinstance(body, Job):  # applied by nobody: submitted once
             text = "".join(f"# {line}\n" for line in text.splitlines())
         elif isinstance(body, Release):
             text = f"# {body.name} {body.version}: atoll upgrade status\n"
-        elif isinstance(body, Unknown):
+        elif isinstance(body, UnknownDocument):
             text = f"# {body.kind} {body.name}: made by a newer version of Atoll\n"
         texts.append(text)
     print("\n".join(texts) or "# The catalog is empty.\n", end="")

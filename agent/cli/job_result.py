@@ -30,7 +30,7 @@ OPEN = ("waiting", "running", "paused")
 
 
 @dataclass(slots=True)
-class Written:
+class WrittenFiles:
     """Files that were written, and parts that are missing."""
 
     folder: Path
@@ -54,7 +54,7 @@ def result(args: argparse.Namespace) -> int:
             f"{args.job} has no result: it has {clean(answer['state'])} before its first round",
             why=clean(answer["reason"]) if answer["reason"] else "",
         )
-    done = Written(args.out or Path(args.job))
+    done = WrittenFiles(args.out or Path(args.job))
     tables = dict(_tables(answer))
     _open(done.folder, answer["id"], {*tables, *PARTS})
     for name, text in tables.items():
@@ -181,7 +181,7 @@ def _drawn(answer: dict[str, Any], name: str) -> str:
 
 # --- files -----------------------------------------------------------------------------------------
 def _fetch(
-    client: AdminClient, done: Written, name: str, part: str, answer: dict[str, Any]
+    client: AdminClient, done: WrittenFiles, name: str, part: str, answer: dict[str, Any]
 ) -> None:
     """Download one part of the result, or note why it is missing."""
     if part == "best" and answer.get("best") is None:
@@ -198,7 +198,7 @@ def _fetch(
         done.missing[name] = error
 
 
-def _write(done: Written, name: str, pieces: Iterable[bytes]) -> None:
+def _write(done: WrittenFiles, name: str, pieces: Iterable[bytes]) -> None:
     """Write a file completely or not at all; no file if there are no bytes.
 
     Raises:
@@ -238,7 +238,7 @@ def _is_full(error: OSError) -> bool:
     return error.errno in (errno.ENOSPC, errno.EDQUOT)
 
 
-def _tell(done: Written, answer: dict[str, Any], *, as_json: bool) -> None:
+def _tell(done: WrittenFiles, answer: dict[str, Any], *, as_json: bool) -> None:
     if as_json:
         print_json(
             {

@@ -23,7 +23,7 @@ from agent.cli.job_portability import (
 )
 from agent.cli.job_result import ABOUT
 from agent.cli.job_submit import FILE_BYTES_MAX
-from agent.cli.job_try_runner import SiteFailed, Trial, TriedRound
+from agent.cli.job_try_runner import JobTrial, SiteFailed, TriedRound
 from agent.cli.output import print_json, size
 from agent.cli.text_files import read_text
 from agent.cli.wheel_locking import LockedWheels, locked_wheels, wheels_folder
@@ -82,7 +82,7 @@ async def _try(
 ) -> int:  # fmt: skip
     told = _Told()
     with tempfile.TemporaryDirectory(prefix="atoll-try-") as scratch:
-        trial = Trial(job, bundle, base, wheels.path, sample, args.sites, Path(scratch))
+        trial = JobTrial(job, bundle, base, wheels.path, sample, args.sites, Path(scratch))
         try:
             await _train(trial, told, as_json=args.json)
             _show_printed(trial, 0)
@@ -108,7 +108,7 @@ async def _try(
     return 1 if told.problems else 0
 
 
-async def _train(trial: Trial, told: _Told, *, as_json: bool) -> None:
+async def _train(trial: JobTrial, told: _Told, *, as_json: bool) -> None:
     told.samples = [*await trial.samples()]
     if not as_json:
         print(f"{len(told.samples)} sites train on {', '.join(map(str, told.samples))} samples")
@@ -126,7 +126,7 @@ def _show_round(one: TriedRound, *, is_first: bool) -> None:
     print(f"{one.round:>5}", *values, f"{one.took_s:>{COLUMN - 2}.1f} s", flush=True)
 
 
-async def _export(trial: Trial, told: _Told, *, publish: str, as_json: bool) -> None:
+async def _export(trial: JobTrial, told: _Told, *, publish: str, as_json: bool) -> None:
     try:
         made = await trial.export()
     except SiteFailed as failed:
@@ -142,7 +142,7 @@ async def _export(trial: Trial, told: _Told, *, publish: str, as_json: bool) -> 
         print(f"ONNX model: {told_size}, differs from PyTorch by {made.error_max:.0e}")
 
 
-def _keep(trial: Trial, folder: Path) -> None:
+def _keep(trial: JobTrial, folder: Path) -> None:
     """Copy the results.
 
     Raises:
@@ -160,12 +160,12 @@ def _keep(trial: Trial, folder: Path) -> None:
         ) from None
 
 
-def _show_printed(trial: Trial, site: int) -> None:
+def _show_printed(trial: JobTrial, site: int) -> None:
     if text := trial.printed(site)[-PRINTED_CHARS_MAX:].strip():
         print(f"--- printed at site {site + 1}\n{text}\n---", file=sys.stderr)
 
 
-def _conclude(trial: Trial, best_by: str, told: _Told, args: argparse.Namespace) -> None:
+def _conclude(trial: JobTrial, best_by: str, told: _Told, args: argparse.Namespace) -> None:
     best = trial.best
     if args.json:
         print_json(

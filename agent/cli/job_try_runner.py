@@ -46,7 +46,7 @@ class SiteFailed(Exception):
         self.site, self.error = site, error
 
 
-class Trial:
+class JobTrial:
     """A job at pretended sites."""
 
     def __init__(

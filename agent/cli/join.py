@@ -88,7 +88,7 @@ CANDIDATES_MAX = 64
 
 
 @dataclass(frozen=True, slots=True)
-class Admission:
+class IssuedCredentials:
     """An issuer's verified answer."""
 
     reply: JoinReply
@@ -202,7 +202,7 @@ def _join(args: argparse.Namespace, token: Token) -> int:
     return 0
 
 
-def _admission(args: argparse.Namespace, token: Token, settings: SiteSettings) -> Admission:
+def _admission(args: argparse.Namespace, token: Token, settings: SiteSettings) -> IssuedCredentials:
     """Make this site's keys and have them certified; delete them again if no issuer has seen them.
 
     Raises:
@@ -248,7 +248,7 @@ def admit(
     keys: JoinKeys,
     timeout_s: float,
     look: Callable[[], tuple[tuple[str, int], ...]] = tuple,
-) -> Admission:
+) -> IssuedCredentials:
     """Ask the token's seeds in turn until one has decided; then whoever ``look`` finds.
 
     Raises:
@@ -278,7 +278,7 @@ def admit(
             raise Malformed(error.what, why=error.why, mend=error.mend) from error
         addresses = (*token.seeds, *reply.seeds)
         seeds = tuple(dict.fromkeys(_address(host, port) for host, port in addresses))
-        return Admission(reply, identity.claims.region, seeds[:SEEDS_KEPT_MAX])
+        return IssuedCredentials(reply, identity.claims.region, seeds[:SEEDS_KEPT_MAX])
     raise (OutcomeUnknown if is_asked else Unreachable)(
         "no issuer in the token answered",
         why="\n".join(troubles) or "it names no address, and none is announced on this network",

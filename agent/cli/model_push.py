@@ -19,7 +19,7 @@ from agent.cli.language_conversion import GOLDEN as GENERATES
 from agent.cli.language_conversion import converted, is_language_model
 from agent.cli.model_code_bundling import bundled, is_code
 from agent.cli.model_files import ModelFile, opened
-from agent.cli.model_push_documents import Plan, blobs_in
+from agent.cli.model_push_documents import PushPlan, blobs_in
 from agent.cli.model_removal_confirmation import confirm_losses
 from agent.cli.output import clean, print_json, size, span
 from agent.cli.wheel_locking import locked_wheels
@@ -132,7 +132,7 @@ def _push(
     signer = load_signer(args)
     client = admin_client(args)
     length = sum(file.bytes for file in files)
-    plan = Plan(
+    plan = PushPlan(
         client,
         args,
         [file.digest() for file in files],
@@ -166,7 +166,7 @@ def _push(
     return _wait(client, args, tuple(expected), deployment.replicas, version)
 
 
-def _checked(client: AdminClient, plan: Plan) -> ModelVersion:
+def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
     """The version, once this site's sandbox has loaded and tried it.
 
     Raises:
@@ -200,7 +200,7 @@ def _checked(client: AdminClient, plan: Plan) -> ModelVersion:
     return version
 
 
-def _say_published(plan: Plan, length: int, *, is_changed: bool) -> None:
+def _say_published(plan: PushPlan, length: int, *, is_changed: bool) -> None:
     version, deployment = plan.version, plan.deployment
     where = ", ".join(deployment.sites) or "every allowed site"
     if deployment.replicas:
@@ -221,7 +221,7 @@ def _say_published(plan: Plan, length: int, *, is_changed: bool) -> None:
         print(f"it comes in waves: atoll rollout status {version.name} shows how far it is")
 
 
-def _say_absent(client: AdminClient, plan: Plan, expected: Sequence[str]) -> None:
+def _say_absent(client: AdminClient, plan: PushPlan, expected: Sequence[str]) -> None:
     deployment, residency = plan.deployment, ", ".join(plan.version.residency)
     members = {row["name"]: row for row in client.get("/1/members")["members"]}
     for name in deployment.sites:

@@ -24,7 +24,7 @@ from agent.wire.limits import GOLDEN_CHARS_MAX
 SOURCE_CHARS_MAX = 256
 
 
-class Plan:
+class PushPlan:
     """The documents of one push, as far as they are known before the upload."""
 
     def __init__(

@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from agent.cli.config_lookup import admin_client
 from agent.cli.output import print_json
 from agent.cli.trust_log_changes import append, hand_over, tell
-from agent.cli.trust_log_files import Known, open_root, source
+from agent.cli.trust_log_files import VerifiedTrustLog, open_root, source
 from agent.drivers import keystore
 from agent.drivers.clock import wall
 from agent.foundation.errors import NotFound, UsageError
@@ -115,7 +115,7 @@ def _change(args: argparse.Namespace, action: Action, text: str, told: dict[str,
     client = admin_client(args)
     known, root = source(args, client), open_root(args)
 
-    def sign(now_known: Known) -> bytes:
+    def sign(now_known: VerifiedTrustLog) -> bytes:
         return sign_entry(now_known.log, action, root.private_key, wall())
 
     if args.out is not None or args.log is not None:

@@ -12,7 +12,7 @@ from agent.cli.client import AdminClient
 from agent.cli.config_lookup import admin_client
 from agent.cli.output import clean, print_json
 from agent.cli.trust_log_files import (
-    Known,
+    VerifiedTrustLog,
     from_agent,
     from_file,
     open_root,
@@ -48,7 +48,7 @@ def revoke(args: argparse.Namespace) -> int:
             f"{who} is this very site", mend="add --yes if it is to be shut out of the cluster"
         )
 
-    def sign(now_known: Known) -> bytes:
+    def sign(now_known: VerifiedTrustLog) -> bytes:
         return sign_revocation(now_known.log, site, args.reason, signer, wall(), name)
 
     known = append(client, known, sign)
@@ -84,7 +84,7 @@ def add_issuer(args: argparse.Namespace) -> int:
     if args.out is not None or args.request is not None:
         return hand_over(args, entry, f"{who} becomes an issuer when this is imported", told)
 
-    def sign(now_known: Known) -> bytes:
+    def sign(now_known: VerifiedTrustLog) -> bytes:
         return certify_request(request, now_known.log, root, wall())[1]
 
     known = append(client, known, sign)
@@ -106,7 +106,7 @@ def remove_issuer(args: argparse.Namespace) -> int:
         _require_consent(known, name, locked)
     root = open_root(args)
 
-    def sign(now_known: Known) -> bytes:
+    def sign(now_known: VerifiedTrustLog) -> bytes:
         return sign_entry(now_known.log, RemoveIssuer(issuer), root.private_key, wall())
 
     told = {"issuer": row["id"], "name": row["name"], "locked_out": [one["name"] for one in locked]}
@@ -144,7 +144,7 @@ def mend(args: argparse.Namespace) -> int:
     branch = fork.branches[args.keep - 1]
     root = open_root(args)
 
-    def sign(now_known: Known) -> bytes:
+    def sign(now_known: VerifiedTrustLog) -> bytes:
         return sign_mend(now_known.log, keep=branch.first, root=root.private_key, now=wall())
 
     told = {"kept": branch.tip.hex(), "branches": len(fork.branches)}
@@ -185,7 +185,9 @@ def _request_of(client: AdminClient, site: SiteId | None) -> bytes:
     return base64.b64decode(client.post("/1/trust/issuer-request", body)["request"])
 
 
-def append(client: AdminClient, known: Known, sign: Callable[[Known], bytes]) -> Known:
+def append(
+    client: AdminClient, known: VerifiedTrustLog, sign: Callable[[VerifiedTrustLog], bytes]
+) -> VerifiedTrustLog:
     """Sign and submit the next entry, again if somebody else was quicker; the log afterwards."""
     for _ in range(TRIES_MAX):
         head = known.log.head
@@ -198,7 +200,7 @@ def append(client: AdminClient, known: Known, sign: Callable[[Known], bytes]) ->
     raise Busy("the trust log keeps changing", mend="see who else changes it (atoll trust)")
 
 
-def _issuer(known: Known, text: str) -> dict[str, str]:
+def _issuer(known: VerifiedTrustLog, text: str) -> dict[str, str]:
     found = [row for row in known.issuers if text == row["name"]]
     found = found or [
         row for row in known.issuers if row["id"].startswith(text) or row["site"].startswith(text)
@@ -211,7 +213,9 @@ def _issuer(known: Known, text: str) -> dict[str, str]:
     return dict(found[0])
 
 
-def _require_consent(known: Known, name: str, locked: Sequence[Mapping[str, object]]) -> None:
+def _require_consent(
+    known: VerifiedTrustLog, name: str, locked: Sequence[Mapping[str, object]]
+) -> None:
     troubles = []
     if locked:
         names = [clean(one["name"]) for one in locked]
@@ -251,7 +255,9 @@ def hand_over(args: argparse.Namespace, entry: bytes, text: str, told: Mapping[s
     return 0
 
 
-def tell(args: argparse.Namespace, known: Known, text: str, told: Mapping[str, object]) -> int:
+def tell(
+    args: argparse.Namespace, known: VerifiedTrustLog, text: str, told: Mapping[str, object]
+) -> int:
     """Say what was done: ``text`` to a person, ``told`` to a script."""
     if args.json:
         print_json({**told, "height": known.log.height, "head": known.log.head.hex()})

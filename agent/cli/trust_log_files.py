@@ -34,7 +34,7 @@ FILE_BYTES_MAX = 16 << 20
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class VerifiedTrustLog:
     """The trust log, verified here, and the names of sites."""
 
     log: TrustLog = field(repr=False)
@@ -72,7 +72,7 @@ class Known:
         )
 
 
-def from_agent(client: AdminClient) -> Known:
+def from_agent(client: AdminClient) -> VerifiedTrustLog:
     """As this site's agent knows it.
 
     Raises:
@@ -81,7 +81,7 @@ def from_agent(client: AdminClient) -> Known:
     told = client.get("/1/trust")
     entries = entries_of(client)
     sites, issuers, revoked = (tuple(told[key]) for key in ("sites", "issuers", "revoked"))
-    return Known(_proven(entries), sites, issuers, revoked)
+    return VerifiedTrustLog(_proven(entries), sites, issuers, revoked)
 
 
 def entries_of(client: AdminClient) -> list[bytes]:
@@ -89,7 +89,7 @@ def entries_of(client: AdminClient) -> list[bytes]:
     return _decoded(client.get("/1/trust/entries")["entries"])
 
 
-def from_file(path: Path) -> Known:
+def from_file(path: Path) -> VerifiedTrustLog:
     """As a file of ``atoll trust export`` or ``atoll issuer request`` has it.
 
     Raises:
@@ -99,10 +99,10 @@ def from_file(path: Path) -> Known:
     request = _decoded([value["request"]])[0] if value.get("request") else b""
     sites, issuers = value.get("sites", []), value.get("issuers", [])
     log = _proven(_decoded(value["entries"]))
-    return Known(log, tuple(sites), tuple(issuers), request=request)
+    return VerifiedTrustLog(log, tuple(sites), tuple(issuers), request=request)
 
 
-def source(args: Namespace, client: AdminClient) -> Known:
+def source(args: Namespace, client: AdminClient) -> VerifiedTrustLog:
     """From ``--log``, else from the agent."""
     return from_agent(client) if args.log is None else from_file(args.log)
 

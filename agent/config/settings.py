@@ -33,7 +33,7 @@ from agent.config.field_validators import (
     webhook_url,
 )
 from agent.drivers.virtual_interfaces import BRIDGES
-from agent.foundation.toml_reading import AtMost, Between, Each, Keys
+from agent.foundation.toml_reading import Between, Each, Keys, LengthLimit
 from agent.serving.fair_queue import APPLICATIONS_MAX
 from agent.serving.model_worker_assignment import WORKERS_MAX
 from agent.training.code_bundle import PROCESSES_MAX
@@ -72,7 +72,7 @@ class ListenPart:
     http_certificate: Annotated[Path | None, absolute_path] = None
     http_key: Annotated[Path | None, absolute_path] = None
     http_port: Annotated[int, Between(1, 65_535)] = 8000
-    http_names: Annotated[tuple[str, ...], AtMost(16), Each(IsHost())] = ()
+    http_names: Annotated[tuple[str, ...], LengthLimit(16), Each(IsHost())] = ()
     grpc_port: Annotated[int, Between(0, 65_535)] = 8001
     metrics_port: Annotated[int, Between(0, 65_535)] = 8002
     mesh_host: Annotated[str, IsHost(or_auto=True)] = "auto"
@@ -95,9 +95,9 @@ class DiscoveryPart:
     """``[discovery]``: how other sites are found. All ways are tried at once."""
 
     mdns: bool = True
-    interfaces: Annotated[tuple[str, ...], AtMost(16), Each(network_interface)] = ()
-    deny_interfaces: Annotated[tuple[str, ...], AtMost(32), Each(network_interface)] = BRIDGES
-    seeds: Annotated[tuple[str, ...], AtMost(64), Each(IsHostPort())] = ()
+    interfaces: Annotated[tuple[str, ...], LengthLimit(16), Each(network_interface)] = ()
+    deny_interfaces: Annotated[tuple[str, ...], LengthLimit(32), Each(network_interface)] = BRIDGES
+    seeds: Annotated[tuple[str, ...], LengthLimit(64), Each(IsHostPort())] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,13 +131,13 @@ class ServingPart:
     workers: Annotated[int, Between(0, WORKERS_MAX)] = 0
     server_name: Annotated[str, IS_SERVER_NAME] = "atoll"
     batch_rows_max: Annotated[int, Between(1, 64)] = 64
-    batch_models: Annotated[tuple[str, ...], AtMost(256), Each(IS_MODEL_OR_STAR)] = ()
+    batch_models: Annotated[tuple[str, ...], LengthLimit(256), Each(IS_MODEL_OR_STAR)] = ()
     batch_delay_ms: Annotated[float, Between(0.0, 1000.0)] = 0.0
-    batch_preferred: Annotated[tuple[int, ...], AtMost(8), Each(Between(2, 64))] = ()
+    batch_preferred: Annotated[tuple[int, ...], LengthLimit(8), Each(Between(2, 64))] = ()
     queue_max_s: Annotated[float, Between(0.0, 60.0)] = 1.0
     text_max_s: Annotated[float, Between(60.0, 86_400.0)] = 3600.0
     text_memory_bytes: Annotated[int, Between(0, 1 << 50)] = 0
-    shares: Annotated[tuple[str, ...], AtMost(APPLICATIONS_MAX), Each(application_weight)] = ()
+    shares: Annotated[tuple[str, ...], LengthLimit(APPLICATIONS_MAX), Each(application_weight)] = ()
     sessions_bytes: Annotated[int, Between(0, 1 << 50)] = 0
     blob_bytes_per_s: Annotated[int, Between(0, 1 << 40)] = 0
     gpu_memory_bytes: Annotated[int, Between(0, 1 << 50)] = 0
@@ -185,12 +185,12 @@ class DatasetPart:
     """``[datasets.<name>]``: local data that jobs may name; the data itself never leaves."""
 
     path: Annotated[Path, absolute_path]
-    query: Annotated[str, AtMost(10_000)] = ""
+    query: Annotated[str, LengthLimit(10_000)] = ""
     holdout: Annotated[float, Between(0.01, 0.9)] = 0.1
     code: Literal["none", "approved", "signers"] = "none"
-    jobs: Annotated[tuple[str, ...], AtMost(256), Each(IS_NAME_OR_STAR)] = ("*",)
-    residency: Annotated[tuple[str, ...], AtMost(64), Each(IS_JURISDICTION)] = ()
-    models: Annotated[tuple[str, ...], AtMost(256), Each(IS_MODEL_OR_STAR)] = ("*",)
+    jobs: Annotated[tuple[str, ...], LengthLimit(256), Each(IS_NAME_OR_STAR)] = ("*",)
+    residency: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_JURISDICTION)] = ()
+    models: Annotated[tuple[str, ...], LengthLimit(256), Each(IS_MODEL_OR_STAR)] = ("*",)
 
     def local_data(self) -> LocalData:
         """Return what a trainer reads."""
@@ -224,7 +224,7 @@ class PagePart:
 
     host: Annotated[str, IsHost()] = "127.0.0.1"
     port: Annotated[int, Between(1, 65_535)] = 8003
-    places: Annotated[tuple[str, ...], AtMost(PLACES_MAX), Each(map_place)] = ()
+    places: Annotated[tuple[str, ...], LengthLimit(PLACES_MAX), Each(map_place)] = ()
 
     @property
     def is_local(self) -> bool:
@@ -251,11 +251,11 @@ class AlertsPart:
 
     webhook: Annotated[str | None, webhook_url] = None
     webhook_secret_file: Annotated[Path | None, absolute_path] = None
-    mail_to: Annotated[tuple[str, ...], AtMost(32), Each(mail_address)] = ()
+    mail_to: Annotated[tuple[str, ...], LengthLimit(32), Each(mail_address)] = ()
     mail_from: Annotated[str | None, mail_address] = None
     mail_server: Annotated[str | None, IsHostPort("mail.example.com:587")] = None
     mail_tls: Literal["auto", "tls", "starttls", "none"] = "auto"
-    mail_user: Annotated[str, AtMost(256)] = ""
+    mail_user: Annotated[str, LengthLimit(256)] = ""
     mail_password_file: Annotated[Path | None, absolute_path] = None
     after_s: Annotated[float, Between(0.0, 86_400.0)] = 60.0
 
@@ -293,11 +293,11 @@ class SiteSettings:
     serving: ServingPart = field(default_factory=ServingPart)
     storage: StoragePart = field(default_factory=StoragePart)
     training: TrainingPart = field(default_factory=TrainingPart)
-    datasets: Annotated[Mapping[str, DatasetPart], AtMost(DATASETS_MAX), Keys(IS_NAME)] = field(
-        default_factory=lambda: MappingProxyType({})
+    datasets: Annotated[Mapping[str, DatasetPart], LengthLimit(DATASETS_MAX), Keys(IS_NAME)] = (
+        field(default_factory=lambda: MappingProxyType({}))
     )
-    upstreams: Annotated[Mapping[str, UpstreamPart], AtMost(UPSTREAMS_MAX), Keys(IS_NAME)] = field(
-        default_factory=lambda: MappingProxyType({})
+    upstreams: Annotated[Mapping[str, UpstreamPart], LengthLimit(UPSTREAMS_MAX), Keys(IS_NAME)] = (
+        field(default_factory=lambda: MappingProxyType({}))
     )
     hardware: HardwarePart = field(default_factory=HardwarePart)
     page: PagePart = field(default_factory=PagePart)

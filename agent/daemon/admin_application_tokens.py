@@ -27,7 +27,7 @@ from agent.serving.token_authentication import (
     check_scopes,
     mint,
 )
-from agent.serving.token_store import TABLE, Change, KeptToken, TokenStore
+from agent.serving.token_store import TABLE, KeptToken, TokenChange, TokenStore
 from agent.site.site import Site
 from agent.wire.catalog_documents import Scope
 from agent.wire.gateway_control_messages import ApplicationToken
@@ -154,7 +154,7 @@ class AdminApplications:
         async with self._changing:
             return await self._change(self._book.revoke(name, wall_s()))
 
-    async def _change(self, change: Change) -> Json:
+    async def _change(self, change: TokenChange) -> Json:
         await self._store.commit(change.writes())
         self._book.apply(change)
         assert self.tell is not None, "set before the admin socket opens"

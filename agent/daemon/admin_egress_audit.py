@@ -13,7 +13,7 @@ from typing import Any
 from agent.admin_api.audit_log import Period
 from agent.admin_api.json_bodies import Json
 from agent.audit.data_flows import DataFlows, Selection
-from agent.audit.egress_report import Receiver, Report, describe
+from agent.audit.egress_report import EgressReport, Receiver, describe
 from agent.audit.hash_chain import Decision, Head, decoded
 from agent.daemon.audit_witnessing import AuditWitnessing
 from agent.daemon.site_names import name_of
@@ -96,7 +96,7 @@ class AdminEgressAudit:
 
     async def report(self, period: Period, jurisdiction: str) -> Json:
         """See ``AuditOperations.report``."""
-        report = Report(jurisdiction)
+        report = EgressReport(jurisdiction)
         async for rows in self._audit.pages():
             await asyncio.to_thread(_count, report, rows, period)
         groups = self._site.identities.groups
@@ -188,7 +188,7 @@ class AdminEgressAudit:
 
 
 def _count(
-    report: Report | DataFlows, rows: Sequence[Mapping[str, Scalar]], period: Period = EVER
+    report: EgressReport | DataFlows, rows: Sequence[Mapping[str, Scalar]], period: Period = EVER
 ) -> None:
     for row in rows:
         try:

@@ -9,7 +9,7 @@ from agent.daemon.effect_runner import SMALL_BLOB_BYTES_MAX
 from agent.daemon.site_names import name_of
 from agent.drivers.blobs import BlobStore
 from agent.drivers.store import Store
-from agent.federation.inclusion_audit import RegionAudit, Row, verify, verify_region
+from agent.federation.inclusion_audit import RegionAudit, UpdateOutcome, verify, verify_region
 from agent.federation.participant import Update
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import Digest
@@ -63,7 +63,7 @@ class AdminInclusionAudit:
             "rows": [self._audit_row(row, above) for row in found.rows],
         }  # fmt: skip
 
-    def _audit_row(self, row: Row, above: RegionAudit | None) -> Json:
+    def _audit_row(self, row: UpdateOutcome, above: RegionAudit | None) -> Json:
         counted_in = row.counted_in or None
         whole = above.counted_in.get(row.counted_in) if above is not None else counted_in
         return {

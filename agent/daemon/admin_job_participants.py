@@ -12,7 +12,7 @@ from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
 from agent.membership.member import Member
 from agent.site.site import Site
-from agent.wire.mesh_calls import Cohort, CohortMember, CohortWanted, Notice, NoticeReply
+from agent.wire.mesh_calls import CohortReport, CohortReportEntry, CohortWanted, Notice, NoticeReply
 
 ASKED_MAX = 64
 """Sites asked one by one, all at once: a screen has no room for more."""
@@ -45,7 +45,7 @@ class JobCohorts:
         others = self._rows((one for one in known.members if one.site != self._site.me), {})
         return [own, *others], known.waiting_for
 
-    async def _from_aggregator(self, machine: JobMachine) -> Cohort | None:
+    async def _from_aggregator(self, machine: JobMachine) -> CohortReport | None:
         value = machine.value
         if machine.is_over or machine.job.is_paused or value is None:
             return None
@@ -58,7 +58,7 @@ class JobCohorts:
             )
         except AtollError:  # an older version, or out of reach from here
             return None
-        return reply if isinstance(reply, Cohort) else None
+        return reply if isinstance(reply, CohortReport) else None
 
     async def _from_sites(self, machine: JobMachine) -> list[Json]:
         """Ask the sites themselves whether they take part, until an aggregator invites them to the first round."""
@@ -68,22 +68,24 @@ class JobCohorts:
             return []
         notice = Notice(job.id, 0, 0, me)
 
-        async def ask(member: Member) -> CohortMember:
+        async def ask(member: Member) -> CohortReportEntry:
             try:
                 _, reply = await self._mesh.call(
                     member.site, member.record.endpoint, notice, ASK_TIMEOUT_S
                 )
             except AtollError:
-                return CohortMember(member.site, "out", NO_ANSWER)
+                return CohortReportEntry(member.site, "out", NO_ANSWER)
             if isinstance(reply, NoticeReply) and reply.participates:
-                return CohortMember(member.site, "waiting", "")
-            return CohortMember(member.site, "out", getattr(reply, "reason", ""))
+                return CohortReportEntry(member.site, "waiting", "")
+            return CohortReportEntry(member.site, "out", getattr(reply, "reason", ""))
 
         alive = [one for one in self._site.swim.members().values() if one.state == "alive"]
         allowed = [one for one in alive if self._site.site_jobs.may_hold(job, one.site)]
         return self._rows(await asyncio.gather(*map(ask, allowed[:ASKED_MAX])), {})
 
-    def _rows(self, members: Iterable[CohortMember], obstacles: Mapping[SiteId, str]) -> list[Json]:
+    def _rows(
+        self, members: Iterable[CohortReportEntry], obstacles: Mapping[SiteId, str]
+    ) -> list[Json]:
         return [
             {
                 "site": one.site.hex(), "state": one.state,

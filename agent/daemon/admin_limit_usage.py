@@ -23,7 +23,7 @@ act."""
 PROBLEM_SHARE = 0.9
 
 
-class Use(NamedTuple):
+class LimitUsage(NamedTuple):
     """How much of one limit is used."""
 
     what: str
@@ -34,30 +34,30 @@ class Use(NamedTuple):
     """At the limit the oldest are replaced, so nothing is refused."""
 
 
-def uses(site: Site, audit: AuditLog, tokens_here: int) -> list[Use]:
+def uses(site: Site, audit: AuditLog, tokens_here: int) -> list[LimitUsage]:
     """The use of every limit; ``tokens_here``: number of valid tokens that only this site knows."""
     catalog = site.catalog
     fleet = sum(len(one.tokens) for one in catalog.of_kind(Scope) if one.is_active)
     return [
-        Use("catalog documents in use", catalog.in_use, DOCUMENTS_IN_USE_MAX,
+        LimitUsage("catalog documents in use", catalog.in_use, DOCUMENTS_IN_USE_MAX,
             "atoll model retire NAME:VERSION, for versions that nobody will want again"),
-        Use("catalog documents and jobs", len(catalog), DOCUMENTS_MAX,
+        LimitUsage("catalog documents and jobs", len(catalog), DOCUMENTS_MAX,
             "what is retired or cancelled goes after 400 days: retire versions, and submit fewer jobs"),
-        Use("sites", len(site.identities), MEMBERS_MAX, "atoll site revoke NAME, for sites that are gone for good"),
-        Use("trust log entries", site.trust.height, TRUST_ENTRIES_MAX,
+        LimitUsage("sites", len(site.identities), MEMBERS_MAX, "atoll site revoke NAME, for sites that are gone for good"),
+        LimitUsage("trust log entries", site.trust.height, TRUST_ENTRIES_MAX,
             "it only grows; do not revoke a site that will join again under its name,"
             " since that replaces its old key"),
-        Use("groups of jurisdictions", len(site.trust.groups), GROUPS_MAX, "atoll trust lists them"),
-        Use("tokens for the fleet", fleet, FLEET_TOKENS_MAX, "atoll app token revoke NAME --fleet"),
-        Use("tokens of this site", tokens_here, TOKENS_MAX, "atoll app token revoke NAME, or use --fleet"),
-        Use("loads and unloads", len(site.site_blobs.overrides), OVERRIDES_MAX,
+        LimitUsage("groups of jurisdictions", len(site.trust.groups), GROUPS_MAX, "atoll trust lists them"),
+        LimitUsage("tokens for the fleet", fleet, FLEET_TOKENS_MAX, "atoll app token revoke NAME --fleet"),
+        LimitUsage("tokens of this site", tokens_here, TOKENS_MAX, "atoll app token revoke NAME, or use --fleet"),
+        LimitUsage("loads and unloads", len(site.site_blobs.overrides), OVERRIDES_MAX,
             "atoll model load NAME forgets all that unload versions of that model"),
-        Use("audit log entries", min(audit.head.sequence, ENTRIES_MAX), ENTRIES_MAX,
+        LimitUsage("audit log entries", min(audit.head.sequence, ENTRIES_MAX), ENTRIES_MAX,
             "atoll audit export FILE, now and then: the oldest entries make room for new ones", is_rolling=True),
     ]  # fmt: skip
 
 
-def checks(found: list[Use]) -> list[dict[str, object]]:
+def checks(found: list[LimitUsage]) -> list[dict[str, object]]:
     """Rows for ``atoll doctor``: one for each limit that is nearly reached, else one for all."""
     near = [one for one in found if one.used >= ADVICE_SHARE * one.most]
     if not near:
@@ -75,5 +75,5 @@ def checks(found: list[Use]) -> list[dict[str, object]]:
     ]
 
 
-def _use_text(one: Use) -> str:
+def _use_text(one: LimitUsage) -> str:
     return f"{one.used:,} of {one.most:,} {one.what}"

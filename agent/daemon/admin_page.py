@@ -25,7 +25,7 @@ from agent.site.site import Site
 from agent.wire.messagepack_codec import pack, unpack
 
 if TYPE_CHECKING:
-    from agent.page.access import Access
+    from agent.page.access import PageAuthentication
     from agent.page.server import PageServer
     from agent.page.sites import SiteReports
 
@@ -47,7 +47,7 @@ class AdminPage:
         self._admin_routes: Sequence[web.RouteDef] = ()
         self._operations: AdminOperations
         self._views: Callable[[], Sequence[web.RouteDef]] = tuple
-        self._access: Access | None = None
+        self._access: PageAuthentication | None = None
         self._local: PageServer | None = None
         self._servers: list[PageServer] = []
         self._reports: SiteReports | None = None
@@ -132,14 +132,14 @@ class AdminPage:
         if self._reports is not None:
             await self._reports.close()
 
-    async def _loaded(self) -> "Access":
+    async def _loaded(self) -> "PageAuthentication":
         if self._access is None:
             # A thread, as loading takes a tenth of a second.
             for name in ("access", "questions", "sites", "upgrade_drafts"):
                 await asyncio.to_thread(importlib.import_module, f"agent.page.{name}")
-            from agent.page.access import Access  # noqa: PLC0415 - loaded by now
+            from agent.page.access import PageAuthentication  # noqa: PLC0415 - loaded by now
 
-            self._access = Access(os.urandom, self._site.trust.admins)
+            self._access = PageAuthentication(os.urandom, self._site.trust.admins)
         return self._access
 
     @property
@@ -148,7 +148,7 @@ class AdminPage:
         page = self._settings.page
         return page.host if page.is_local else "127.0.0.1"
 
-    async def _serve_here(self, access: "Access", former_port: int = 0) -> "PageServer":
+    async def _serve_here(self, access: "PageAuthentication", former_port: int = 0) -> "PageServer":
         """Serve the page on this machine; at ``former_port`` if that of the settings is in use, perhaps by another site."""
         if self._local is None:
             try:
@@ -158,7 +158,11 @@ class AdminPage:
         return self._local
 
     async def _serve(
-        self, access: "Access", host: str, port: int, certificate: ServedCertificate | None = None
+        self,
+        access: "PageAuthentication",
+        host: str,
+        port: int,
+        certificate: ServedCertificate | None = None,
     ) -> "PageServer":
         from agent.page import document_signing, questions  # noqa: PLC0415 - loaded by now
         from agent.page.server import PageServer, page_routes  # noqa: PLC0415

@@ -13,7 +13,7 @@ from agent.admin_api.json_bodies import Json, answer, read_digest, read_object
 from agent.catalog.deployment_impact import Holder, lose
 from agent.catalog.deployment_site_matching import place_of, selects
 from agent.daemon.dedicated_model_workers import CodeWorkers
-from agent.daemon.model_trial import UNCHECKED, Trial
+from agent.daemon.model_trial import UNCHECKED, ModelTrial
 from agent.daemon.model_workers import WorkerPlan
 from agent.drivers.blobs import BlobStore
 from agent.drivers.mesh import MeshClient
@@ -200,7 +200,7 @@ class AdminPublishing:
                 self._plan.site_name, hashes[0], self._plan.providers, version.golden, 0.0, b"".join(hashes[1:]),
             )  # fmt: skip
             device = self._plan.devices[-1]
-            trial = Trial(
+            trial = ModelTrial(
                 "agent.workers.model_worker",
                 (*self._plan.arguments, "--workers", "1", "--threads", "1", "--batch-rows-max", "1", "--extensions"),
                 environment={"CUDA_VISIBLE_DEVICES": device} if device else {},

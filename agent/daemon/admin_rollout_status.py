@@ -5,11 +5,11 @@ from dataclasses import fields
 from aiohttp import web
 
 from agent.admin_api.json_bodies import Json, answer
-from agent.catalog.rollout import GONE_BACK, Part, RolloutPeer
+from agent.catalog.rollout import GONE_BACK, RolloutPeer, SiteRollout
 from agent.catalog.toml_format import RolloutTable
 from agent.site.site import Site
 from agent.wire.catalog_documents import Deployment
-from agent.wire.membership_records import Gate, Stage, Trial
+from agent.wire.membership_records import Gate, RolloutProgress, Stage
 
 METRICS_MAX = 32
 """Rollouts with a metric of their own, because the message to the gateway is bounded."""
@@ -63,7 +63,7 @@ class AdminRollouts:
             "here": _own_row(part),
         }  # fmt: skip
 
-    def _site_row(self, part: Part | None, peer: RolloutPeer | None) -> Json:
+    def _site_row(self, part: SiteRollout | None, peer: RolloutPeer | None) -> Json:
         if peer is None:
             assert part is not None
             return _progress_row(self._site.identity.claims.name, "this site", part.trial)
@@ -78,8 +78,8 @@ class AdminRollouts:
         return [web.get("/1/rollouts", show)]
 
 
-def _progress_row(name: str, presence: str, trial: Trial | None) -> Json:
-    progress = Trial(b"", Stage.WAITING) if trial is None else trial
+def _progress_row(name: str, presence: str, trial: RolloutProgress | None) -> Json:
+    progress = RolloutProgress(b"", Stage.WAITING) if trial is None else trial
     gate = "" if progress.gate is Gate.NONE else progress.gate.name.lower()
     return {
         "name": name, "presence": presence, "stage": progress.stage.name.lower(),
@@ -87,7 +87,7 @@ def _progress_row(name: str, presence: str, trial: Trial | None) -> Json:
     }  # fmt: skip
 
 
-def _own_row(part: Part | None) -> Json:
+def _own_row(part: SiteRollout | None) -> Json:
     if part is None:
         return {
             "stage": "outside", "reason": "", "waiting": "it is not meant by the deployment",

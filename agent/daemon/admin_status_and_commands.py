@@ -102,7 +102,7 @@ _RELEASED_NAMES = {"fork-server": "nursery"}
 
 
 @dataclass(slots=True)
-class Parts:
+class AdminContext:
     """Everything that the operations use."""
 
     site: Site
@@ -136,7 +136,7 @@ class Parts:
 class AdminOperations:
     """Operations of one site."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: AdminContext) -> None:
         """``parts`` live as long as the admin socket."""
         self._parts = parts
         self._cohorts = JobCohorts(parts.site, parts.mesh, self._name, self._obstacles)

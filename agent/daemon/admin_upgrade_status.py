@@ -5,7 +5,7 @@ from aiohttp import web
 from agent.admin_api.json_bodies import Json, answer
 from agent.drivers.clock import monotonic_s
 from agent.site.site import Site
-from agent.wire.membership_records import Gate, Stage, Trial
+from agent.wire.membership_records import Gate, RolloutProgress, Stage
 
 
 class AdminUpgrade:
@@ -58,8 +58,8 @@ class AdminUpgrade:
         return [web.get("/1/upgrade", show)]
 
 
-def _row(name: str, presence: str, trial: Trial | None) -> Json:
-    told = Trial(b"", Stage.WAITING) if trial is None else trial
+def _row(name: str, presence: str, trial: RolloutProgress | None) -> Json:
+    told = RolloutProgress(b"", Stage.WAITING) if trial is None else trial
     return {
         "name": name, "presence": presence, "stage": told.stage.name.lower(), "is_up": told.is_up,
         "gate": "" if told.gate is Gate.NONE else told.gate.name.lower(),

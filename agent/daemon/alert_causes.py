@@ -12,7 +12,7 @@ from typing import Any, Final
 from cryptography import x509
 
 from agent.config.settings import SiteSettings
-from agent.daemon.admin_status_and_commands import AdminOperations, Parts
+from agent.daemon.admin_status_and_commands import AdminContext, AdminOperations
 from agent.daemon.site_names import name_of
 from agent.drivers.clock import monotonic_s, wall, wall_s
 from agent.drivers.gateway_certificate import SERVED_DAYS_MIN
@@ -56,7 +56,9 @@ GPUS_KEY: Final = "gpus"
 class Causes:
     """What is wrong, as one site sees it."""
 
-    def __init__(self, settings: SiteSettings, parts: Parts, operations: AdminOperations) -> None:
+    def __init__(
+        self, settings: SiteSettings, parts: AdminContext, operations: AdminOperations
+    ) -> None:
         """``operations``: for the findings of the doctor."""
         self._settings, self._parts, self._operations = settings, parts, operations
         self._gpus: KnownGpus | None = None

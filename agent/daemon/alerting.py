@@ -28,7 +28,7 @@ from agent.drivers.store import Store
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError, Busy, Malformed, Refused
 from agent.foundation.ids import SiteId, short
-from agent.site.alert_messages import KEPT_S, MESSAGES_MAX, Message, Outbox, compose
+from agent.site.alert_messages import KEPT_S, MESSAGES_MAX, AlertOutbox, Message, compose
 from agent.site.alerts import ALERTS_MAX, NEXT_SITES, SHARED, Alert, Alerts, Cause, gone, senders
 from agent.site.site import Site
 from agent.wire.messagepack_codec import AtMost, pack, unpack
@@ -86,7 +86,7 @@ class Alerting:
         self._relayed: dict[str, deque[float]] = {}
         self._latest: Sequence[Cause] = ()
         self._alerts = Alerts(kept.alerts, settings.after_s, monotonic_s())
-        self._outbox = Outbox(kept.messages, self._channels)
+        self._outbox = AlertOutbox(kept.messages, self._channels)
         self._news = {name: asyncio.Event() for name in self._channels}
         if self._is_sender:
             questions.register(QUESTION, self._exchanged, is_for_members=True)
@@ -331,7 +331,7 @@ def as_json(message: Message) -> Json:
 
 
 async def send(settings: AlertsPart, channel: str, message: Json) -> Json:
-    """Send a message in a process of its own; the keys of ``agent.workers.alert_delivery.Outcome``."""
+    """Send a message in a process of its own; the keys of ``agent.workers.alert_delivery.DeliveryResult``."""
     user = settings.mail_user if "@" in settings.mail_user else ""
     order = {
         "channel": channel,

@@ -30,9 +30,9 @@ from agent.identity.renewal_plan import (
     Granted,
     PlanEffect,
     PlanEvent,
-    Refusal,
     RenewalAddress,
     RenewalPlan,
+    RenewalRefused,
     RoundEnded,
     Wanted,
 )
@@ -175,11 +175,11 @@ class CertificateRenewal:
                     RenewalAddress(one.endpoint, one.site, is_issuer=True) for one in reply.issuers
                 ]
                 said = f"no issuer; it names {len(named)}" if named else "no issuer, knows of none"
-                self._step(Refusal(candidate, said, tuple(named)))
+                self._step(RenewalRefused(candidate, said, tuple(named)))
                 return
             await self._take(reply.chain)
         except AtollError as error:
-            self._step(Refusal(candidate, str(error)))
+            self._step(RenewalRefused(candidate, str(error)))
         else:
             where = f"{candidate.endpoint.host}:{candidate.endpoint.mesh_port}"
             self._granted(self._named(candidate.site) or where)
@@ -189,7 +189,7 @@ class CertificateRenewal:
             assert self.keys.issuer is not None, "asked before"
             await self._take(renew_myself(self.keys.issuer, self.keys.identity, wall()))
         except AtollError as error:
-            self._step(Refusal(None, str(error)))
+            self._step(RenewalRefused(None, str(error)))
         else:
             self._granted("this site itself")
 

@@ -12,7 +12,7 @@ from typing import Any
 import orjson
 
 from agent.admin_api.json_bodies import Json
-from agent.catalog.rollout_gates import Counts
+from agent.catalog.rollout_gates import RequestCounts
 from agent.daemon.recent_model_requests import SAMPLE_S, SAMPLES, RecentModelRequests
 from agent.daemon.site_questions import SiteQuestions
 from agent.drivers.clock import monotonic_s
@@ -130,14 +130,14 @@ def _is_series(values: object) -> bool:
     )
 
 
-def _figures(counts: Counts) -> Json:
+def _figures(counts: RequestCounts) -> Json:
     return {
         "requests": counts.requests, "errors": counts.errors,
         "p99_ms": round(counts.percentile_ms(99), 3),
     }  # fmt: skip
 
 
-def _series(samples: list[Counts]) -> Json:
+def _series(samples: list[RequestCounts]) -> Json:
     assert len(samples) == SAMPLES
     return {
         "requests_by_sample": [one.requests for one in samples],

@@ -26,7 +26,7 @@ from agent.admin_api.json_bodies import answer
 from agent.config.settings import ServingPart, UpstreamPart
 from agent.daemon.child_process import Callbacks, ChildProcess
 from agent.daemon.delayed_unloads import UNLOAD_AFTER_S, DelayedUnloads
-from agent.daemon.model_trial import Trial
+from agent.daemon.model_trial import ModelTrial
 from agent.daemon.model_workers import was_ended_by_others
 from agent.daemon.worker_gateway_links import CODE_INDEX_MIN, CodeAttachment, ToGateway
 from agent.drivers import oom_kills
@@ -57,7 +57,7 @@ from agent.wire.catalog_documents import ModelVersion
 PROCESSES_MAX = 8
 """Most processes of one model, if the operator sets no number."""
 WORKING_LOOKS = 60
-"""Seconds without an answer to ``Ping`` while the process uses the CPU: code may import large libraries."""
+"""Seconds without an answer to ``LivenessCheck`` while the process uses the CPU: code may import large libraries."""
 TEXT_PART = 8
 """By default, the machine's memory divided by this number is for the texts of a language model."""
 HUGE_PAGES = "glibc.malloc.hugetlb=1"
@@ -351,12 +351,12 @@ class CodeWorkers:
         """Try a model before it is published; it may call other models.
 
         Raises:
-            UsageError, Busy: as ``Trial.run``.
+            UsageError, Busy: as ``ModelTrial.run``.
             Corruption, NotFound: its code is damaged or not here.
         """
         gateway = self._attachment(version)
         kind = self._plan.kind_of(version)
-        trial = Trial(
+        trial = ModelTrial(
             kind.module, kind.arguments, environment=kind.environment, log=self._log_of(version),
             connect=gateway.renew,
             is_code=version.is_code,
@@ -468,7 +468,7 @@ class CodeWorkers:
             f"{kind.name} {model.named}", kind.module, kind.arguments,
             Callbacks(
                 lambda _: None, partial(self._received, model, process), partial(self._gone, model, process),
-                worker_messages.TO_WORKER.pack(worker_messages.Ping()), WORKING_LOOKS,
+                worker_messages.TO_WORKER.pack(worker_messages.LivenessCheck()), WORKING_LOOKS,
             ),
             kind.environment | self._device(model.source.version), model.log,
         )  # fmt: skip

@@ -9,7 +9,7 @@ UNLOAD_AFTER_S = 1.0
 """By then the gateway no longer sends requests for the model; those it sent before may still be
 waiting."""
 REQUEST_S_MAX = 60.0
-"""Longest time that a request can wait (``gateway.shared_state.Limits``)."""
+"""Longest time that a request can wait (``gateway.shared_state.GatewayLimits``)."""
 
 
 class DelayedUnloads:

@@ -49,7 +49,7 @@ from agent.training.error_summary import cause_of, summary_of
 from agent.training.trainer_messages import LocalData, TrainingTooLong, UpdatesRejected
 from agent.training.update_ranges import cut, parts_of
 from agent.wire.catalog_documents import Job
-from agent.wire.mesh_calls import Call, Cut, Declined, Reply, Summand
+from agent.wire.mesh_calls import Call, Declined, Reply, Summand, UpdateParts
 from agent.wire.messagepack_codec import pack
 
 SMALL_BLOB_BYTES_MAX = 4 << 20
@@ -382,7 +382,7 @@ class EffectRunner:
         self._feed(JobEventReceived(effect.job.id, job.Evaluated(effect.parameters, metrics)))
 
     async def _store_update(self, the_job: Job, path: Path) -> tuple[Digest, tuple[Digest, ...]]:
-        """Store an update; if the job divides updates, store the parts and a ``Cut`` that lists them."""
+        """Store an update; if the job divides updates, store the parts and a ``UpdateParts`` that lists them."""
         most = parts_of(the_job)
         if most == 1:
             return await self._blobs.put_file(path), ()
@@ -390,7 +390,7 @@ class EffectRunner:
         try:
             for chunks in cut((await asyncio.to_thread(path.stat)).st_size, most):
                 stored.append(await self._blobs.put_file(path, chunks))  # noqa: PERF401 - one may fail
-            digest = await self._blobs.put_bytes(pack(Cut(tuple(stored))))
+            digest = await self._blobs.put_bytes(pack(UpdateParts(tuple(stored))))
         except (AtollError, OSError):
             for part in stored:  # useless without the others
                 await self._forget(part)

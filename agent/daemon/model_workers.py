@@ -26,7 +26,7 @@ from agent.drivers.shared_memory import SharedSlots, slot_bytes
 from agent.foundation.errors import AtollError, Corruption, NotFound
 from agent.foundation.hang_criteria import STOPPED
 from agent.hardware.runtime_settings import Hardware
-from agent.serving.model_worker_assignment import Load, Pool, WorkerLoss, worker_count
+from agent.serving.model_worker_assignment import LoadInWorker, Pool, WorkerLoss, worker_count
 from agent.site.site_events_and_effects import (
     BlobDamaged,
     LoadModel,
@@ -191,7 +191,7 @@ class ModelWorkers:
             "agent.workers.model_worker", self._plan.arguments,
             Callbacks(
                 lambda _: None, partial(self._received, index), partial(self._gone, index),
-                worker_messages.TO_WORKER.pack(worker_messages.Ping()), WORKING_LOOKS,
+                worker_messages.TO_WORKER.pack(worker_messages.LivenessCheck()), WORKING_LOOKS,
             ),
             environment={"CUDA_VISIBLE_DEVICES": device} if device else {},
         )  # fmt: skip
@@ -417,16 +417,16 @@ class ModelWorkers:
                 worker_messages.TO_WORKER.pack(worker_messages.UnloadModel(key))
             )
 
-    def _carry_out(self, loads: Sequence[Load]) -> None:
+    def _carry_out(self, loads: Sequence[LoadInWorker]) -> None:
         if loads:
             self._spawn(self._load_all(loads))
 
-    async def _load_all(self, loads: Sequence[Load]) -> None:
+    async def _load_all(self, loads: Sequence[LoadInWorker]) -> None:
         for load in loads:  # in order: models suspected of crashing a worker come last
             if load.key in self._sources:
                 await self._load(load)
 
-    async def _load(self, load: Load) -> None:
+    async def _load(self, load: LoadInWorker) -> None:
         source = self._sources[load.key]
         descriptors, hashes = list[int](), list[bytes]()
         digest = source.version.manifest
@@ -448,7 +448,7 @@ class ModelWorkers:
                 os.close(one)
 
     def _send(
-        self, load: Load, source: LoadModel, descriptors: list[int], hashes: list[bytes]
+        self, load: LoadInWorker, source: LoadModel, descriptors: list[int], hashes: list[bytes]
     ) -> None:
         """Send a worker a model's files and the hold-out to check it with, which is added to ``descriptors``."""
         version, holdout = source.version, self._holdout(source)

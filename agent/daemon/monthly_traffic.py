@@ -9,7 +9,7 @@ from typing import Self
 
 from agent.admin_api.json_bodies import Json
 from agent.drivers.clock import wall
-from agent.drivers.mesh_traffic import NOTHING, Traffic
+from agent.drivers.mesh_traffic import NOTHING, TrafficBytes
 from agent.drivers.store import Store
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError
@@ -25,17 +25,17 @@ class MonthlyTraffic:
     """Traffic since the first of the month, in UTC."""
 
     def __init__(
-        self, stored: str, read: Callable[[], Traffic], now: Callable[[], datetime] = wall
+        self, stored: str, read: Callable[[], TrafficBytes], now: Callable[[], datetime] = wall
     ) -> None:
         """``stored``: the ``meta`` row, or empty; ``read``: bytes since the start of the agent."""
         self._read, self._now = read, now
         self._month, self._sum, self._seen = "", NOTHING, NOTHING
         month, _, amounts = stored.partition(" ")
         if _AMOUNTS.fullmatch(amounts):
-            self._month, self._sum = month, Traffic(*map(int, amounts.split()))
+            self._month, self._sum = month, TrafficBytes(*map(int, amounts.split()))
 
     @classmethod
-    async def open(cls, store: Store, read: Callable[[], Traffic]) -> Self:
+    async def open(cls, store: Store, read: Callable[[], TrafficBytes]) -> Self:
         """Go on from what the database has."""
         query = "SELECT value FROM meta WHERE key = ?"
         rows = await store.read(lambda database: list(database.query(query, [KEY])))
@@ -73,7 +73,7 @@ class MonthlyTraffic:
     def _update(self) -> None:
         month, seen = f"{self._now():%Y-%m}", self._read()
         before = self._sum if month == self._month else NOTHING
-        self._sum = Traffic(
+        self._sum = TrafficBytes(
             *(old + new - last for old, new, last in zip(before, seen, self._seen, strict=True))
         )
         self._month, self._seen = month, seen

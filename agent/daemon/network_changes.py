@@ -17,7 +17,7 @@ from agent.drivers.mdns import Mdns
 from agent.drivers.network_interfaces import (
     Choice,
     Interface,
-    Watch,
+    InterfaceWatcher,
     choose_interfaces,
     read_interfaces,
 )
@@ -43,7 +43,7 @@ class NetworkChanges:
         """``moved`` is called with the new endpoint after the site has been told."""
         self._settings, self._site, self._mdns = settings, site, mdns
         self._feed, self._moved, self._spawn = feed, moved, spawn
-        self._watch = Watch(self.check)
+        self._watch = InterfaceWatcher(self.check)
         self._found: tuple[Interface, ...] = ()
         self.announced: Announced | None = None
         self.choice = Choice((), ())

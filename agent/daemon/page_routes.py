@@ -7,7 +7,7 @@ from aiohttp import web
 from agent.daemon.admin_catalog_listing import AdminCatalog
 from agent.daemon.admin_egress_audit import AdminEgressAudit
 from agent.daemon.admin_rollout_status import AdminRollouts
-from agent.daemon.admin_status_and_commands import AdminOperations, Parts
+from agent.daemon.admin_status_and_commands import AdminContext, AdminOperations
 from agent.daemon.cluster_request_stats import ClusterModelRequests
 from agent.daemon.page_models import PageModels
 
@@ -17,7 +17,7 @@ _LOCAL = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}  # noqa: S104 - compared, not
 
 def view_routes(
     operations: AdminOperations,
-    parts: Parts,
+    parts: AdminContext,
     audit: AdminEgressAudit,
     requests: ClusterModelRequests,
 ) -> list[web.RouteDef]:

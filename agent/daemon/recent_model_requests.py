@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from agent.catalog.rollout_gates import NO_COUNTS, Counts
+from agent.catalog.rollout_gates import NO_COUNTS, RequestCounts
 
 SAMPLE_S = 10
 """The interval at which the gateway reports."""
@@ -20,7 +20,7 @@ class Sample:
 
     at: int
     """End of the time, in multiples of ``SAMPLE_S``."""
-    counts: Counts
+    counts: RequestCounts
 
 
 class RecentModelRequests:
@@ -29,7 +29,7 @@ class RecentModelRequests:
     def __init__(self) -> None:
         self._samples: dict[bytes, deque[Sample]] = {}
 
-    def note(self, counts: Mapping[bytes, Counts], now: float) -> None:
+    def note(self, counts: Mapping[bytes, RequestCounts], now: float) -> None:
         """Add what was counted since the last time; ``now``: monotonic seconds."""
         at = int(now / SAMPLE_S)
         for key, more in counts.items():
@@ -41,14 +41,14 @@ class RecentModelRequests:
         while len(self._samples) > MODELS_MAX:
             del self._samples[next(iter(self._samples))]
 
-    def total(self, key: bytes, now: float) -> Counts:
+    def total(self, key: bytes, now: float) -> RequestCounts:
         """Sum of a model's requests in the last ``SAMPLES`` times ``SAMPLE_S``."""
         found = NO_COUNTS
         for one in self._recent(key, now):
             found = found.plus(one.counts)
         return found
 
-    def series(self, key: bytes, now: float) -> list[Counts]:
+    def series(self, key: bytes, now: float) -> list[RequestCounts]:
         """One entry for each sample, the oldest first; without requests, ``NO_COUNTS``."""
         found = {one.at: one.counts for one in self._recent(key, now)}
         last = int(now / SAMPLE_S)

@@ -43,7 +43,7 @@ from agent.daemon.admin_model_loading import AdminModels
 from agent.daemon.admin_page import AdminPage
 from agent.daemon.admin_publish_preflight import AdminPublishing
 from agent.daemon.admin_rollout_status import AdminRollouts
-from agent.daemon.admin_status_and_commands import AdminOperations, Parts
+from agent.daemon.admin_status_and_commands import AdminContext, AdminOperations
 from agent.daemon.admin_trust import AdminTrust
 from agent.daemon.admin_upgrade_status import AdminUpgrade
 from agent.daemon.alert_causes import Causes
@@ -87,7 +87,7 @@ from agent.drivers.keystore import SiteKeys
 from agent.drivers.landlock_version import landlock_abi
 from agent.drivers.mdns import Mdns
 from agent.drivers.mesh import MeshClient, MeshServer
-from agent.drivers.mesh_traffic import MeshTraffic, Traffic
+from agent.drivers.mesh_traffic import MeshTraffic, TrafficBytes
 from agent.drivers.recent_log import keep_recent
 from agent.drivers.store import Store
 from agent.drivers.systemd import Notifier
@@ -105,7 +105,7 @@ from agent.membership.events import Heard, PortRefused, SendFailed
 from agent.membership.settings import Settings as SwimSettings
 from agent.site.duplicate_identities import MARK_BYTES
 from agent.site.gateway_view import view_of
-from agent.site.restored_state import SiteSettings as StoredSettings
+from agent.site.restored_state import SiteCapabilities as StoredSettings
 from agent.site.site import Site
 from agent.site.site_events_and_effects import Discovered, LeaveRequested, StopAnnounced, WallClock
 from agent.wire.membership_records import Endpoint
@@ -330,7 +330,7 @@ class _Daemon:
             CertificateUsers(mesh, server, joining, driver.feed, inference.certificate_renewed),
         )
         mdns = self._discover(keys, endpoint, site, driver, await token_seeds(store), joining, mesh)
-        parts = Parts(
+        parts = AdminContext(
             site=site, driver=driver, effect_runner=effect_runner, store=store, blobs=blobs,
             inference=inference, trainers=trainers, trust=trust, joining=joining,
             renewing=renewing, admin_trust=AdminTrust(trust, driver, effect_runner, mesh, issuing),
@@ -344,7 +344,7 @@ class _Daemon:
         await self._serve_operators(parts, binds, questions)
 
     async def _serve_operators(
-        self, parts: Parts, binds: tuple[str, ...], questions: SiteQuestions
+        self, parts: AdminContext, binds: tuple[str, ...], questions: SiteQuestions
     ) -> None:
         """Open the admin API, start what runs in the background, and become ready."""
         settings, site, driver = self._settings, parts.site, parts.driver
@@ -435,7 +435,7 @@ class _Daemon:
 
     async def _traffic(self, gossip: GossipSocket, store: Store) -> MonthlyTraffic:
         ports = frozenset((self._settings.listen.mesh_port, self._settings.listen.data_port))
-        found = MeshTraffic(ports, lambda: Traffic(gossip.sent_bytes, gossip.received_bytes))
+        found = MeshTraffic(ports, lambda: TrafficBytes(gossip.sent_bytes, gossip.received_bytes))
         return await MonthlyTraffic.open(store, self._close_later(found, "close").read)
 
     def _gossip(

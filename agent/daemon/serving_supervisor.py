@@ -9,9 +9,9 @@ from types import MappingProxyType
 from typing import Protocol, assert_never
 
 from agent.audit.hash_chain import Decision, Head
-from agent.audit.refusals import Refusal, decision_about
+from agent.audit.refusals import RefusedRequests, decision_about
 from agent.audit.write_ahead_journal_format import decision_of
-from agent.catalog.rollout_gates import Counts
+from agent.catalog.rollout_gates import RequestCounts
 from agent.daemon.child_process import Callbacks, ChildProcess
 from agent.daemon.dedicated_model_workers import CodePlan, CodeWorkers
 from agent.daemon.idempotency_key_store import IdempotencyKeys
@@ -127,7 +127,7 @@ class GatewayProcess:
             [*gateway_arguments, *(f"--{name}-fd={one.fileno()}" for name, one in kept.items())],
             Callbacks(
                 self._gateway_started, self._from_gateway, self._gateway_gone,
-                gateway_control_messages.TO_GATEWAY.pack(worker_messages.Ping()),
+                gateway_control_messages.TO_GATEWAY.pack(worker_messages.LivenessCheck()),
             ),
             descriptors=[one.fileno() for one in kept.values()],
         )  # fmt: skip
@@ -183,7 +183,7 @@ class GatewayProcess:
                 )  # fmt: skip
                 self._audit_log.note(outcome, int(wall_s() * 1000))
             case gateway_control_messages.AuditRefusal():
-                refusal = Refusal(message.subject, message.who, message.why, message.count)
+                refusal = RefusedRequests(message.subject, message.who, message.why, message.count)
                 decision = decision_about(refusal, message.site)
                 self._audit_log.note(decision, int(wall_s() * 1000))
             case gateway_control_messages.ClaimKey():
@@ -394,5 +394,5 @@ def _close_all(descriptors: Sequence[int]) -> None:
         os.close(descriptor)
 
 
-def _counts(one: gateway_control_messages.Counted) -> Counts:
-    return Counts(one.requests, one.errors, one.times, one.invalid)
+def _counts(one: gateway_control_messages.Counted) -> RequestCounts:
+    return RequestCounts(one.requests, one.errors, one.times, one.invalid)

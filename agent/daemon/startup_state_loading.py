@@ -35,7 +35,7 @@ from agent.site.restored_state import COORDINATE_KEY, VOTING_BARRED_KEY, StoredS
 from agent.site.upgrade import MEMORY_KEY as UPGRADE_KEY
 from agent.wire.catalog_documents import RANGES_MAX, Document, Key, Stamp
 from agent.wire.membership_records import Gate, Passport, Signed, Stage
-from agent.wire.mesh_calls import Cut, Introduction
+from agent.wire.mesh_calls import Introduction, UpdateParts
 from agent.wire.messagepack_codec import unpack
 
 Row = dict[str, Any]
@@ -264,11 +264,11 @@ def _update(row: Row, blobs: BlobStore) -> Update:
 
 
 def _parts(digest: Digest, blobs: BlobStore) -> tuple[Digest, ...]:
-    """The parts that an update consists of, if it is divided; its blob then holds a ``Cut`` and not parameters."""
+    """The parts that an update consists of, if it is divided; its blob then holds a ``UpdateParts`` and not parameters."""
     try:
         if blobs.size(digest) > CUT_BYTES_MAX:
             return ()
-        return unpack(Cut, _read(digest, blobs)).parts
+        return unpack(UpdateParts, _read(digest, blobs)).parts
     except AtollError:
         return ()
 

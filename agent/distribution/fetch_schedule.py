@@ -130,7 +130,7 @@ class Complete:
 
 
 @dataclass(frozen=True, slots=True)
-class Failed:
+class FetchFailed:
     """The fetch failed; ``reason`` lists each source's failure."""
 
     reason: str
@@ -139,7 +139,7 @@ class Failed:
 FetchEvent = (
     SourceAdded | AvailabilityReceived | AvailabilityFailed | ChunkArrived | ChunkFailed | Woke
 )
-FetchEffect = RequestAvailability | RequestChunk | Drop | Complete | Failed
+FetchEffect = RequestAvailability | RequestChunk | Drop | Complete | FetchFailed
 
 
 @dataclass(slots=True)
@@ -169,7 +169,7 @@ class _Source:
 
 
 class Fetch:
-    """The fetch of one blob. After ``Complete`` or ``Failed``, ``is_over`` is True and events are ignored."""
+    """The fetch of one blob. After ``Complete`` or ``FetchFailed``, ``is_over`` is True and events are ignored."""
 
     def __init__(
         self,
@@ -338,7 +338,7 @@ class Fetch:
         usable = [source for source in self._sources.values() if not source.dropped]
         if now >= self._arrived_at + self._stall_s or (self._sources and not usable):
             self.is_over = True
-            return [Failed(self._why())]
+            return [FetchFailed(self._why())]
         effects: list[FetchEffect] = []
         # Partial sources first, to spare those with the complete blob; among equals the least busy.
         for source in sorted(usable, key=lambda one: (one.is_whole, len(one.in_flight))):

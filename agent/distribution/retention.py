@@ -7,7 +7,7 @@ wanted here, stays as a copy for others until the quota is used up; then it is d
 it.
 
 The order of steps ensures that two sites never rely on each other's copy: a site first reports to others that
-it no longer holds the blob (``Withdraw``), and only then asks who holds it. Consider the last site that
+it no longer holds the blob (``WithdrawBlob``), and only then asks who holds it. Consider the last site that
 withdrew: the sites that confirmed it still held the blob after that, so they have not withdrawn. So two copies
 remain, whatever the order of messages, failures and clocks (``tests/properties/test_retention_copies.py``).
 
@@ -109,7 +109,7 @@ class Remove:
 
 
 @dataclass(frozen=True, slots=True)
-class Withdraw:
+class WithdrawBlob:
     """Report to others that the blob is not here, ask who holds it, and report ``HoldersAsked``."""
 
     digest: Digest
@@ -125,7 +125,7 @@ class KeepBlob:
 RetentionEvent = (
     BlobsListed | StorageFull | Collect | BlobRequested | HoldersAsked | HolderAnswered | Woke
 )
-RetentionEffect = ListBlobs | Remove | Withdraw | KeepBlob
+RetentionEffect = ListBlobs | Remove | WithdrawBlob | KeepBlob
 
 
 @dataclass(slots=True)
@@ -238,7 +238,7 @@ class Retention:
         _, digest = min(candidates)
         self._withdrawal = _Withdrawal(digest)
         self._retry_at[digest] = now + REST_S
-        return [Withdraw(digest)]
+        return [WithdrawBlob(digest)]
 
     def _holders_asked(self, event: HoldersAsked, now: float) -> list[RetentionEffect]:
         withdrawal = self._withdrawal

@@ -70,14 +70,14 @@ SwitchEvent = Started | Unpacked | BackOrdered | Observed
 
 # --- effects -------------------------------------------------------------------------------------
 @dataclass(frozen=True, slots=True)
-class Store:
+class StoreJournal:
     """Put the journal on disk."""
 
     journal: Journal
 
 
 @dataclass(frozen=True, slots=True)
-class Link:
+class SetSymlink:
     """Let ``name`` point to the folder of ``version``; if that is empty, to whatever ``current`` points to."""
 
     name: Literal["current", "proven"]
@@ -96,7 +96,7 @@ class KeepOnly:
     versions: tuple[str, ...]
 
 
-SwitchEffect = Store | Link | Restart | KeepOnly
+SwitchEffect = StoreJournal | SetSymlink | Restart | KeepOnly
 
 
 def may_give_up(journal: Journal, wall_s: float) -> bool:
@@ -134,7 +134,7 @@ class VersionSwitch:
                     signed_ms=event.signed_ms, observe_s=int(event.observe_s),
                     removed=self.journal.removed, further_removed=self.journal.further_removed,
                 )  # fmt: skip
-                return [Store(self.journal), *self._switch(now)]
+                return [StoreJournal(self.journal), *self._switch(now)]
             case BackOrdered():
                 assert self.journal.is_settled, "one change at a time"
                 self.journal = replace(
@@ -165,25 +165,25 @@ class VersionSwitch:
                 return self._return()
             case _:
                 self._observed_at = now + self.journal.observe_s
-                return [Link("proven", "")]
+                return [SetSymlink("proven", "")]
 
     def _switch(self, now: float) -> Sequence[SwitchEffect]:
         return [
-            Link("proven", self.journal.former), Link("current", self.journal.version), Restart(),
+            SetSymlink("proven", self.journal.former), SetSymlink("current", self.journal.version), Restart(),
             self._wait(now),
         ]  # fmt: skip
 
-    def _wait(self, now: float) -> Store:
+    def _wait(self, now: float) -> StoreJournal:
         self._give_up_at = now + self._healthy_s_max
         self.journal = replace(self.journal, phase=Phase.TRYING, starts=self.journal.starts + 1)
-        return Store(self.journal)
+        return StoreJournal(self.journal)
 
     def _judge(self, seen: Observed, now: float) -> Sequence[SwitchEffect]:
         if not seen.why:
             self.journal = replace(self.journal, phase=Phase.KEPT, kept_s=seen.wall_s)
             self._observed_at, self._crashes = now + self.journal.observe_s, seen.crashes
             kept = (self.journal.version, self.journal.former)
-            return [Store(self.journal), Link("proven", ""), KeepOnly(kept)]
+            return [StoreJournal(self.journal), SetSymlink("proven", ""), KeepOnly(kept)]
         if seen.crashes >= CRASHES_MAX:
             return self._go_back(f"it crashed {seen.crashes} times: {seen.why}")
         if now >= self._give_up_at:
@@ -207,11 +207,11 @@ class VersionSwitch:
         self.journal = replace(
             self.journal, phase=Phase.RETURNING, reason=reason[:REASON_CHARS_MAX]
         )
-        return [Store(self.journal), *self._return()]
+        return [StoreJournal(self.journal), *self._return()]
 
     def _return(self) -> Sequence[SwitchEffect]:
         self._give_up_at = NEVER
         self.journal = replace(self.journal, phase=Phase.RETURNED)
         return [
-            Link("current", self.journal.former), Restart(), Store(self.journal), Link("proven", ""),
+            SetSymlink("current", self.journal.former), Restart(), StoreJournal(self.journal), SetSymlink("proven", ""),
         ]  # fmt: skip

@@ -15,10 +15,10 @@ from agent.distribution.fetch_schedule import (
     ChunkFailed,
     Complete,
     Drop,
-    Failed,
     Fetch,
     FetchEffect,
     FetchEvent,
+    FetchFailed,
     RequestAvailability,
     RequestChunk,
     SourceAdded,
@@ -237,7 +237,7 @@ class BlobFetch:
                         task.cancel()
             case Complete():
                 return True
-            case Failed():
+            case FetchFailed():
                 raise Unreachable(
                     f"blob {short(self._digest)} could not be fetched", why=effect.reason
                 )

@@ -23,11 +23,11 @@ from agent.training.trainer_messages import (
     TO_FORK_SERVER,
     TO_TRAINER,
     AttemptFailed,
-    Fork,
-    Forked,
+    ForkReply,
+    ForkRequest,
     Rank,
-    Reap,
-    Reaped,
+    ReapReply,
+    ReapRequest,
 )
 
 ValueT = TypeVar("ValueT")
@@ -48,7 +48,7 @@ KILLED = -int(signal.SIGKILL)
 class ForkedChild:
     """A worker that the fork server has started."""
 
-    def __init__(self, pid: int, fork_server: WorkerProcess, owner: "ForkServer") -> None:
+    def __init__(self, pid: int, fork_server: WorkerProcess, owner: "ForkServerClient") -> None:
         """``pid`` was not reaped yet, so the pidfd refers to this child."""
         self.pid = pid
         self._fork_server, self._owner = fork_server, owner
@@ -107,7 +107,7 @@ class ForkedChild:
 
     async def _ask_status(self) -> int | None:
         """Ask for its exit status; None: still running. If the fork server has ended, the child was killed with it."""
-        asking = self._owner.spawn(self._owner.ask(self._fork_server, Reap(self.pid)))
+        asking = self._owner.spawn(self._owner.ask(self._fork_server, ReapRequest(self.pid)))
         try:
             reply = await asyncio.shield(asking)
         except AttemptFailed:
@@ -115,7 +115,7 @@ class ForkedChild:
         return reply.status
 
 
-class ForkServer:
+class ForkServerClient:
     """Starts the fork server on demand and stops it some time after the last worker."""
 
     def __init__(
@@ -167,7 +167,7 @@ class ForkServer:
             memory_bytes: limit of its private memory.
             file_bytes: limit of each file that it writes; 0: as large as parameters may be.
             threads: of its numerical libraries; 0: as every worker.
-            uses_optimizers: see ``Fork``.
+            uses_optimizers: see ``ForkRequest``.
             rank: its place among those that train together.
             packages: folder with packages that the job's code brings.
 
@@ -175,7 +175,7 @@ class ForkServer:
             AttemptFailed: it did not start; the text says why.
         """
         began = time.monotonic()
-        request = Fork(
+        request = ForkRequest(
             kind, str(folder), str(dataset or ""), threads or self._threads, memory_bytes or 0,
             file_bytes, self._gpu if kind == "trainer" else -1, uses_optimizers, rank,
             str(packages or ""),
@@ -228,25 +228,27 @@ class ForkServer:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    async def ask(self, fork_server: WorkerProcess, request: Reap) -> Reaped:
+    async def ask(self, fork_server: WorkerProcess, request: ReapRequest) -> ReapReply:
         """Send a request; one at a time.
 
         Raises:
             AttemptFailed: the fork server has ended.
         """
         async with self._asking:
-            return await fork_server.ask(request, expect=Reaped, timeout_s=REAP_S_MAX)
+            return await fork_server.ask(request, expect=ReapReply, timeout_s=REAP_S_MAX)
 
     def _is_wanted(self) -> bool:
         return bool(self._forking or self._children)
 
-    async def _forked(self, request: Fork, log: Path) -> WorkerProcess:
+    async def _forked(self, request: ForkRequest, log: Path) -> WorkerProcess:
         async with self._asking:
             fork_server = await self._running()
             with channel_and_log(log) as (ours, theirs, errors):
                 log_start = errors.tell()
                 given = (theirs.fileno(), errors.fileno())
-                reply = await fork_server.ask(request, given, expect=Forked, timeout_s=FORK_S_MAX)
+                reply = await fork_server.ask(
+                    request, given, expect=ForkReply, timeout_s=FORK_S_MAX
+                )
             child = ForkedChild(reply.pid, fork_server, self)
             self._children.add(child)
         return WorkerProcess(request.kind, child, Channel(ours), log, TAGS[request.kind], log_start)

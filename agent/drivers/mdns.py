@@ -32,7 +32,7 @@ from zeroconf import (  # type: ignore[attr-defined]  # public, though missing i
 from zeroconf import Error as ZeroconfError
 from zeroconf.asyncio import AsyncServiceInfo, AsyncZeroconf
 
-from agent.drivers.mdns_packet_filter import Gate, Gated
+from agent.drivers.mdns_packet_filter import Gated, PacketFilter
 from agent.drivers.network_interfaces import Choice, choose_interfaces, read_interfaces
 from agent.drivers.virtual_interfaces import BRIDGES
 from agent.foundation.errors import Malformed
@@ -84,7 +84,7 @@ _Announcement = tuple[Choice, Endpoint, tuple[str, ...], int]
 
 
 @dataclass(slots=True)
-class Counts:
+class AnnouncementCounts:
     """Counts of announcements since the start, by result."""
 
     taken: int = 0
@@ -113,7 +113,12 @@ class _Listener(RecordUpdateListener):
     """Processes announcements as they arrive, without keeping them."""
 
     def __init__(
-        self, cluster: str, me: Advert | None, gate: Gate, counts: Counts, found: Found
+        self,
+        cluster: str,
+        me: Advert | None,
+        gate: PacketFilter,
+        counts: AnnouncementCounts,
+        found: Found,
     ) -> None:
         self._cluster, self._gate, self._counts, self._found = cluster, gate, counts, found
         self._own = set() if me is None else {f"{me.instance}.{SERVICE}", _server(me)}
@@ -250,7 +255,7 @@ class Mdns:
         self._changing = asyncio.Lock()
         self._on: list[str] = []
         self._excess = 0
-        self.gate, self.counts = Gate(), Counts()
+        self.gate, self.counts = PacketFilter(), AnnouncementCounts()
         me = Advert(self._cluster, site, 0, 1)
         self._listener = _Listener(self._cluster, me, self.gate, self.counts, found)
         self.choice = Choice((), ())
@@ -427,8 +432,8 @@ async def browse_once(
         if len(sightings) < RECORDS_MAX:
             sightings[sighting.endpoint, sighting.site] = None
 
-    gate = Gate()
-    listener = _Listener(cluster.hex()[:16], None, gate, Counts(), found)
+    gate = PacketFilter()
+    listener = _Listener(cluster.hex()[:16], None, gate, AnnouncementCounts(), found)
     on = multicast_addresses(choose_interfaces(read_interfaces(), interfaces, denied))
     try:
         zeroconf = AsyncZeroconf(interfaces=on, ip_version=_versions())

@@ -43,7 +43,7 @@ class Bucket:
 
 
 @dataclass(slots=True)
-class Gate:
+class PacketFilter:
     """The filter of all sockets of one library instance."""
 
     passed: int = 0
@@ -87,7 +87,7 @@ def _is_ours(data: bytes) -> bool:
 class Gated(asyncio.DatagramProtocol):
     """The library's protocol behind the filter."""
 
-    def __init__(self, inner: Any, gate: Gate) -> None:
+    def __init__(self, inner: Any, gate: PacketFilter) -> None:
         """``inner`` already has its transport."""
         self.inner, self._gate = inner, gate
 

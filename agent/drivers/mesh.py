@@ -32,7 +32,7 @@ from agent.drivers.relay_dialer import (
     relayed_url,
 )
 from agent.drivers.relay_server import TO_PATH, Port, RelayServer
-from agent.drivers.splice import HEARTBEAT_S, Link, SocketLink
+from agent.drivers.splice import HEARTBEAT_S, SocketLink, SplicedConnection
 from agent.drivers.tls_handshake_limits import HandshakeGate, MemberAddresses
 from agent.drivers.tls_pinning import PinnedContext, server_name
 from agent.drivers.unreachable_reason import NotConnected, cause_of, cause_of_refusal
@@ -391,7 +391,9 @@ class MeshClient:
         self.refusals.pop(where, None)
         return site, REPLIES.unpack(body, MESH_BODY_BYTES_MAX)
 
-    async def _through(self, relay: SiteId, endpoint: Endpoint, site: SiteId, port: Port) -> Link:
+    async def _through(
+        self, relay: SiteId, endpoint: Endpoint, site: SiteId, port: Port
+    ) -> SplicedConnection:
         """Open a connection to a port of ``site`` through ``relay``."""
         return SocketLink(
             await self.open_socket(relay, endpoint, TO_PATH.format(site=site.hex(), port=port))

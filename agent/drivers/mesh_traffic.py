@@ -30,25 +30,25 @@ _LOAD, _IF_EQUAL, _RETURN = 0x28, 0x15, 0x06
 """Instructions of a socket filter (linux/filter.h): load two bytes, jump if they are a number, end."""
 
 
-class Traffic(NamedTuple):
+class TrafficBytes(NamedTuple):
     """Bytes, with the headers of all packets."""
 
     sent: int
     received: int
 
 
-NOTHING = Traffic(0, 0)
+NOTHING = TrafficBytes(0, 0)
 
 
-def _total(parts: Iterable[Traffic]) -> Traffic:
+def _total(parts: Iterable[TrafficBytes]) -> TrafficBytes:
     sent, received = zip(*parts, strict=True)
-    return Traffic(sum(sent), sum(received))
+    return TrafficBytes(sum(sent), sum(received))
 
 
 class MeshTraffic:
     """Traffic with other sites since the start."""
 
-    def __init__(self, ports: frozenset[int], gossip: Callable[[], Traffic]) -> None:
+    def __init__(self, ports: frozenset[int], gossip: Callable[[], TrafficBytes]) -> None:
         """Connections from or to one of ``ports`` count; ``gossip`` returns what was sent and received by UDP."""
         self._ports, self._gossip = ports, gossip
         self._ended = self._latest = NOTHING
@@ -58,7 +58,7 @@ class MeshTraffic:
             self._events.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
             _attach_filter(self._events, ports)
 
-    def read(self) -> Traffic:
+    def read(self) -> TrafficBytes:
         """Everything until now; takes a fraction of a millisecond."""
         if self._events is None:
             return self._gossip()
@@ -69,7 +69,7 @@ class MeshTraffic:
         with contextlib.suppress(OSError):  # no descriptor is left
             found = _total([self._ended, self._gossip(), *self._counted(self._open())])
             # The kernel reports a closed connection a moment late, so never let the totals fall.
-            self._latest = Traffic(*map(max, found, self._latest))
+            self._latest = TrafficBytes(*map(max, found, self._latest))
         return self._latest
 
     async def close(self) -> None:
@@ -95,7 +95,7 @@ class MeshTraffic:
                         if not is_done:
                             yield message
 
-    def _counted(self, messages: Iterator[bytes]) -> Iterator[Traffic]:
+    def _counted(self, messages: Iterator[bytes]) -> Iterator[TrafficBytes]:
         for message in messages:
             ports = struct.unpack_from("!HH", message, _HEADER.size + 4)
             here, there = message[_HEADER.size + 8 :][:16], message[_HEADER.size + 24 :][:16]
@@ -105,7 +105,7 @@ class MeshTraffic:
             if len(info) < _ACKED_AT + _COUNTS.size:
                 continue
             acked, received, packets_out, packets_in = _COUNTS.unpack_from(info, _ACKED_AT)
-            yield Traffic(
+            yield TrafficBytes(
                 acked + packets_out * TCP_HEADER_BYTES, received + packets_in * TCP_HEADER_BYTES
             )
 

@@ -169,7 +169,7 @@ def _matches(entry: str, interface: Interface) -> bool:
     return any(address.ip == ip for address in interface.addresses)
 
 
-class Watch:
+class InterfaceWatcher:
     """Calls back after a change of interfaces, addresses or routes. Uses no CPU while idle."""
 
     def __init__(self, changed: Callable[[], None]) -> None:

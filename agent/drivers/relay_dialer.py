@@ -16,7 +16,7 @@ import aiohttp
 from agent.drivers.clock import monotonic_s
 from agent.drivers.connection_pool import KnownConnections
 from agent.drivers.relay_server import Port, RelayServer
-from agent.drivers.splice import Link, StreamLink, splice
+from agent.drivers.splice import SplicedConnection, StreamLink, splice
 from agent.drivers.tls_pinning import server_name, site_of
 from agent.drivers.unreachable_reason import NotConnected
 from agent.foundation.errors import AtollError, Unreachable
@@ -37,7 +37,7 @@ CONNECT_SHARE: Final = 0.5
 """Share of a call's time-out for the direct connection."""
 
 T = TypeVar("T")
-OpenAt = Callable[[SiteId, Endpoint, SiteId, Port], Awaitable[Link]]
+OpenAt = Callable[[SiteId, Endpoint, SiteId, Port], Awaitable[SplicedConnection]]
 
 
 class RelayContext(Protocol):
@@ -95,7 +95,7 @@ class RelayClient:
         """Try the direct connection again, after the site's address has changed."""
         self._cut.pop(site, None)
 
-    async def open(self, site: SiteId, port: Port) -> Link:
+    async def open(self, site: SiteId, port: Port) -> SplicedConnection:
         """Open a connection to a port of ``site`` through the first relay that succeeds.
 
         Raises:
@@ -112,10 +112,10 @@ class RelayClient:
         raise Unreachable(f"no other site reaches {short(site)} either")
 
 
-async def _first(opening: Sequence[Awaitable[Link]]) -> Link | None:
+async def _first(opening: Sequence[Awaitable[SplicedConnection]]) -> SplicedConnection | None:
     """Return the first connection and cancel the others."""
     tasks = {asyncio.ensure_future(one) for one in opening}
-    found: list[Link] = []
+    found: list[SplicedConnection] = []
     try:
         while tasks and not found:
             done, tasks = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -134,7 +134,9 @@ async def _first(opening: Sequence[Awaitable[Link]]) -> Link | None:
 class RelayedPool(KnownConnections, aiohttp.BaseConnector):
     """aiohttp's pool for relayed connections; the URL contains the member and its port."""
 
-    def __init__(self, open_: Callable[[SiteId, Port], Awaitable[Link]], **options: Any) -> None:
+    def __init__(
+        self, open_: Callable[[SiteId, Port], Awaitable[SplicedConnection]], **options: Any
+    ) -> None:
         """``options``: for ``aiohttp.BaseConnector``."""
         super().__init__(**options)
         self._open_link = open_

@@ -14,7 +14,7 @@ from typing import Final, Literal, get_args
 
 from aiohttp import web
 
-from agent.drivers.splice import HEARTBEAT_S, Link, SocketLink, StreamLink, splice
+from agent.drivers.splice import HEARTBEAT_S, SocketLink, SplicedConnection, StreamLink, splice
 from agent.foundation.errors import Malformed, Refused, Unreachable
 from agent.foundation.ids import ID_BYTES, SiteId, short
 from agent.identity.certificates import Identity
@@ -73,7 +73,7 @@ class RelayServer:
             web.get(COME_PATH, for_members(self._come)),
         ]
 
-    async def open(self, site: SiteId, port: Port) -> Link:
+    async def open(self, site: SiteId, port: Port) -> SplicedConnection:
         """Open a connection to a port of a member.
 
         Raises:
@@ -91,7 +91,9 @@ class RelayServer:
         except OSError as error:  # a TimeoutError is one
             raise Unreachable(f"{short(site)} cannot be reached", why=str(error)) from None
 
-    async def _call(self, site: SiteId, waiting: web.WebSocketResponse, port: Port) -> Link:
+    async def _call(
+        self, site: SiteId, waiting: web.WebSocketResponse, port: Port
+    ) -> SplicedConnection:
         """Ask a waiting member to connect its own ``port`` to this site."""
         number = next(self._numbers)
         link: asyncio.Future[SocketLink] = asyncio.get_running_loop().create_future()

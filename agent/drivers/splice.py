@@ -16,7 +16,7 @@ HEARTBEAT_S: Final = 10.0
 """Interval of WebSocket pings; a lost peer is detected within 15 s."""
 
 
-class Link(Protocol):
+class SplicedConnection(Protocol):
     """A connection."""
 
     async def receive(self) -> bytes:
@@ -40,16 +40,16 @@ class StreamLink:
         self._reader, self._writer = reader, writer
 
     async def receive(self) -> bytes:
-        """See ``Link``."""
+        """See ``SplicedConnection``."""
         return await self._reader.read(PIECE_BYTES)
 
     async def send(self, data: bytes) -> None:
-        """See ``Link``."""
+        """See ``SplicedConnection``."""
         self._writer.write(data)
         await self._writer.drain()
 
     async def close(self) -> None:
-        """See ``Link``."""
+        """See ``SplicedConnection``."""
         self._writer.close()
 
 
@@ -62,24 +62,24 @@ class SocketLink:
         self.is_closed = asyncio.Event()
 
     async def receive(self) -> bytes:
-        """See ``Link``."""
+        """See ``SplicedConnection``."""
         message = await self._socket.receive()
         return message.data if message.type is aiohttp.WSMsgType.BINARY else b""
 
     async def send(self, data: bytes) -> None:
-        """See ``Link``."""
+        """See ``SplicedConnection``."""
         await self._socket.send_bytes(data)
 
     async def close(self) -> None:
-        """See ``Link``."""
+        """See ``SplicedConnection``."""
         self.is_closed.set()
         await self._socket.close()
 
 
-async def splice(one: Link, other: Link) -> None:
+async def splice(one: SplicedConnection, other: SplicedConnection) -> None:
     """Copy in both directions until one connection ends; then close both."""
 
-    async def copy(source: Link, target: Link) -> None:
+    async def copy(source: SplicedConnection, target: SplicedConnection) -> None:
         with contextlib.suppress(OSError, aiohttp.ClientError, RuntimeError):  # it has ended
             while data := await source.receive():
                 await target.send(data)

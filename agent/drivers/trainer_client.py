@@ -37,16 +37,16 @@ from agent.training.code_report_filter import (
 )
 from agent.training.parameter_header import HEADER_BYTES_MAX, LENGTH_BYTES, header_of_update
 from agent.training.trainer_messages import (
-    Attempted,
     AttemptFailed,
-    Load,
-    Loaded,
+    LoadReply,
+    LoadRequest,
     LocalData,
     Metrics,
     OutOfMemory,
-    Prepare,
-    Prepared,
-    Underway,
+    PrepareReply,
+    PrepareRequest,
+    TrainProgress,
+    TrainReply,
 )
 from agent.wire.catalog_documents import Job
 
@@ -151,7 +151,7 @@ class JobTrainer:
         self._job = None
         if self.code is None:
             await self._read_data(job, ())
-            await self.ask(Load(), expect=Loaded, timeout_s=PREPARE_S_MAX)
+            await self.ask(LoadRequest(), expect=LoadReply, timeout_s=PREPARE_S_MAX)
         else:
             for one in self.workers:
                 check_confined(one.sandbox)
@@ -159,12 +159,12 @@ class JobTrainer:
                 files = (self.code.files.code, self.code.files.base)
                 given = [opening.enter_context(opened(one)) for one in files if one is not None]
                 await self._read_data(job, given)
-            await self.ask(Load(), expect=Loaded, timeout_s=self.code.limits.request_s)
+            await self.ask(LoadRequest(), expect=LoadReply, timeout_s=self.code.limits.request_s)
         self._job = job
 
     async def _read_data(self, job: Job, code: Sequence[int]) -> None:
-        request = Prepare(job, self.data)
-        reply = await self._ask_all(request, code, expect=Prepared, timeout_s=PREPARE_S_MAX)
+        request = PrepareRequest(job, self.data)
+        reply = await self._ask_all(request, code, expect=PrepareReply, timeout_s=PREPARE_S_MAX)
         self.samples, self.holdout = reply.samples, reply.holdout
 
     async def ask(
@@ -174,7 +174,7 @@ class JobTrainer:
         *,
         expect: type[ReplyT],
         timeout_s: float,
-        advanced: Callable[[Underway], object] = lambda _: None,
+        advanced: Callable[[TrainProgress], object] = lambda _: None,
     ) -> ReplyT:
         """As ``WorkerProcess.ask``; own code also has the site's limits instead of ``timeout_s``.
 
@@ -188,14 +188,14 @@ class JobTrainer:
             )
         knows_its_progress = False
 
-        def report(said: Underway) -> None:
+        def report(said: TrainProgress) -> None:
             nonlocal knows_its_progress
             knows_its_progress = True  # the default loop does
-            advanced(Underway(said.done, self.samples))
+            advanced(TrainProgress(said.done, self.samples))
 
         def report_estimate(share: float) -> None:
             if not knows_its_progress:
-                advanced(Underway(share, self.samples, is_guess=not self._training_cpu_s))
+                advanced(TrainProgress(share, self.samples, is_guess=not self._training_cpu_s))
 
         pids = [one.pid for one in self.workers]
         watch = CodeWatch(pids, self._folder, code.limits, code.threads, self._training_cpu_s)
@@ -229,7 +229,7 @@ class JobTrainer:
             for task in (asking, watching):
                 task.cancel()
             await asyncio.gather(asking, watching, return_exceptions=True)
-        if isinstance(reply, Attempted):
+        if isinstance(reply, TrainReply):
             self._training_cpu_s = watch.cpu_s
         return reply
 
@@ -258,7 +258,7 @@ class JobTrainer:
         *,
         expect: type[ReplyT],
         timeout_s: float,
-        advanced: Callable[[Underway], object] = lambda _: None,
+        advanced: Callable[[TrainProgress], object] = lambda _: None,
     ) -> ReplyT:
         """Ask all processes; return the first one's reply. If one fails, all are ended, because others may wait for it."""
 

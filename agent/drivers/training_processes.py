@@ -22,7 +22,7 @@ from pathlib import Path
 
 from agent.drivers.code_resource_monitor import LIMITS, CodeLimits
 from agent.drivers.files_passed_to_workers import created, opened
-from agent.drivers.fork_server_client import ForkServer
+from agent.drivers.fork_server_client import ForkServerClient
 from agent.drivers.job_logs import JobLogs
 from agent.drivers.trainer_client import PREPARE_S_MAX, JobFiles, JobTrainer, OwnCode, read_code
 from agent.drivers.trainer_oom_restart_limit import TrainerMemoryLimits
@@ -32,28 +32,28 @@ from agent.foundation.errors import Malformed
 from agent.foundation.valid_name_patterns import JOB_ID
 from agent.training.trainer_messages import (
     SILENCE_S_MIN,
-    Attempted,
     AttemptFailed,
     Averaged,
-    Begin,
-    Evaluate,
-    Evaluated,
-    Export,
-    Finish,
+    BeginMean,
+    EvaluateReply,
+    EvaluateRequest,
+    ExportRequest,
+    FinishMean,
     FinishRange,
-    Include,
     Included,
-    Initialise,
-    Join,
+    IncludeRange,
+    IncludeUpdate,
+    InitialiseRequest,
+    JoinRanges,
     LocalData,
     Metrics,
-    Outer,
+    OuterOptimizerSettings,
     OutOfMemory,
-    Part,
     Rank,
-    Train,
     TrainingTooLong,
-    Underway,
+    TrainProgress,
+    TrainReply,
+    TrainRequest,
     UpdatesRejected,
     Written,
 )
@@ -78,7 +78,7 @@ FILE_BYTES_MAX = 9 << 30
 
 
 @dataclass(frozen=True, slots=True)
-class Trained:
+class TrainingResult:
     """The result of local training."""
 
     update: Path
@@ -165,7 +165,7 @@ class Trainers:
         self._memory_bytes = memory_bytes
         self.memory = TrainerMemoryLimits(memory_bytes)
         self.logs = JobLogs(self._jobs_dir)
-        self._fork_server = ForkServer(
+        self._fork_server = ForkServerClient(
             folder=self._jobs_dir / "fork-server",
             python=python,
             threads=threads,
@@ -201,9 +201,9 @@ class Trainers:
         base: Path,
         site_seed: int,
         carried: Path | None = None,
-        advanced: Callable[[Underway], object] = lambda _: None,
+        advanced: Callable[[TrainProgress], object] = lambda _: None,
         code: JobFiles | None = None,
-    ) -> Trained:
+    ) -> TrainingResult:
         """Train from ``base`` for one round, as long as it makes progress or the job's ``round_s_max`` allows.
 
         A trainer without progress for the job's ``round_timeout_s``, and at least a minute, is ended. Own code has
@@ -219,18 +219,20 @@ class Trainers:
             self._clean(job, round)
             room_bytes = await asyncio.to_thread(trainer.room_bytes)
             start = " ".join(one.name for one in (base, carried) if one)
-            request = Train(round, site_seed, f"update-{round}.safetensors", start, room_bytes)
+            request = TrainRequest(
+                round, site_seed, f"update-{round}.safetensors", start, room_bytes
+            )
             with contextlib.ExitStack() as files:
                 given = [files.enter_context(opened(one)) for one in (base, carried) if one]
                 async with _time_for_round(job):
                     reply = await trainer.ask(
-                        request, given, expect=Attempted,
+                        request, given, expect=TrainReply,
                         timeout_s=max(job.round_timeout_s, SILENCE_S_MIN), advanced=advanced,
                     )  # fmt: skip
             update = self._result(job, request.file)
             await trainer.check_update(update, base, has_controls=job.correction != "none")
             metrics = (*trainer.checked(reply.metrics), ("train_s", reply.train_s))
-        return Trained(update, trainer.samples, metrics)
+        return TrainingResult(update, trainer.samples, metrics)
 
     async def evaluate(
         self, job: Job, data: LocalData, parameters: Path, code: JobFiles | None = None
@@ -243,7 +245,10 @@ class Trainers:
         async with self._held(job, data, code) as trainer:
             with opened(parameters) as descriptor:
                 reply = await trainer.ask(
-                    Evaluate(), [descriptor], expect=Evaluated, timeout_s=job.round_timeout_s
+                    EvaluateRequest(),
+                    [descriptor],
+                    expect=EvaluateReply,
+                    timeout_s=job.round_timeout_s,
                 )
             return trainer.checked(reply.metrics)
 
@@ -262,7 +267,7 @@ class Trainers:
         """
         holder = self._alone(job, None, code) if data is None else self._held(job, data, code)
         async with holder as trainer:
-            request = Initialise("initial.safetensors")
+            request = InitialiseRequest("initial.safetensors")
             await trainer.ask(request, expect=Written, timeout_s=PREPARE_S_MAX)
         return self._result(job, request.file)
 
@@ -280,7 +285,7 @@ class Trainers:
         Raises:
             AttemptFailed: they belong to another model, or the outputs differ.
         """
-        request = Export("model.onnx")
+        request = ExportRequest("model.onnx")
         async with self._alone(job, data if code else None, code) as trainer:
             with opened(parameters) as descriptor:
                 try:
@@ -323,7 +328,7 @@ class Trainers:
             order = sorted(range(len(updates)), key=lambda index: updates[index].update.name)
             included = await _included(worker, updates, order)
             with self._results(job, name, carried) as results:
-                await _finished(worker, Finish(_outer(job)), results, included)
+                await _finished(worker, FinishMean(_outer(job)), results, included)
             return self._aggregated(job, name)
 
     async def aggregate_range(
@@ -370,9 +375,9 @@ class Trainers:
         async with self._begun(job, base) as worker:
             for path in ranges:
                 with opened(path) as one:
-                    await worker.ask(Part(), [one], expect=Included, timeout_s=STEP_S_MAX)
+                    await worker.ask(IncludeRange(), [one], expect=Included, timeout_s=STEP_S_MAX)
             with self._results(job, name, carried) as results:
-                await _finished(worker, Join(_outer(job)), results, [])
+                await _finished(worker, JoinRanges(_outer(job)), results, [])
             return self._aggregated(job, name)
 
     def _name(self, round_: int) -> str:
@@ -390,7 +395,7 @@ class Trainers:
             worker = await self._averager()
             with contextlib.ExitStack() as files:
                 like = [] if base is None else [files.enter_context(opened(base))]
-                begin = Begin(job.is_float_mean, *part, job.correction != "none")
+                begin = BeginMean(job.is_float_mean, *part, job.correction != "none")
                 await worker.ask(begin, like, expect=Included, timeout_s=STEP_S_MAX)
             yield worker
 
@@ -661,10 +666,12 @@ async def _time_for_round(job: Job) -> AsyncIterator[None]:
         ) from None  # fmt: skip
 
 
-def _outer(job: Job) -> Outer | None:
+def _outer(job: Job) -> OuterOptimizerSettings | None:
     if job.outer == "none":
         return None
-    return Outer(job.outer, job.outer_rate, job.outer_momentum, job.outer_second, job.outer_floor)
+    return OuterOptimizerSettings(
+        job.outer, job.outer_rate, job.outer_momentum, job.outer_second, job.outer_floor
+    )
 
 
 async def _started_together(
@@ -715,7 +722,9 @@ async def _included(
         try:
             with contextlib.ExitStack() as files:
                 given = [files.enter_context(opened(path)) for path in _files(one)]
-                await worker.ask(Include(one.weight), given, expect=Included, timeout_s=STEP_S_MAX)
+                await worker.ask(
+                    IncludeUpdate(one.weight), given, expect=Included, timeout_s=STEP_S_MAX
+                )
         except AttemptFailed as error:
             if not worker.is_alive and not worker.ended_by_itself:
                 raise
@@ -744,7 +753,7 @@ def _invalid_weights(updates: Sequence[WeightedUpdate]) -> list[tuple[int, str]]
 
 async def _finished(
     worker: WorkerProcess,
-    request: Finish | FinishRange | Join,
+    request: FinishMean | FinishRange | JoinRanges,
     results: Sequence[int],
     included: Sequence[int],
 ) -> None:

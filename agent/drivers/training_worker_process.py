@@ -25,10 +25,10 @@ from agent.foundation.hang_criteria import Liveness
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.trainer_messages import (
     AttemptFailed,
-    Failed,
     OutOfMemory,
+    RequestFailed,
     TrainerReady,
-    Underway,
+    TrainProgress,
 )
 from agent.wire.messagepack_codec import Tagged
 
@@ -214,7 +214,7 @@ class WorkerProcess:
         *,
         expect: type[ReplyT],
         timeout_s: float,
-        advanced: Callable[[Underway], object] = lambda _: None,
+        advanced: Callable[[TrainProgress], object] = lambda _: None,
     ) -> ReplyT:
         """Send a request and return the reply.
 
@@ -222,7 +222,7 @@ class WorkerProcess:
         cancelled, the process is ended.
 
         Raises:
-            AttemptFailed: the worker answered ``Failed`` and continues; or it died, timed out or sent a wrong
+            AttemptFailed: the worker answered ``RequestFailed`` and continues; or it died, timed out or sent a wrong
                 reply, and was ended.
         """
         try:
@@ -255,11 +255,11 @@ class WorkerProcess:
         self,
         expect: type[ReplyT],
         timeout_s: float,
-        advanced: Callable[[Underway], object] = lambda _: None,
+        advanced: Callable[[TrainProgress], object] = lambda _: None,
     ) -> ReplyT:
         began, reports = time.monotonic(), 0
         try:
-            while isinstance(reply := await self._receive(timeout_s), Underway):
+            while isinstance(reply := await self._receive(timeout_s), TrainProgress):
                 reports += 1
                 _check_rate(reports, time.monotonic() - began)
                 advanced(reply)
@@ -277,7 +277,7 @@ class WorkerProcess:
             raise
         if isinstance(reply, expect):
             return reply
-        if isinstance(reply, Failed):
+        if isinstance(reply, RequestFailed):
             if reply.is_memory:
                 raise OutOfMemory(reply.reason, summary=reply.summary, fault=reply.fault)
             raise AttemptFailed(

@@ -72,7 +72,7 @@ RosterOf = Callable[[bytes], CommitteeRoster | None]
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class KnownCommittee:
     """What a site knows of a register's committee."""
 
     roster: CommitteeRoster
@@ -84,11 +84,11 @@ class Known:
         return self.roster.parts(is_committed=self.is_committed)
 
 
-def pinned(committee: tuple[SiteId, ...]) -> Known:
+def pinned(committee: tuple[SiteId, ...]) -> KnownCommittee:
     """The committee at the start."""
     assert committee, "a register has a committee"
     assert len(set(committee)) == len(committee), "each member has one vote"
-    return Known(CommitteeRoster(0, committee, ()))
+    return KnownCommittee(CommitteeRoster(0, committee, ()))
 
 
 def replaced(roster: CommitteeRoster, gone: SiteId, by: SiteId) -> CommitteeRoster:
@@ -105,7 +105,7 @@ def released(roster: CommitteeRoster) -> CommitteeRoster:
 
 
 def newer_in(
-    value: bytes | None, known: Known, roster_of: RosterOf | None
+    value: bytes | None, known: KnownCommittee, roster_of: RosterOf | None
 ) -> CommitteeRoster | None:
     """The roster that ``value`` names, if it is newer than ``known``."""
     if value is None or roster_of is None:
@@ -115,7 +115,7 @@ def newer_in(
     return roster if is_newer else None
 
 
-def is_behind(value: bytes | None, known: Known, roster_of: RosterOf | None) -> bool:
+def is_behind(value: bytes | None, known: KnownCommittee, roster_of: RosterOf | None) -> bool:
     """Whether the present committee holds an older value than the one that put it in place."""
     if known.roster.generation == 0 or roster_of is None or len(known.parts) > 1:
         return False

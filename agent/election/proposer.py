@@ -25,7 +25,7 @@ from typing import Literal, Protocol, assert_never
 from agent.election.committee_reconfiguration import (
     FOLLOWED_MAX,
     CommitteeRoster,
-    Known,
+    KnownCommittee,
     RosterOf,
     Voters,
     is_behind,
@@ -92,7 +92,7 @@ class Decided:
 
 
 @dataclass(frozen=True, slots=True)
-class Declined:
+class ChangeDeclined:
     """The change refused a committed value; nothing was changed."""
 
     refusal: Refusal
@@ -113,7 +113,7 @@ class OutcomeUnknown:
 
 
 RegisterEvent = Replied | Woke
-Outcome = Decided | Declined | NoQuorum | OutcomeUnknown
+Outcome = Decided | ChangeDeclined | NoQuorum | OutcomeUnknown
 RegisterEffect = Ask | Outcome
 Phase = Literal["idle", "preparing", "accepting", "waiting", "ended"]
 
@@ -135,7 +135,7 @@ class Proposer:
         tries_max: int = TRIES_MAX,
         after: int = 0,
         is_retry: bool = False,
-        known: Known | None = None,
+        known: KnownCommittee | None = None,
         roster_of: RosterOf | None = None,
     ) -> None:
         """Get ready; nothing is sent before ``start``.
@@ -274,7 +274,7 @@ class Proposer:
             )
         if isinstance(changed, Refusal):
             if self._is_settled(newest.accepted):
-                return self._end(Declined(changed))
+                return self._end(ChangeDeclined(changed))
             if value is None:
                 # A minority may have accepted an earlier try, and there is no value to write above it.
                 return self._end(OutcomeUnknown("an earlier try may still take effect"))
@@ -301,7 +301,7 @@ class Proposer:
         """Start again with the committee that an accepted value names, and the one before it."""
         self._follows_left -= 1
         self._tries_left += 1
-        self._known = Known(roster, is_committed=False)
+        self._known = KnownCommittee(roster, is_committed=False)
         self._voters = Voters(self._known.parts, self._me)
         return self._prepare()
 
@@ -309,7 +309,7 @@ class Proposer:
         if not self._voters.have(self._accepts):
             return []
         if self._refusal is not None:
-            return self._end(Declined(self._refusal))
+            return self._end(ChangeDeclined(self._refusal))
         return self._end(Decided(self._value, self._ballot))
 
     def _next_try(self, reason: str) -> list[RegisterEffect]:

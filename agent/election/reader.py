@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from agent.election.committee_reconfiguration import (
     FOLLOWED_MAX,
     CommitteeRoster,
-    Known,
+    KnownCommittee,
     RosterOf,
     Voters,
     is_behind,
@@ -21,8 +21,8 @@ from agent.election.committee_reconfiguration import (
 )
 from agent.election.proposer import (
     Ask,
+    ChangeDeclined,
     Decided,
-    Declined,
     NoQuorum,
     OutcomeUnknown,
     Proposer,
@@ -56,7 +56,7 @@ class Reader:
         rng: Rng,
         now: float,
         timeout_s: float = 2.0,
-        known: Known | None = None,
+        known: KnownCommittee | None = None,
         roster_of: RosterOf | None = None,
     ) -> None:
         """Get ready; arguments as for ``Proposer``."""
@@ -110,7 +110,7 @@ class Reader:
         """Ask the sites that the newer value names, too; earlier replies still count."""
         self._follows_left -= 1
         asked = set(self._voters.everyone)
-        self._known = Known(roster, is_committed=False)
+        self._known = KnownCommittee(roster, is_committed=False)
         self._voters = Voters(self._known.parts, self._me)
         more = [site for site in self._voters.everyone if site not in asked]
         asks: list[RegisterEffect] = [Ask(site, Read(self._job)) for site in more]
@@ -160,7 +160,7 @@ class Reader:
         result: list[RegisterEffect] = []
         for effect in effects:
             match effect:
-                case Declined():
+                case ChangeDeclined():
                     result += self._end(Decided(None, None))
                 case OutcomeUnknown(reason):
                     result += self._end(NoQuorum(reason))  # a read changes nothing

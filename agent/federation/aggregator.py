@@ -53,7 +53,7 @@ from agent.federation.events import (
     Progressed,
     StoreBytes,
 )
-from agent.federation.history import History
+from agent.federation.history import RoundHistory
 from agent.federation.initialisation_failover import SuccessorSearch
 from agent.federation.job_failure_conditions import StalledRound, ends_at_s, over_because
 from agent.federation.job_register import Committed, Outcome, Register
@@ -120,7 +120,7 @@ _WORST_FIRST = ("withdrawn", "training", "offered", "invited", "fetched", "out")
 """States of participants; those that a person has to look at come first."""
 
 
-class Aggregation:
+class Aggregator:
     """One epoch as the aggregator."""
 
     def __init__(
@@ -132,7 +132,7 @@ class Aggregation:
         register: Register,
         blob_pins: BlobPins,
         adopt: Callable[[JobValue, float], None],
-        history: History,
+        history: RoundHistory,
         value: JobValue,
         range_worker: RangeWorker,
         evaluator: Evaluator,
@@ -484,12 +484,12 @@ class Aggregation:
         if event.round == self._value.round + 1:
             self._cohort.training_progress.told(self._me, event.samples, event.done, now)
 
-    def told(self) -> mesh_calls.Cohort:
+    def told(self) -> mesh_calls.CohortReport:
         """The participants of the open round, for operators at other sites; those with trouble come first."""
         entries = sorted(self.entries.values(), key=lambda one: _WORST_FIRST.index(one.state))
-        return mesh_calls.Cohort(
+        return mesh_calls.CohortReport(
             tuple(
-                mesh_calls.CohortMember(one.site, one.state, one.reason[:400], one.region)
+                mesh_calls.CohortReportEntry(one.site, one.state, one.reason[:400], one.region)
                 for one in entries[: mesh_calls.COHORT_TOLD_MAX]
             ),
             self.waiting_for[:400],

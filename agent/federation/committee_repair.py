@@ -13,7 +13,7 @@ survivors are asked for what they have accepted, and all must answer.
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from agent.election.committee_reconfiguration import CommitteeRoster, Known, Voters
+from agent.election.committee_reconfiguration import CommitteeRoster, KnownCommittee, Voters
 from agent.federation.effect_queue import JobContext, Outbox, sources
 from agent.federation.events import FetchBlob, Label
 from agent.federation.job_register import Committed, Outcome, Register
@@ -199,7 +199,7 @@ class CommitteeChange:
         self.trouble = ""
         # Label the blobs now: other sites may not fetch those of a value that was accepted here but never read.
         self._outbox.emit(*(Label(blob, self._job.residency) for blob in sorted(best.blobs)))
-        holders = Known(CommitteeRoster(0, members, ()))
+        holders = KnownCommittee(CommitteeRoster(0, members, ()))
         nowhere = frozenset(self._nowhere)
         change = recover(best, members, self._me, self._outbox.operation(), nowhere)
         self._have_kept(
@@ -264,7 +264,7 @@ class CommitteeChange:
 
     # --- the register ----------------------------------------------------------------------------
     def _change(
-        self, change: Change, now: float, holders: Known | None = None, after: int = 0,
+        self, change: Change, now: float, holders: KnownCommittee | None = None, after: int = 0,
         *, is_retry: bool = False,
     ) -> None:  # fmt: skip
         if self._is_over:

@@ -77,7 +77,7 @@ class RoundSummary:
 
 
 def stored_metrics(row: Mapping[str, Any]) -> dict[str, float]:
-    """The metrics in a row of ``counted``, as ``History.record`` stores it."""
+    """The metrics in a row of ``counted``, as ``RoundHistory.record`` stores it."""
     return {name: metric for name, metric in row.items() if name not in ROW_KEYS}
 
 
@@ -115,7 +115,7 @@ def tries_max(job: Job, *, is_region: bool) -> int | None:
     return TRIES_REGION_MAX if is_region else None
 
 
-class History:
+class RoundHistory:
     """Follows the chain of contributions back to the first round."""
 
     def __init__(

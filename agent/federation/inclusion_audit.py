@@ -29,7 +29,7 @@ Standing = Literal["counted", "not counted", "open"]
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class UpdateOutcome:
     """The outcome of one update of this site."""
 
     round: int
@@ -49,7 +49,7 @@ class Row:
 class UpdateAudit:
     """All updates of this site, and what is wrong with the rounds that should have counted them."""
 
-    rows: tuple[Row, ...]
+    rows: tuple[UpdateOutcome, ...]
     findings: tuple[str, ...]
     """Problems found; empty if every committed round matches its digest and follows from the one before."""
     rounds: int
@@ -178,15 +178,17 @@ def _named(name: Digest, data: bytes | None) -> Contributions | str:
         return f"what it counted cannot be read ({error.what})"
 
 
-def _row(update: Update, counted_in: int, chain: Mapping[int, Contributions], decided: int) -> Row:
+def _row(
+    update: Update, counted_in: int, chain: Mapping[int, Contributions], decided: int
+) -> UpdateOutcome:
     """``decided``: the last round whose updates can no longer be counted."""
     content = chain.get(counted_in or update.round)
     standing: Standing = "counted" if counted_in else "open"
     if not counted_in and update.round <= decided:
         standing = "not counted"
     if content is None or standing == "open":
-        return Row(update.round, update.digest, update.samples, standing, 0, 0, None, 0)
-    return Row(
+        return UpdateOutcome(update.round, update.digest, update.samples, standing, 0, 0, None, 0)
+    return UpdateOutcome(
         update.round, update.digest, update.samples, standing, len(content.entries), content.epoch,
         content.aggregator, counted_in,
     )  # fmt: skip

@@ -11,12 +11,12 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from agent.election.acceptor import Acceptor, PersistThenReply
-from agent.election.committee_reconfiguration import CommitteeRoster, Known, Voters, pinned
+from agent.election.committee_reconfiguration import CommitteeRoster, KnownCommittee, Voters, pinned
 from agent.election.lease import Lease
 from agent.election.proposer import (
     Ask,
+    ChangeDeclined,
     Decided,
-    Declined,
     NoQuorum,
     OutcomeUnknown,
     Proposer,
@@ -69,13 +69,13 @@ class Committed:
 
 
 @dataclass(frozen=True, slots=True)
-class Unknown:
+class NoMajority:
     """No majority answered; a change may or may not have happened."""
 
     reason: str
 
 
-Outcome = Committed | Unknown
+Outcome = Committed | NoMajority
 Then = Callable[[Outcome, float], None]
 
 
@@ -144,7 +144,7 @@ class Register:
         if roster is None or not roster.is_sound:
             return
         if roster.generation > self._known.roster.generation:
-            self._known = Known(roster)
+            self._known = KnownCommittee(roster)
 
     def read(self, now: float, then: Then) -> None:
         """Read the committed value; ``then`` takes the outcome."""
@@ -170,7 +170,7 @@ class Register:
         then: Then,
         *,
         is_retry: bool = False,
-        recovered: Known | None = None,
+        recovered: KnownCommittee | None = None,
         after: int = 0,
     ) -> None:
         """Apply ``change`` to the committed value.
@@ -185,7 +185,7 @@ class Register:
             after: highest ballot number seen elsewhere.
         """
         if self._mute:
-            then(Unknown(self._mute), now)
+            then(NoMajority(self._mute), now)
             return
         proposer = Proposer(
             job=self._job.id, committee=self._job.committee, me=self._me,
@@ -283,7 +283,7 @@ class Register:
 
     def _open(self, machine: Proposer | Reader, then: Then, now: float) -> None:
         if len(self._conversations) >= CONVERSATIONS_MAX:
-            then(Unknown("too many conversations under way"), now)
+            then(NoMajority("too many conversations under way"), now)
             return
         number = self._outbox.number()
         self._conversations[number] = (machine, then, now)
@@ -306,10 +306,10 @@ class Register:
                     if conversation is not None and isinstance(conversation[0], Proposer):
                         self.took_s.append(now - conversation[2])
                     self._close(number, self._settled(value, is_ours=True), now)
-                case Declined(refusal):
+                case ChangeDeclined(refusal):
                     self._close(number, self._settled(refusal.value, is_ours=False), now)
                 case NoQuorum(reason) | OutcomeUnknown(reason):
-                    self._close(number, Unknown(reason), now)
+                    self._close(number, NoMajority(reason), now)
 
     def _taker(self, number: int, site: SiteId) -> Callable[[mesh_calls.Reply | None, float], None]:
         return lambda reply, now: self._replied(number, site, reply, now)
@@ -394,7 +394,7 @@ class Register:
         try:
             decoded = decode(value)
         except Malformed as error:
-            return Unknown(f"the register's value is of another version: {error.what}")
+            return NoMajority(f"the register's value is of another version: {error.what}")
         self._heard.clear()  # the members answer
         if decoded is not None:
             self.learn(decoded.roster)

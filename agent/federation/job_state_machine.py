@@ -3,7 +3,7 @@
 Theory of operation. The register (CASPaxos, on the job's committee) is the only truth; every other message between
 sites is a hint to read it. A site that finds no aggregator, or finds it gone, claims the next epoch; claims are
 ordered by rendezvous hashing and staggered, so that normally one site proposes, and nothing breaks when several do.
-The site that holds the epoch runs ``Aggregation``; every site runs ``Participant`` and keeps ``History``.
+The site that holds the epoch runs ``Aggregator``; every site runs ``Participant`` and keeps ``RoundHistory``.
 
 A finished job costs nothing: no packet, no timer.
 """
@@ -13,7 +13,7 @@ from random import Random
 from typing import assert_never
 
 from agent.election.committee_reconfiguration import CommitteeRoster
-from agent.federation.aggregator import Aggregation
+from agent.federation.aggregator import Aggregator
 from agent.federation.aggregator_takeover import (
     NOT_KNOWN,
     NOT_REACHED,
@@ -63,7 +63,7 @@ from agent.federation.events import (
     WorkFailed,
     finished,
 )
-from agent.federation.history import CommittedRound, History, tries_max
+from agent.federation.history import CommittedRound, RoundHistory, tries_max
 from agent.federation.job_register import Committed, Outcome, Register
 from agent.federation.job_register_transitions import ENDED, Contributions, JobValue
 from agent.federation.participant import Participant
@@ -125,7 +125,7 @@ class JobMachine:
             self._on_tombstone, self._adopt,
         )  # fmt: skip
         self._blob_pins = BlobPins(job, me, outbox, context, lambda: self.value)
-        self.history = History(job, outbox, context, self._sources, self._on_settled)
+        self.history = RoundHistory(job, outbox, context, self._sources, self._on_settled)
         listener = OfferListener(self._collect, self._refresh)
         region = region_of(job, place.region)
         is_held = context.is_held
@@ -166,7 +166,7 @@ class JobMachine:
         self._claims.is_paused = job.is_paused
         self._watchers = Watchers(outbox)
         self.time_left = TimeLeft(restored.value)
-        self.aggregation: Aggregation | None = None
+        self.aggregation: Aggregator | None = None
         self._seen: SiteId | None = None
         self._informant: SiteId | None = None
         """The site that last said that the register has moved: it can be reached, and knows more."""
@@ -593,7 +593,7 @@ class JobMachine:
             return
         if outcome.is_ours and value.aggregator == self._me:
             self._drop_aggregation()
-            self.aggregation = Aggregation(
+            self.aggregation = Aggregator(
                 self.job, self._me, self._outbox, self._context, self.register,
                 self._blob_pins, self._adopt, self.history, newest, self.range_worker, self._evaluator,
                 self.whole,

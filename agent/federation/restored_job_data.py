@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from agent.federation.history import CommittedRound, History, RoundSummary
+from agent.federation.history import CommittedRound, RoundHistory, RoundSummary
 from agent.federation.job_register import RegisterRow
 from agent.federation.job_register_transitions import JobValue
 from agent.federation.participant import Update
@@ -35,7 +35,7 @@ class References:
 def references(
     needed: set[Digest],
     values: Iterable[JobValue | None],
-    history: History,
+    history: RoundHistory,
     submitted: set[Digest],
     *,
     is_over: bool,

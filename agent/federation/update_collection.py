@@ -28,7 +28,7 @@ from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.update_ranges import parts_of
 from agent.wire.catalog_documents import Job
-from agent.wire.mesh_calls import Cut, NoticeReply, Offer, OfferReply, Reply
+from agent.wire.mesh_calls import NoticeReply, Offer, OfferReply, Reply, UpdateParts
 from agent.wire.messagepack_codec import pack
 
 INVITE_TIMEOUT_S = 5.0
@@ -262,7 +262,9 @@ class Cohort:
         most = parts_of(self._job)
         if most == 1 or not offer.parts:
             return most == 1 and not offer.parts
-        return len(offer.parts) <= most and offer.update == blob_digest(pack(Cut(offer.parts)))
+        return len(offer.parts) <= most and offer.update == blob_digest(
+            pack(UpdateParts(offer.parts))
+        )
 
     def _take(
         self, place: SiteId, entry: CohortMember, offer: Offer, late: int, now: float

@@ -76,7 +76,7 @@ class Between:
 
 
 @dataclass(frozen=True, slots=True)
-class AtMost:
+class LengthLimit:
     """A text, a list or a set of named tables that is no longer than ``most``."""
 
     most: int
@@ -128,7 +128,7 @@ class Keys:
 
 
 @dataclass(frozen=True, slots=True)
-class Key:
+class DeclaredKey:
     """One declared key of a table."""
 
     kind: Any
@@ -143,16 +143,16 @@ class Key:
         return self.entry.default is MISSING and self.entry.default_factory is MISSING
 
 
-def keys_of(table: type[Any]) -> dict[str, Key]:
+def keys_of(table: type[Any]) -> dict[str, DeclaredKey]:
     """The declared keys of a table, in order."""
     hints = get_type_hints(table, include_extras=True)
-    found: dict[str, Key] = {}
+    found: dict[str, DeclaredKey] = {}
     for entry in fields(table):
         kind, notes = _noted(hints[entry.name])
         if get_origin(kind) in {types.UnionType, Union}:  # TOML has no null: what is given is set
             kind, inner = _noted(next(one for one in get_args(kind) if one is not type(None)))
             notes = (*notes, *inner)
-        found[entry.name] = Key(kind, notes, entry)
+        found[entry.name] = DeclaredKey(kind, notes, entry)
     return found
 
 
@@ -190,7 +190,7 @@ def read_toml(
 
 
 def read_table(
-    keys: Mapping[str, Key], kind: type[T], given: Mapping[str, object]
+    keys: Mapping[str, DeclaredKey], kind: type[T], given: Mapping[str, object]
 ) -> tuple[T | None, list[Problem]]:
     """One ``kind`` from decoded TOML or JSON, or None and what is wrong with it."""
     reading = _Reading()
@@ -243,7 +243,11 @@ class _Reading:
         self.problems: list[Problem] = []
 
     def table(
-        self, known: Mapping[str, Key], kind: type[Any], path: KeyPath, given: Mapping[str, object]
+        self,
+        known: Mapping[str, DeclaredKey],
+        kind: type[Any],
+        path: KeyPath,
+        given: Mapping[str, object],
     ) -> object:
         """One ``kind`` with the keys ``known``, or None if anything in it is wrong."""
         before = len(self.problems)
@@ -258,7 +262,7 @@ class _Reading:
                 self.problems.append(Problem(path, f"{_dotted(path)} has no {name}; add it"))
         return kind(**values) if len(self.problems) == before else None
 
-    def _value(self, key: Key, path: KeyPath, given: object) -> object:
+    def _value(self, key: DeclaredKey, path: KeyPath, given: object) -> object:
         try:
             value = self._converted(key, path, given)
         except _Wrong as wrong:
@@ -274,7 +278,7 @@ class _Reading:
         self.problems.append(Problem(path, f"{_dotted(path)} {problem}"))
         return None
 
-    def _converted(self, key: Key, path: KeyPath, given: object) -> object:
+    def _converted(self, key: DeclaredKey, path: KeyPath, given: object) -> object:
         is_mapping = get_origin(key.kind) is Mapping
         if not is_mapping and not is_dataclass(key.kind):
             return _plain(key.kind, given)
@@ -299,7 +303,7 @@ class _Reading:
                 self.problems.append(Problem((*path, name), told))
         return MappingProxyType(found)
 
-    def _unknown(self, path: KeyPath, known: Mapping[str, Key], *, is_table: bool) -> None:
+    def _unknown(self, path: KeyPath, known: Mapping[str, DeclaredKey], *, is_table: bool) -> None:
         near = get_close_matches(path[-1], known, n=1)
         meant = f"did you mean {near[0]!r}?" if near else f"known: {', '.join(known)}"
         what = "section" if is_table else "key"

@@ -28,15 +28,15 @@ from agent.gateway.http_listeners import Listener, open_listener, open_members_l
 from agent.gateway.inference import InferenceHandler
 from agent.gateway.metadata import ServerMetadata
 from agent.gateway.model_repository import Repository
-from agent.gateway.model_to_model_calls import ModelCalls
+from agent.gateway.model_to_model_calls import ModelCallServer
 from agent.gateway.open_inference_http import Endpoints
 from agent.gateway.openai_api import OpenAiApi
 from agent.gateway.openapi import METRICS
-from agent.gateway.peer_calls import Callers, Members
+from agent.gateway.peer_calls import Callers, PeerClient
 from agent.gateway.peer_health_checks import HealthChecker
 from agent.gateway.request_bodies import BodyReader
 from agent.gateway.request_spans import RequestSpans
-from agent.gateway.shared_state import Limits, SiteState
+from agent.gateway.shared_state import GatewayLimits, SiteState
 from agent.gateway.shutdown import Shutdown
 from agent.serving.fair_queue import read_share
 from agent.wire.gateway_control_messages import View
@@ -58,7 +58,7 @@ SWITCH_INTERVAL_S = 0.00005
 
 
 def _parse(arguments: list[str] | None) -> argparse.Namespace:
-    defaults = Limits()
+    defaults = GatewayLimits()
     parser = argparse.ArgumentParser(prog="python -m agent.gateway")
     parser.add_argument("--channel-fd", type=int, required=True)
     parser.add_argument("--http-host", default="127.0.0.1")
@@ -112,7 +112,7 @@ async def serve(given: argparse.Namespace) -> None:
     state = _new_state(given, keys.identity.claims.name)
     authorizer = Authorizer(state)
     callers = Callers(keys)
-    members = Members(keys, callers, given.request_bytes_max)
+    members = PeerClient(keys, callers, given.request_bytes_max)
     channel = Channel.from_descriptor(given.channel_fd)
     control = ControlChannel(channel, state, given.audit_journal)
     inference = InferenceHandler(state, members, control, control)
@@ -141,7 +141,7 @@ async def serve(given: argparse.Namespace) -> None:
 
     data: Listener | None = None
     control.on_view, control.on_renewed = follow, show_renewed
-    calls = ModelCalls(state, inference, server_metadata)
+    calls = ModelCallServer(state, inference, server_metadata)
     control.answer_call, state.control_metrics = calls.answer, control.control_metrics
     shown = _certificate(given)
     http, metrics = await _open_http(
@@ -215,7 +215,7 @@ def _certificate(given: argparse.Namespace) -> ServedCertificate | None:
 
 def _new_state(given: argparse.Namespace, site: str) -> SiteState:
     state = SiteState(
-        Limits(
+        GatewayLimits(
             given.request_bytes_max,
             given.queue_max_s,
             given.deadline_max_s,

@@ -21,7 +21,7 @@ from agent.foundation.errors import AtollError
 from agent.gateway import forwarded_answer_framing
 from agent.gateway.forwarded_answer_framing import Frame, pack_frame
 from agent.gateway.inference_dataclasses import InferenceResponse, extended_deadline
-from agent.gateway.request_outcomes import CANCELLED, Outcome
+from agent.gateway.request_outcomes import CANCELLED, RequestOutcome
 from agent.gateway.shutdown import Shutdown
 from agent.serving.error_responses import DeadlineExceeded, error_body, status_of
 from agent.serving.model_signature import Signature
@@ -69,7 +69,7 @@ async def send_answers(
     answer: InferenceResponse,
     others: AsyncGenerator[InferenceResponse, None],
     encoding: Encoding,
-    outcome: Outcome,
+    outcome: RequestOutcome,
     deadline: float,
     shutdown: Shutdown,
     text_until: float = 0.0,

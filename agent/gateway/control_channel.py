@@ -27,7 +27,7 @@ from agent.gateway.model_to_model_connection import Call, CallsLink
 from agent.gateway.shared_state import SiteState
 from agent.gateway.worker_link import WorkerLink
 from agent.serving.error_responses import error_of
-from agent.serving.token_authentication import Access
+from agent.serving.token_authentication import TokenAuthenticator
 from agent.wire.gateway_control_messages import (
     FROM_GATEWAY,
     KNOWN_MAX,
@@ -63,7 +63,7 @@ from agent.wire.gateway_control_messages import (
     WorkerHolds,
     WorkerStuck,
 )
-from agent.wire.worker_messages import Ping, Pong
+from agent.wire.worker_messages import LivenessCheck, Pong
 
 AUDIT_TIMEOUT_S = 5.0
 """How long to wait for an audit entry or an idempotency key; a commit usually takes milliseconds."""
@@ -96,7 +96,7 @@ class ControlChannel:
     """The gateway's end of the channel.
 
     Implements ``request_outcomes.ForwardAudit``, ``blob_serving.BlobAudit``, ``idempotency.KeyStore`` and
-    ``model_repository.ModelControl``.
+    ``model_repository.ModelControlClient``.
     """
 
     def __init__(
@@ -151,7 +151,7 @@ class ControlChannel:
             message = TO_GATEWAY.unpack(data, FRAME_BYTES_MAX)
             if isinstance(message, Applications):
                 await self._take_applications(message)
-            elif isinstance(message, Ping):
+            elif isinstance(message, LivenessCheck):
                 with contextlib.suppress(Busy):  # a control process that is behind pings again
                     await self._channel.send(FROM_GATEWAY.pack(Pong()))
             else:
@@ -159,7 +159,7 @@ class ControlChannel:
 
     async def _take_applications(self, message: Applications) -> None:
         required = self._state.limits.is_token_required
-        self._state.access = Access(is_required=required, tokens=message.tokens)
+        self._state.access = TokenAuthenticator(is_required=required, tokens=message.tokens)
         with contextlib.suppress(Busy):  # a control process that is behind no longer waits
             await self._channel.send(FROM_GATEWAY.pack(ApplicationsTaken(message.call)))
 

@@ -9,7 +9,7 @@ from aiohttp.hdrs import RETRY_AFTER
 from agent.foundation.errors import Unreachable, UsageError
 from agent.gateway.inference_dataclasses import InferenceResponse
 from agent.gateway.peer_calls import SERVED_BY_HEADER, MemberAnswer
-from agent.gateway.request_outcomes import Outcome
+from agent.gateway.request_outcomes import RequestOutcome
 from agent.serving.request import HEADER_NAME, header_length
 from agent.wire.gateway_control_messages import RemoteSite
 
@@ -46,7 +46,7 @@ class ForwardedAnswers:
         self._is_whole = is_whole
         self.has_begun = False
         """Whether an answer has come that is not the last; no other site can take over then."""
-        self.outcome = Outcome()
+        self.outcome = RequestOutcome()
         """How the forward ends, for the audit log."""
         self._remote = remote
         self._coming: asyncio.Queue[InferenceResponse | Exception] = asyncio.Queue(1)

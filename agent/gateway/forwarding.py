@@ -40,8 +40,8 @@ from agent.gateway.peer_calls import (
     RESIDENCY_HEADER,
     CertificateExpired,
     MemberAnswer,
-    Members,
     NoFreeConnection,
+    PeerClient,
 )
 from agent.gateway.priority_and_timeout import PRIORITY_HEADER
 from agent.gateway.request_outcomes import RequestRecorder
@@ -83,7 +83,7 @@ OK, UNAVAILABLE = 200, 503
 Send = Callable[[RoutingRequest, Eligibility], Awaitable[InferenceResponse]]
 
 
-class Declined(Unreachable):
+class ForwardDeclined(Unreachable):
     """The other site answered that it does not take the request."""
 
     def __init__(self, name: str, response: InferenceResponse) -> None:
@@ -118,7 +118,7 @@ class Forwarding:
     """Sends requests to other sites."""
 
     def __init__(
-        self, state: SiteState, members: Members | None, recorder: RequestRecorder
+        self, state: SiteState, members: PeerClient | None, recorder: RequestRecorder
     ) -> None:
         """``members`` is None on a site without identity, which knows no other sites."""
         self._state = state
@@ -389,7 +389,7 @@ class Forwarding:
         except Unreachable as error:
             return error
         if response.status in TRY_ELSEWHERE:
-            return Declined(candidate.name, response)
+            return ForwardDeclined(candidate.name, response)
         return response
 
     async def _forward(
@@ -459,7 +459,7 @@ class Forwarding:
         text_until: float = 0.0,
         is_long: bool = False,
     ) -> MemberAnswer:
-        """Call a site as ``Members.call`` does, and learn from it how fast and reliable the site is.
+        """Call a site as ``PeerClient.call`` does, and learn from it how fast and reliable the site is.
 
         ``may_repeat``: the request may run twice, so it is sent again if the site has moved.
         ``audited``: done when the audit entry is on disk; no byte leaves before.
@@ -551,7 +551,7 @@ class Forwarding:
 
 def _has_worked(failure: AtollError) -> bool:
     """Whether a site may have spent time on the request before it failed."""
-    if isinstance(failure, Declined):
+    if isinstance(failure, ForwardDeclined):
         return failure.status not in NOTHING_RAN
     return not isinstance(failure, NotConnected | PeerGone)
 

@@ -44,7 +44,7 @@ from agent.gateway.request_headers import (
     read_routing,
     text_until,
 )
-from agent.gateway.request_outcomes import Outcome
+from agent.gateway.request_outcomes import RequestOutcome
 from agent.gateway.request_spans import trace_of
 from agent.gateway.shared_state import SiteState
 from agent.routing.site_eligibility import RoutingRequest
@@ -393,7 +393,7 @@ class GrpcServer:
     @contextmanager
     def _received(
         self, request: Any, context: Context, headers: CIMultiDict[str], request_id: str
-    ) -> Iterator[tuple[InferenceRequest, Outcome]]:
+    ) -> Iterator[tuple[InferenceRequest, RequestOutcome]]:
         """Convert a request, and record the outcome of the block that answers it."""
         application = self._authorizer.admit(
             _tokens(context), needs("infer", request.model_name), context.peer()

@@ -16,7 +16,7 @@ from agent.gateway.code_worker_pool import CodeWorkerPool
 from agent.gateway.forwarding import OK, TRY_ELSEWHERE, UNAVAILABLE, Forwarding
 from agent.gateway.idempotency import IdempotencyCache, KeyStore
 from agent.gateway.inference_dataclasses import InferenceRequest, InferenceResponse
-from agent.gateway.peer_calls import Members
+from agent.gateway.peer_calls import PeerClient
 from agent.gateway.prefix_aware_routing import PrefixAwareRouting
 from agent.gateway.request_outcomes import ForwardAudit, RequestRecorder
 from agent.gateway.shared_state import SiteState
@@ -37,7 +37,7 @@ class InferenceHandler:
     """Answers requests by the site's own workers and by other sites."""
 
     def __init__(
-        self, state: SiteState, members: Members | None, audit: ForwardAudit, keys: KeyStore
+        self, state: SiteState, members: PeerClient | None, audit: ForwardAudit, keys: KeyStore
     ) -> None:
         """``members`` is None on a site without identity, which answers everything itself."""
         self._state = state

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from agent.catalog.rollout_gates import BOUNDS_S, NO_COUNTS, Counts
+from agent.catalog.rollout_gates import BOUNDS_S, NO_COUNTS, RequestCounts
 from agent.drivers.histogram import REQUEST_BOUNDS_S, Histogram
 from agent.serving.shared_memory_doorbell import RunStats
 
@@ -191,9 +191,9 @@ class VersionCounts:
         self.times = Histogram(BOUNDS_S)
         self._taken = NO_COUNTS
 
-    def take(self) -> Counts:
+    def take(self) -> RequestCounts:
         """Return what was counted since the last call."""
-        counts = Counts(self.requests, self.errors, tuple(self.times.counts), self.invalid)
+        counts = RequestCounts(self.requests, self.errors, tuple(self.times.counts), self.invalid)
         found, self._taken = counts.minus(self._taken), counts
         return found
 

@@ -26,7 +26,7 @@ class FilesInLoad(UsageError):
     """A load contains model files, which this server does not accept."""
 
 
-class ModelControl(Protocol):
+class ModelControlClient(Protocol):
     """Has the control process load and unload models."""
 
     async def repository(self, model: str, who: str, *, is_load: bool) -> None:
@@ -37,7 +37,7 @@ class ModelControl(Protocol):
 class Repository:
     """Checks loads and unloads that arrive over HTTP or gRPC, and has them carried out."""
 
-    def __init__(self, state: SiteState, control: ModelControl) -> None:
+    def __init__(self, state: SiteState, control: ModelControlClient) -> None:
         self._state, self._control = state, control
 
     async def load(

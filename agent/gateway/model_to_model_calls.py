@@ -56,7 +56,7 @@ class _Caller:
     depth: int = 0
 
 
-class ModelCalls:
+class ModelCallServer:
     """Runs the calls of all processes."""
 
     def __init__(

@@ -54,7 +54,7 @@ from agent.gateway.request_headers import (
     read_routing,
     text_until,
 )
-from agent.gateway.request_outcomes import Outcome
+from agent.gateway.request_outcomes import RequestOutcome
 from agent.gateway.request_spans import trace_of
 from agent.gateway.shared_state import SiteState
 from agent.routing.site_eligibility import RoutingRequest
@@ -82,7 +82,7 @@ PATHS_HINT = "GET /v2/openapi.json lists what there is, and clients of OpenAI's 
 _JSON = "application/json"
 _log = logging.getLogger(__name__)
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
-Responder = Callable[[web.Request, InferenceRequest, Outcome], Awaitable[web.StreamResponse]]
+Responder = Callable[[web.Request, InferenceRequest, RequestOutcome], Awaitable[web.StreamResponse]]
 
 
 @web.middleware
@@ -309,7 +309,7 @@ class Endpoints:
         """Return what ``answer`` makes of a request to a model, or its error, and count both."""
         request_id = read_request_id(request.headers)
         recorder, is_received = self._inference.recorder, CALLER in request
-        outcome = Outcome()
+        outcome = RequestOutcome()
         try:
             with recorder.request(
                 request_id, request[APPLICATION], is_received=is_received
@@ -322,7 +322,9 @@ class Endpoints:
         response.headers[ID_HEADER] = request_id
         return response
 
-    def _begin(self, request: web.Request, request_id: str, outcome: Outcome) -> InferenceRequest:
+    def _begin(
+        self, request: web.Request, request_id: str, outcome: RequestOutcome
+    ) -> InferenceRequest:
         """Return the request as its headers have it, without the body."""
         headers = request.headers
         routing = self._routing(request, is_data=True)
@@ -347,7 +349,7 @@ class Endpoints:
         )
 
     async def _infer(
-        self, request: web.Request, asked: InferenceRequest, outcome: Outcome
+        self, request: web.Request, asked: InferenceRequest, outcome: RequestOutcome
     ) -> web.StreamResponse:
         headers, begun = request.headers, monotonic_s()
         if len(headers.getall(HEADER_NAME, ())) > 1:
@@ -373,7 +375,11 @@ class Endpoints:
         return _response(answered)
 
     async def _stream(
-        self, request: web.Request, asked: InferenceRequest, encoding: Encoding, outcome: Outcome
+        self,
+        request: web.Request,
+        asked: InferenceRequest,
+        encoding: Encoding,
+        outcome: RequestOutcome,
     ) -> web.StreamResponse:
         """Send all answers of the model; if the first is an error, or another site's only one, an ordinary response."""
         async with aclosing(self._inference.stream(asked)) as answers:
@@ -397,7 +403,7 @@ class Endpoints:
         return response
 
     async def _ask(
-        self, request: web.Request, asked: InferenceRequest, outcome: Outcome
+        self, request: web.Request, asked: InferenceRequest, outcome: RequestOutcome
     ) -> web.StreamResponse:
         headers = request.headers
         signature = await self._server_metadata.tensors(asked.routing, asked.id)

@@ -32,7 +32,7 @@ from agent.gateway.peer_calls import DEADLINE_HEADER, ID_HEADER, SERVED_BY_HEADE
 from agent.gateway.priority_and_timeout import priority_of
 from agent.gateway.request_bodies import BodyReader
 from agent.gateway.request_headers import read_request_id, text_until
-from agent.gateway.request_outcomes import Outcome
+from agent.gateway.request_outcomes import RequestOutcome
 from agent.gateway.shared_state import SiteState
 from agent.routing.site_eligibility import RoutingRequest, resolve
 from agent.serving.error_responses import ScopeLacking, error_body
@@ -167,7 +167,7 @@ class OpenAiApi:
             self._choose_language(request, application, content["model"])
 
             async def answer(
-                request: web.Request, asked: InferenceRequest, outcome: Outcome
+                request: web.Request, asked: InferenceRequest, outcome: RequestOutcome
             ) -> web.StreamResponse:
                 asked = _with_content(request, asked, {**content, "task": task})
                 return await self._whole(
@@ -185,7 +185,7 @@ class OpenAiApi:
             self._choose(request, application, wanted.model)
 
             async def answer(
-                request: web.Request, asked: InferenceRequest, outcome: Outcome
+                request: web.Request, asked: InferenceRequest, outcome: RequestOutcome
             ) -> web.StreamResponse:
                 signature = await self._server_metadata.tensors(asked.routing, asked.id)
                 converted, json_bytes = form_request(wanted.fields(signature), signature)
@@ -223,7 +223,7 @@ class OpenAiApi:
         self._choose_language(request, application, content["model"])
 
         async def answer(
-            request: web.Request, asked: InferenceRequest, outcome: Outcome
+            request: web.Request, asked: InferenceRequest, outcome: RequestOutcome
         ) -> web.StreamResponse:
             return await self._answer(request, asked, outcome, content, is_chat=is_chat)
 
@@ -233,7 +233,7 @@ class OpenAiApi:
         self,
         request: web.Request,
         asked: InferenceRequest,
-        outcome: Outcome,
+        outcome: RequestOutcome,
         content: dict[str, Any],
         *,
         is_chat: bool,
@@ -262,7 +262,7 @@ class OpenAiApi:
         return response
 
     async def _whole(
-        self, asked: InferenceRequest, outcome: Outcome, form: Callable[[str], bytes]
+        self, asked: InferenceRequest, outcome: RequestOutcome, form: Callable[[str], bytes]
     ) -> web.Response:
         """Answer when the model has finished; ``form`` returns the body for what a model at a site has written."""
         last = await self._last(asked)

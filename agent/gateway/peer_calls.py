@@ -131,7 +131,7 @@ class Callers:
         return read_verified_leaf(leaf, self._root)
 
 
-class Members:
+class PeerClient:
     """Calls to other sites over pooled, pinned TLS connections."""
 
     def __init__(self, keys: SiteKeys, callers: Callers, body_bytes_max: int) -> None:

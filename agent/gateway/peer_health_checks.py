@@ -5,7 +5,7 @@ import os
 
 from agent.drivers.clock import monotonic_s
 from agent.foundation.errors import AtollError, Unreachable
-from agent.gateway.peer_calls import CONNECT_TIMEOUT_S, HOPS_HEADER, ID_HEADER, Members
+from agent.gateway.peer_calls import CONNECT_TIMEOUT_S, HOPS_HEADER, ID_HEADER, PeerClient
 from agent.gateway.shared_state import SiteState
 from agent.serving.error_responses import DeadlineExceeded
 from agent.wire.gateway_control_messages import RemoteSite
@@ -20,7 +20,7 @@ PATH = "/v2/health/live"
 class HealthChecker:
     """Keeps ``SiteState.checks`` up to date while it runs."""
 
-    def __init__(self, state: SiteState, members: Members) -> None:
+    def __init__(self, state: SiteState, members: PeerClient) -> None:
         self._state, self._members = state, members
         self._tasks: set[asyncio.Task[None]] = set()
 

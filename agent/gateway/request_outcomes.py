@@ -53,7 +53,7 @@ class ForwardAudit(Protocol):
 
 
 @dataclass(slots=True)
-class Outcome:
+class RequestOutcome:
     """How a request ended, or one attempt at it."""
 
     status: int = 0
@@ -87,13 +87,13 @@ class Forward:
 
     written: "asyncio.Future[None]"
     """Done when the audit entry is on disk; ``Busy`` if it cannot be written."""
-    outcome: Outcome
+    outcome: RequestOutcome
 
 
 @contextmanager
-def _measured(record: Callable[[Outcome], None]) -> Iterator[Outcome]:
+def _measured(record: Callable[[RequestOutcome], None]) -> Iterator[RequestOutcome]:
     """Run the block and ``record`` its outcome, which the block completes if it does not raise."""
-    outcome = Outcome(begun_s=monotonic_s())
+    outcome = RequestOutcome(begun_s=monotonic_s())
     try:
         yield outcome
     except (asyncio.CancelledError, GeneratorExit):  # the latter ends a stream of answers
@@ -123,7 +123,7 @@ class RequestRecorder:
     @contextmanager
     def request(
         self, request_id: str, application: str, *, is_received: bool = False
-    ) -> Iterator[Outcome]:
+    ) -> Iterator[RequestOutcome]:
         """Count a request from its arrival to its answer; a failed or slow one gets a line in the log.
 
         ``is_received``: another site has forwarded it.
@@ -134,7 +134,7 @@ class RequestRecorder:
         metrics.received += is_received
         by_application.requests += 1
 
-        def record(outcome: Outcome) -> None:
+        def record(outcome: RequestOutcome) -> None:
             is_failed = (outcome.status or SERVER_ERROR) >= CLIENT_ERROR
             metrics.errors += is_failed
             by_application.errors += is_failed
@@ -158,10 +158,10 @@ class RequestRecorder:
             yield outcome
 
     @contextmanager
-    def call(self, request_id: str, model: KnownModel) -> Iterator[Outcome]:
+    def call(self, request_id: str, model: KnownModel) -> Iterator[RequestOutcome]:
         """Count a call by the code of another model, for ``model`` only: the application's request counts already."""
 
-        def record(outcome: Outcome) -> None:
+        def record(outcome: RequestOutcome) -> None:
             self._record(request_id, model, outcome)
             self._span("internal", "call", request_id, model, outcome, {})
 
@@ -174,7 +174,7 @@ class RequestRecorder:
         what: str,
         request_id: str,
         model: KnownModel,
-        outcome: Outcome,
+        outcome: RequestOutcome,
         attributes: Mapping[str, str],
     ) -> None:
         if (spans := self._state.spans) is not None:
@@ -185,7 +185,7 @@ class RequestRecorder:
                 {**named, **attributes},
             )  # fmt: skip
 
-    def _record(self, request_id: str, model: KnownModel, outcome: Outcome) -> None:
+    def _record(self, request_id: str, model: KnownModel, outcome: RequestOutcome) -> None:
         status = outcome.status or SERVER_ERROR
         by_model = self._state.metrics.of(model.name, model.version)
         if status >= CLIENT_ERROR:
@@ -202,10 +202,10 @@ class RequestRecorder:
         )
 
     @contextmanager
-    def run(self, model: KnownModel) -> Iterator[Outcome]:
+    def run(self, model: KnownModel) -> Iterator[RequestOutcome]:
         """Count a run in this site's workers for or against the model version."""
 
-        def record(outcome: Outcome) -> None:
+        def record(outcome: RequestOutcome) -> None:
             if (counts := self._state.version_counts.get(model.key)) is not None:
                 counts.note(outcome.status, outcome.took_s, is_lost=outcome.is_lost)
 
@@ -226,7 +226,7 @@ class RequestRecorder:
         )
         written = asyncio.ensure_future(entry)
 
-        def record(outcome: Outcome) -> None:
+        def record(outcome: RequestOutcome) -> None:
             text = outcome.error[:OUTCOME_CHARS_MAX] or str(outcome.status)
             if (remote := self._state.remote(receiver)) is not None:
                 self._span(

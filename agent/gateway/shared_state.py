@@ -24,7 +24,7 @@ from agent.routing.health_check_schedule import HealthCheckSchedule
 from agent.routing.site_eligibility import RoutingRequest
 from agent.routing.site_selection import SiteLatency
 from agent.serving.admission import Admission
-from agent.serving.token_authentication import Access
+from agent.serving.token_authentication import TokenAuthenticator
 from agent.wire.gateway_control_messages import (
     KNOWN_MAX,
     KnownModel,
@@ -44,7 +44,7 @@ KEYS_MAX = 10_000
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class GatewayLimits:
     """Limits set by the operator."""
 
     request_bytes_max: int = 64 << 20
@@ -66,7 +66,7 @@ class Limits:
 class SiteState:
     """State shared by everything in the gateway process."""
 
-    def __init__(self, limits: Limits) -> None:
+    def __init__(self, limits: GatewayLimits) -> None:
         self.limits = limits
         new_admission = partial(
             Admission,
@@ -84,7 +84,7 @@ class SiteState:
         self.site_latency = SiteLatency(Random())  # noqa: S311 - a choice among equals
         self.checks = HealthCheckSchedule(Random())  # noqa: S311 - spreads them
         self.peer_failures = PeerFailures()
-        self.access: Access | None = None
+        self.access: TokenAuthenticator | None = None
         """Checks tokens; None until the control process has sent them, which it does before the first view."""
         self.lag = EventLoopLag("atoll_loop_lag_seconds", "Delay of the gateway's event loop")
         self.control_metrics: Callable[[], Awaitable[str]] = _no_metrics

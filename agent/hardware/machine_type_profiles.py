@@ -13,7 +13,15 @@ from typing import Annotated
 
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text
-from agent.foundation.toml_reading import AtMost, Between, Each, Keys, Matches, Problem, read_toml
+from agent.foundation.toml_reading import (
+    Between,
+    Each,
+    Keys,
+    LengthLimit,
+    Matches,
+    Problem,
+    read_toml,
+)
 from agent.foundation.valid_name_patterns import NAME
 
 GENERIC = "generic"
@@ -30,7 +38,7 @@ _PROVIDER = Matches(
 )
 _NAME = Matches(NAME, "it must be lower-case letters, digits, '.', '_', '-'")
 _PCI_ID = Matches(re.compile(r"[0-9a-f]{4}:[0-9a-f]{4}"), "it must be like '10de:27b8'")
-Texts = Annotated[tuple[str, ...], AtMost(64)]
+Texts = Annotated[tuple[str, ...], LengthLimit(64)]
 Celsius = Annotated[float, Between(-40.0, 200.0)]
 
 
@@ -48,7 +56,7 @@ class MatchPart:
     cpu_architecture: Texts = ()
     cpu_model: Texts = ()
     cpu_flags: Texts = ()
-    pci_ids: Annotated[tuple[str, ...], AtMost(64), Each(_PCI_ID)] = ()
+    pci_ids: Annotated[tuple[str, ...], LengthLimit(64), Each(_PCI_ID)] = ()
     gpu_names: Texts = ()
     gpus_min: Annotated[int, Between(0, 64)] = 0
     has_no_gpu: bool = False
@@ -61,7 +69,9 @@ class MatchPart:
 class InferencePart:
     """``[inference]``: what to run models with."""
 
-    providers: Annotated[tuple[str, ...], AtMost(8), Each(_PROVIDER)] = ("CPUExecutionProvider",)
+    providers: Annotated[tuple[str, ...], LengthLimit(8), Each(_PROVIDER)] = (
+        "CPUExecutionProvider",
+    )
     """In order of preference; a session tells which it really got."""
     intra_op_threads: Annotated[int, Between(0, 512)] = 0
     """Checked, but not used: one run has one thread."""
@@ -70,7 +80,7 @@ class InferencePart:
 
 
 @dataclass(frozen=True, slots=True)
-class TrainingPart:
+class TrainingProfile:
     """``[training]``: whether and how this machine trains."""
 
     allowed: bool = True
@@ -119,9 +129,9 @@ class Profile:
     """Relative strength, in cores of a server CPU; 0 = the usable cores."""
     match: MatchPart = field(default_factory=MatchPart)
     inference: InferencePart = field(default_factory=InferencePart)
-    training: TrainingPart = field(default_factory=TrainingPart)
+    training: TrainingProfile = field(default_factory=TrainingProfile)
     thermal: ThermalPart | None = None
-    baseline: Annotated[Mapping[str, BaselinePart], AtMost(32), Keys(_NAME)] = field(
+    baseline: Annotated[Mapping[str, BaselinePart], LengthLimit(32), Keys(_NAME)] = field(
         default_factory=lambda: MappingProxyType({})
     )
 

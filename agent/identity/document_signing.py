@@ -28,7 +28,7 @@ from agent.wire.catalog_documents import (
     Scope,
     Stamp,
     Submitter,
-    Unknown,
+    UnknownDocument,
     Unsigned,
 )
 from agent.wire.limits import DOCUMENT_BYTES_MAX
@@ -147,8 +147,8 @@ def _names_of(  # noqa: PLR0911 - one case for each kind
             return (body.name,), (), body.jurisdictions
         case Release():
             return (body.kind, body.name, *body.sites), (body.version,), ()
-        case Submitter() | Unknown():
-            if isinstance(body, Unknown) and body.kind in (*KINDS, RELEASE):
+        case Submitter() | UnknownDocument():
+            if isinstance(body, UnknownDocument) and body.kind in (*KINDS, RELEASE):
                 raise Malformed(f"a document of an unknown kind calls itself a {body.kind}")
             return (body.kind, body.name), (), ()
         case _:

@@ -75,7 +75,7 @@ class Granted:
 
 
 @dataclass(frozen=True, slots=True)
-class Refusal:
+class RenewalRefused:
     """A site did not renew the certificate, but may name issuers."""
 
     candidate: RenewalAddress | None
@@ -84,20 +84,20 @@ class Refusal:
     issuers: tuple[RenewalAddress, ...] = ()
 
 
-PlanEvent = ClockMoved | Wanted | Granted | Refusal | Woke
+PlanEvent = ClockMoved | Wanted | Granted | RenewalRefused | Woke
 
 
 # --- effects -------------------------------------------------------------------------------------
 @dataclass(frozen=True, slots=True)
 class AskIssuer:
-    """Send a renewal request; ``Granted`` or ``Refusal`` follows."""
+    """Send a renewal request; ``Granted`` or ``RenewalRefused`` follows."""
 
     candidate: RenewalAddress
 
 
 @dataclass(frozen=True, slots=True)
 class CertifyMyself:
-    """Renew with this site's own issuer key; ``Granted`` or ``Refusal`` follows."""
+    """Renew with this site's own issuer key; ``Granted`` or ``RenewalRefused`` follows."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -217,7 +217,7 @@ class RenewalPlan:
                 return self._begin(now) if self._queue is None else []
             case Granted(identity, _):
                 return self._granted(identity, now)
-            case Refusal(candidate, reason, issuers):
+            case RenewalRefused(candidate, reason, issuers):
                 return self._refused(candidate, reason, issuers, now)
             case _:
                 assert_never(event)

@@ -50,7 +50,7 @@ from agent.identity.trust_log_entries import (
     revocation_of,
 )
 from agent.identity.trust_log_state import Issuer, State, applied
-from agent.identity.trust_log_tree import Fork, Node, Tree
+from agent.identity.trust_log_tree import Fork, LogNode, Tree
 from agent.wire.mesh_calls import TrustHeads
 from agent.wire.residency_matching import Group
 
@@ -83,7 +83,7 @@ class _Orphan:
 class _Conclusion:
     """What follows from all entries; computed again after each change."""
 
-    trunk: tuple[Node, ...]
+    trunk: tuple[LogNode, ...]
     fork: Fork | None
     state: State
     revoked: frozenset[bytes]
@@ -266,7 +266,7 @@ class TrustLog:
                 continue  # if a removal follows that builds on it, it is added then
         return tuple(writes)
 
-    def _admit(self, data: bytes) -> list[Node]:
+    def _admit(self, data: bytes) -> list[LogNode]:
         entry, action = read_entry(data)
         digest, previous = hash_of(entry.content), entry.content.previous
         if previous in self._aside and previous not in self._tree.nodes:
@@ -290,7 +290,7 @@ class TrustLog:
             self._aside.clear()
         self._aside[digest] = (previous, data)
 
-    def _take_aside(self, removal: TrustEntry, digest: bytes) -> list[Node]:
+    def _take_aside(self, removal: TrustEntry, digest: bytes) -> list[LogNode]:
         """Add the waiting entries that lead to a removal signed by the root."""
         key = self._conclusion.state.root_key
         if key is None or removal.content.author != self._cluster or not is_signed(removal, key):
@@ -299,7 +299,7 @@ class TrustLog:
         while digest in self._aside:
             digest, data = self._aside.pop(digest)
             path.append(data)
-        taken: list[Node] = []
+        taken: list[LogNode] = []
         for data in reversed(path):
             try:
                 node = self._take(data, is_stored=True)
@@ -309,9 +309,9 @@ class TrustLog:
                 taken.append(node)
         return taken + self._retry_aside()
 
-    def _retry_aside(self) -> list[Node]:
+    def _retry_aside(self) -> list[LogNode]:
         """Add waiting entries that have become valid."""
-        taken: list[Node] = []
+        taken: list[LogNode] = []
         has_moved = True
         while has_moved:
             has_moved = False
@@ -375,7 +375,7 @@ class TrustLog:
         except AtollError:
             return
 
-    def _take(self, data: bytes, *, is_stored: bool = False) -> Node | None:
+    def _take(self, data: bytes, *, is_stored: bool = False) -> LogNode | None:
         """``is_stored``: it was added before, when its admin had not been removed yet."""
         entry, action = read_entry(data)
         digest = hash_of(entry.content)
@@ -394,7 +394,7 @@ class TrustLog:
             self._adopt(digest)
         return node
 
-    def _checked(self, entry: TrustEntry, action: Action, data: bytes, digest: bytes) -> Node:
+    def _checked(self, entry: TrustEntry, action: Action, data: bytes, digest: bytes) -> LogNode:
         content = entry.content
         if isinstance(action, Genesis):
             state, parent, is_by_root = State(), None, True
@@ -425,7 +425,9 @@ class TrustLog:
                 "the trust log is full", why=f"it holds {HEIGHT_MAX}", mend="found a new cluster"
             )
         after = applied(state, action)
-        return Node(data, digest, content.height, content.author, is_by_root, action, parent, after)
+        return LogNode(
+            data, digest, content.height, content.author, is_by_root, action, parent, after
+        )
 
     def _root_of(self, previous: bytes, action: Genesis) -> Ed25519PublicKey:
         cluster, key = read_root(action.root)
@@ -433,7 +435,7 @@ class TrustLog:
             raise Refused("this is the genesis of another cluster's trust log")
         return key
 
-    def _row(self, node: Node) -> Put:
+    def _row(self, node: LogNode) -> Put:
         """The first entry of a height has its number; contradicting ones get negative numbers."""
         number = node.height if node.height not in self._rows else min((*self._rows, 0)) - 1
         self._rows.add(number)
@@ -536,5 +538,5 @@ class TrustLog:
         return frozenset().union(*(revocation_of(one.action) for one in self._tree.path(digest)))
 
 
-def _by_height(node: Node) -> tuple[int, bytes]:
+def _by_height(node: LogNode) -> tuple[int, bytes]:
     return node.height, node.digest

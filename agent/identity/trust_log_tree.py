@@ -20,7 +20,7 @@ from agent.identity.trust_log_state import State
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Node:
+class LogNode:
     """One entry and its place in the tree."""
 
     data: bytes
@@ -30,7 +30,7 @@ class Node:
     author: bytes
     is_by_root: bool
     action: Action = field(repr=False)
-    parent: "Node | None" = field(repr=False)
+    parent: "LogNode | None" = field(repr=False)
     after: State = field(repr=False)
 
 
@@ -60,7 +60,7 @@ class Fork:
 class Log:
     """The log that follows from all entries."""
 
-    trunk: tuple[Node, ...]
+    trunk: tuple[LogNode, ...]
     """Entries from the genesis on; while there is a fork, through the branch that is shown."""
     fork: Fork | None
 
@@ -70,18 +70,18 @@ class Tree:
 
     def __init__(self) -> None:
         """Start empty."""
-        self.nodes: dict[bytes, Node] = {}
-        self._children: dict[bytes, list[Node]] = {}
+        self.nodes: dict[bytes, LogNode] = {}
+        self._children: dict[bytes, list[LogNode]] = {}
         self._void: set[bytes] = set()
         self._removals: dict[bytes, set[bytes]] = {}  # admin -> hashes on the paths to its removal
         self._log: Log | None = None
-        self._shared: list[Node] | None = None
+        self._shared: list[LogNode] | None = None
 
-    def is_void(self, author: bytes, parent: Node | None) -> bool:
+    def is_void(self, author: bytes, parent: LogNode | None) -> bool:
         """Whether a new entry by ``author`` after ``parent`` would be void."""
         return author in self._removals or (parent is not None and parent.digest in self._void)
 
-    def add(self, node: Node) -> None:
+    def add(self, node: LogNode) -> None:
         """Add a verified entry whose parent is known."""
         self._log = self._shared = None
         self.nodes[node.digest] = node
@@ -103,11 +103,11 @@ class Tree:
             if is_beside or (node.parent is not None and node.parent.digest in self._void):
                 self._void.add(node.digest)
 
-    def valid(self) -> Iterator[Node]:
+    def valid(self) -> Iterator[LogNode]:
         """All entries that are not void."""
         return (node for node in self.nodes.values() if node.digest not in self._void)
 
-    def to_share(self) -> list[Node]:
+    def to_share(self) -> list[LogNode]:
         """The entries that other sites need for the same conclusion, in an order in which to append them."""
         if self._shared is None:
             told = frozenset[bytes]().union(*self._removals.values())
@@ -136,14 +136,14 @@ class Tree:
                 node = node.parent
         return found
 
-    def path(self, digest: bytes) -> tuple[Node, ...]:
+    def path(self, digest: bytes) -> tuple[LogNode, ...]:
         """The entries from the genesis up to this one."""
         return _path(self.nodes[digest])
 
     # --- the one log -----------------------------------------------------------------------------
     def _compute_log(self) -> Log:
         mends = [node for node in self.valid() if isinstance(node.action, MendFork)]
-        trunk: list[Node] = []
+        trunk: list[LogNode] = []
         if mends:
             trunk = list(_path(min(mends, key=lambda node: (-node.height, node.digest))))
         following = self._preferred()
@@ -158,29 +158,29 @@ class Tree:
                 fork = Fork(children[0].height, tuple(branches))
             trunk.append(children[0])
 
-    def _preferred(self) -> dict[Node, tuple[int, int, bytes]]:
+    def _preferred(self) -> dict[LogNode, tuple[int, int, bytes]]:
         """For each entry, the rank of the best path that starts with it; smaller is better."""
-        found: dict[Node, tuple[int, int, bytes]] = {}
+        found: dict[LogNode, tuple[int, int, bytes]] = {}
         for node in sorted(self.valid(), key=lambda one: -one.height):
             best = min((found[child][:2] for child in self._after(node)), default=(0, -node.height))
             found[node] = (best[0] - node.is_by_root, best[1], node.digest)
         return found
 
-    def _branch(self, first: Node, following: dict[Node, tuple[int, int, bytes]]) -> Branch:
+    def _branch(self, first: LogNode, following: dict[LogNode, tuple[int, int, bytes]]) -> Branch:
         path = [first]
         while children := self._after(path[-1]):
             path.append(min(children, key=following.__getitem__))
         tip = path[-1]
         return Branch(first.digest, tip.digest, tip.height, tuple(node.data for node in path))
 
-    def _after(self, node: Node | None) -> list[Node]:
+    def _after(self, node: LogNode | None) -> list[LogNode]:
         found = self._children.get(b"" if node is None else node.digest, [])
         return [child for child in found if child.digest not in self._void]
 
 
-def _path(node: Node) -> tuple[Node, ...]:
+def _path(node: LogNode) -> tuple[LogNode, ...]:
     found = []
-    one: Node | None = node
+    one: LogNode | None = node
     while one is not None:
         found.append(one)
         one = one.parent

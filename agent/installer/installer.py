@@ -27,11 +27,11 @@ from agent.config.settings import SiteSettings
 from agent.distribution.version_switch import (
     BackOrdered,
     KeepOnly,
-    Link,
     Observed,
     Restart,
+    SetSymlink,
     Started,
-    Store,
+    StoreJournal,
     SwitchEffect,
     Unpacked,
     VersionSwitch,
@@ -109,7 +109,7 @@ class Installer:
 
     def run(self) -> None:
         """Finish what was interrupted, then carry out the order, if there is one."""
-        self._folders.store(Store(self._machine.journal))  # the agent reads it
+        self._folders.store(StoreJournal(self._machine.journal))  # the agent reads it
         self._carry_out(self._machine.step(Started(), monotonic_s()))
         self._watch()
         taken = self._orders / TAKEN
@@ -162,11 +162,11 @@ class Installer:
     def _carry_out(self, effects: Sequence[SwitchEffect]) -> None:
         for effect in effects:
             match effect:
-                case Store(journal):
+                case StoreJournal(journal):
                     why = f": {journal.reason}" if journal.reason else ""
                     _log.info("version %s: %s%s", journal.version, journal.phase.name.lower(), why)
                     self._folders.store(effect)
-                case Link():
+                case SetSymlink():
                     self._folders.link(effect)
                 case Restart():
                     self._service.restart()
@@ -214,7 +214,7 @@ class Installer:
                     reason=reason[:REASON_CHARS_MAX],
                 )  # fmt: skip
                 # The machine keeps its journal: it may still count the crashes of the present version.
-                self._folders.store(Store(journal))
+                self._folders.store(StoreJournal(journal))
 
     def _root(self) -> bytes:
         try:

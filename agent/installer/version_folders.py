@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from agent.distribution.release_archive import contents, read_index
-from agent.distribution.version_switch import KeepOnly, Link, Store
+from agent.distribution.version_switch import KeepOnly, SetSymlink, StoreJournal
 from agent.drivers.directory_fsync_and_listing import synced
 from agent.drivers.installer_files import JOURNAL, VERSIONS
 from agent.foundation.disk_space import RESERVE_BYTES
@@ -59,7 +59,7 @@ class VersionFolders:
     def _has(self, version: str) -> bool:
         return (self.root / VERSIONS / version).is_dir()
 
-    def store(self, effect: Store) -> None:
+    def store(self, effect: StoreJournal) -> None:
         """Replace the journal, which everybody may read."""
         fresh = self.root / f".{JOURNAL}.new"
         with fresh.open("wb") as file:
@@ -70,7 +70,7 @@ class VersionFolders:
         fresh.rename(self.root / JOURNAL)
         synced(self.root)
 
-    def link(self, effect: Link) -> None:
+    def link(self, effect: SetSymlink) -> None:
         """Let a link point to another version, by one rename."""
         fresh = self.root / f".{effect.name}.new"
         fresh.unlink(missing_ok=True)

@@ -11,7 +11,7 @@ from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import Woke
 from agent.membership.member import State
 from agent.wire.gossip import GossipMessage
-from agent.wire.membership_records import Endpoint, Served, Signed, SiteRecord, Trial
+from agent.wire.membership_records import Endpoint, RolloutProgress, Served, Signed, SiteRecord
 
 
 # --- events --------------------------------------------------------------------------------------
@@ -75,7 +75,7 @@ class LocalChanged:
     capacity: float | None = None
     serving: tuple[Served, ...] | None = None
     catalog: bytes | None = None
-    trials: tuple[Trial, ...] | None = None
+    trials: tuple[RolloutProgress, ...] | None = None
     closed: int | None = None
 
 

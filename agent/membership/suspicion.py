@@ -18,7 +18,7 @@ ACCUSERS_KEPT = 6
 
 
 @dataclass(frozen=True, slots=True)
-class Evidence:
+class SignedAccusation:
     """The signed statement of one accuser."""
 
     signed: Signed
@@ -33,7 +33,7 @@ class Suspicion:
     started_at: float
     held_until: float = 0.0
     """Do not declare it dead before this time (this process was stalled, or heard the suspect)."""
-    accusers: dict[SiteId, Evidence] = field(default_factory=dict)
+    accusers: dict[SiteId, SignedAccusation] = field(default_factory=dict)
     refused: int = 0
     """Number of accusers that saw the member's port refused."""
 
@@ -41,7 +41,7 @@ class Suspicion:
         """Count one accusation; False if its accuser is counted already or the bound is reached."""
         if accusation.accuser in self.accusers or len(self.accusers) >= ACCUSERS_KEPT:
             return False
-        self.accusers[accusation.accuser] = Evidence(signed, accusation.is_refused)
+        self.accusers[accusation.accuser] = SignedAccusation(signed, accusation.is_refused)
         self.refused += accusation.is_refused
         return True
 

@@ -69,7 +69,7 @@ class KeptPage:
     sessions: tuple[KeptSession, ...]
 
 
-class Access:
+class PageAuthentication:
     """Links, challenges and sessions."""
 
     def __init__(

@@ -38,7 +38,7 @@ from agent.drivers.tls_handshake_limits import HandshakeGate
 from agent.foundation.errors import AtollError, Refused, UsageError
 from agent.gateway.connection_limits import Connection, ConnectionLimits
 from agent.gateway.cross_origin_protection import check_names
-from agent.page.access import SESSION_S, Access, Session
+from agent.page.access import SESSION_S, PageAuthentication, Session
 from agent.page.compression import packed
 from agent.page.compression import response as compressed_response
 from agent.page.connection_owner import browser_address
@@ -133,7 +133,11 @@ class PageServer:
     """A listening port with the page."""
 
     def __init__(
-        self, access: Access, files: Mapping[str, _File], about: Json, names: Collection[str]
+        self,
+        access: PageAuthentication,
+        files: Mapping[str, _File],
+        about: Json,
+        names: Collection[str],
     ) -> None:
         """Use ``start``."""
         etags = "".join(file.etag for _, file in sorted(files.items()))
@@ -150,7 +154,7 @@ class PageServer:
     @classmethod
     async def start(
         cls,
-        access: Access,
+        access: PageAuthentication,
         host: str,
         port: int,
         routes: Sequence[web.RouteDef],

@@ -11,7 +11,7 @@ from typing import Annotated, Final, Literal
 
 from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId
-from agent.foundation.toml_reading import AtMost, Each, Keys, Matches, read_toml
+from agent.foundation.toml_reading import Each, Keys, LengthLimit, Matches, read_toml
 from agent.routing.policy_residency_labels import (
     RequestOrigin,
     applicable_policies,
@@ -39,7 +39,7 @@ _IS_NAME = Matches(
 _IS_PLACE = Matches(
     re.compile(r"[A-Za-z0-9._-]{1,64}"), "it must be a jurisdiction as Atoll-Residency takes it"
 )
-_Label = Annotated[tuple[str, ...], AtMost(RESIDENCY_MAX), Each(_IS_PLACE)]
+_Label = Annotated[tuple[str, ...], LengthLimit(RESIDENCY_MAX), Each(_IS_PLACE)]
 _AllowOrDeny = Literal["allow", "deny"]
 
 _HERE, _THERE = SiteId(bytes(31) + b"\1"), SiteId(bytes(31) + b"\2")
@@ -66,18 +66,18 @@ class Case:
 
 
 @dataclass(frozen=True, slots=True)
-class Members:
+class GroupMembers:
     """``[group.NAME]``: the members of a group of jurisdictions, as ``atoll trust group`` sets them."""
 
-    members: Annotated[tuple[str, ...], AtMost(MEMBERS_MAX), Each(_IS_PLACE)]
+    members: Annotated[tuple[str, ...], LengthLimit(MEMBERS_MAX), Each(_IS_PLACE)]
 
 
 @dataclass(frozen=True, slots=True)
 class CaseFile:
     """The whole file."""
 
-    case: Annotated[Mapping[str, Case], AtMost(CASES_MAX), Keys(_IS_NAME)]
-    group: Annotated[Mapping[str, Members], AtMost(GROUPS_MAX), Keys(_IS_PLACE)] = field(
+    case: Annotated[Mapping[str, Case], LengthLimit(CASES_MAX), Keys(_IS_NAME)]
+    group: Annotated[Mapping[str, GroupMembers], LengthLimit(GROUPS_MAX), Keys(_IS_PLACE)] = field(
         default_factory=dict
     )
 
@@ -88,7 +88,7 @@ class CaseFile:
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class CaseResult:
     """Result of one case."""
 
     name: str
@@ -114,7 +114,7 @@ def read(text: str, source: str) -> CaseFile:
 
 def outcome(
     name: str, case: Case, groups: tuple[Group, ...], policies: Sequence[Policy] = ()
-) -> Outcome:
+) -> CaseResult:
     """Run one case through the sender's and the receiver's filter."""
     model = KnownModel(_KEY, case.name, "1", is_default=True, residency=case.model)
     origin = RequestOrigin(case.site if case.origin is None else case.origin, case.application)
@@ -122,7 +122,7 @@ def outcome(
     try:
         require_label(applicable, case.request)
     except Refused as refusal:
-        return Outcome(name, case.expect, "deny", refusal.why)
+        return CaseResult(name, case.expect, "deny", refusal.why)
     request = RoutingRequest(model, residency=case.request, bounds=policy_labels(applicable))
     receiver = RemoteSite(
         _THERE, "there", "r", "edge", case.site, "h", 1, "alive",
@@ -137,7 +137,7 @@ def outcome(
         check_received(_view(groups, _THERE, "there", case.site), request, _HERE)
     except Refused as refusal:
         rule = rule or refusal.why or refusal.what
-    return Outcome(name, case.expect, "deny" if rule else "allow", rule)
+    return CaseResult(name, case.expect, "deny" if rule else "allow", rule)
 
 
 def _view(

@@ -33,7 +33,7 @@ def worker_count(configured: int, *, accelerators: int, runs: int) -> int:
 
 
 @dataclass(frozen=True, slots=True)
-class Load:
+class LoadInWorker:
     """Effect: send the model to the worker."""
 
     worker: int
@@ -116,7 +116,7 @@ class Pool:
         worker = self._workers.get(index)
         return 0 if worker is None else len(worker.loading)
 
-    def want(self, key: bytes) -> list[Load]:
+    def want(self, key: bytes) -> list[LoadInWorker]:
         """Load a model, or load it again; one worker tries first.
 
         A worker that holds it keeps the old session until the new one is ready.
@@ -138,7 +138,7 @@ class Pool:
             worker.holds.discard(key)
             worker.forget_unsent(key)
 
-    def came_up(self, index: int) -> list[Load]:
+    def came_up(self, index: int) -> list[LoadInWorker]:
         """Add a started worker; return the models it has to load, and postponed suspects."""
         self._workers[index] = _Worker()
         tried = [key for key, wanted in self._wanted.items() if wanted.is_tried]
@@ -150,7 +150,7 @@ class Pool:
         if key in self._wanted:
             self._suspects.add(key)
 
-    def sent(self, load: Load) -> None:
+    def sent(self, load: LoadInWorker) -> None:
         """Record that the model was sent to the worker."""
         worker = self._workers.get(load.worker)
         found = next((one for one in self._unsent(worker) if one.key == load.key), None)
@@ -160,7 +160,7 @@ class Pool:
         worker.loading.remove(found)
         worker.loading.insert(sum(one.is_sent for one in worker.loading), found)
 
-    def loaded(self, index: int, key: bytes) -> tuple[bool, list[Load]]:
+    def loaded(self, index: int, key: bytes) -> tuple[bool, list[LoadInWorker]]:
         """Record a finished load; return whether it is the model's first, and the loads of the other workers."""
         wanted = self._answered(index, key)
         if wanted is None:
@@ -196,7 +196,7 @@ class Pool:
         wanted = self._wanted[key]
         return any(worker.has(key, wanted) for worker in self._workers.values())
 
-    def _tried(self, key: bytes) -> list[Load]:
+    def _tried(self, key: bytes) -> list[LoadInWorker]:
         """Choose the worker that tries the model, or postpone a suspect."""
         workers = self._workers
         self._postponed.discard(key)
@@ -211,8 +211,8 @@ class Pool:
         least = min(self.up, key=lambda one: len(workers[one].holds))
         return self._assigned((next(trying, least),), key)
 
-    def _assigned(self, indices: Iterable[int], key: bytes) -> list[Load]:
-        loads = [Load(index, key) for index in indices]
+    def _assigned(self, indices: Iterable[int], key: bytes) -> list[LoadInWorker]:
+        loads = [LoadInWorker(index, key) for index in indices]
         for load in loads:
             load_request = _Loading(key, self._wanted[key].number)
             self._workers[load.worker].loading.append(load_request)

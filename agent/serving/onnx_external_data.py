@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from agent.foundation.errors import Malformed, Refused
-from agent.serving.protobuf_wire_format import Broken, Kind, fields
+from agent.serving.protobuf_wire_format import DecodeError, Kind, fields
 
 DEPTH_MAX = 100
 """Nesting limit, as in protobuf's own parsers."""
@@ -72,19 +72,19 @@ def weights_file(content: bytes | bytearray | memoryview | mmap.mmap) -> Weights
     """
     try:
         return _find(memoryview(content))
-    except Broken as error:
+    except DecodeError as error:
         raise Malformed("the file is no ONNX model", why=str(error), mend=_MEND) from None
 
 
 def _find(view: memoryview) -> WeightsFile | None:
     if _GRAPH not in {number for number, _, _, _ in fields(view, 0, len(view))}:
-        raise Broken("it holds no graph")
+        raise DecodeError("it holds no graph")
     found: WeightsFile | None = None
     waiting = [("model", 0, len(view), 0)]
     while waiting:
         kind, start, end, depth = waiting.pop()
         if depth > DEPTH_MAX:
-            raise Broken(f"its messages are nested more than {DEPTH_MAX} deep")
+            raise DecodeError(f"its messages are nested more than {DEPTH_MAX} deep")
         if kind == "tensor":
             one = _external(view, start, end, is_initializer=depth == _DEPTH_OF_INITIALIZER)
             if one is not None and found is not None:
@@ -103,7 +103,7 @@ def _find(view: memoryview) -> WeightsFile | None:
             inner = leads_to.get(number)
             if inner is not None and form is not Kind.FIXED:
                 if form is Kind.NUMBER:
-                    raise Broken("a message is a number")
+                    raise DecodeError("a message is a number")
                 waiting.append((inner, begin, stop, depth + 1))
     return found
 

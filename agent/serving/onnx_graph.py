@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from agent.serving.protobuf_wire_format import Broken, Kind, fields, varint
+from agent.serving.protobuf_wire_format import DecodeError, Kind, fields, varint
 
 NODES_MAX = 20_000
 """The largest published models have about ten thousand; each takes a tenth of a millisecond."""
@@ -97,7 +97,7 @@ def read_graph(content: bytes | bytearray | memoryview) -> Graph:
             raise Unreadable(f"the file has {len(model.get(7, _NONE))} graphs")
         _, begin, end = model[7][0]
         _read(view, begin, end, graph)
-    except Broken as error:
+    except DecodeError as error:
         raise Unreadable(str(error)) from None
     except (LookupError, struct.error):
         raise Unreadable("a number in the graph is missing") from None
@@ -224,7 +224,7 @@ def _floats(view: memoryview, places: list[_Place], form: str = "f") -> list[flo
     found: list[float] = []
     for kind, at, stop in places:
         if kind is Kind.NUMBER or (stop - at) % size:
-            raise Broken("a number is cut off")
+            raise DecodeError("a number is cut off")
         last = min(stop, at + size * (NUMBERS_MAX + 1))
         found += [struct.unpack_from(f"<{form}", view, place)[0] for place in range(at, last, size)]
     return found
@@ -239,7 +239,7 @@ def _text(view: memoryview, message: _Message, number: int) -> str:
 def _decoded(view: memoryview, place: _Place) -> str:
     kind, at, stop = place
     if kind is not Kind.BYTES:
-        raise Broken("a text is a number")
+        raise DecodeError("a text is a number")
     return bytes(view[at:stop]).decode("utf-8", "surrogateescape")
 
 

@@ -15,7 +15,7 @@ from itertools import chain
 from typing import Final
 
 from agent.serving.onnx_protobuf_messages import Message, Value, encode, parse, text, texts
-from agent.serving.protobuf_wire_format import Broken, varint
+from agent.serving.protobuf_wire_format import DecodeError, varint
 
 LABELS: Final = "labels"
 """Metadata key of the classes, which Triton's classification extension reads as well."""
@@ -62,7 +62,7 @@ def with_tensors_only(content: bytes) -> bytes:
         if not any(number == _OPSET and not text(value, 1) for number, value in model):
             model.append((_OPSET, encode([(2, _OPSET_IF_NONE)])))
         stored = {text(value, 1) for number, value in model if number == _METADATA}
-    except (Broken, LookupError, ValueError):
+    except (DecodeError, LookupError, ValueError):
         return content
     for key in notes.keys() - stored:
         model.append((_METADATA, encode([(1, key.encode()), (2, notes[key].encode())])))
@@ -174,7 +174,7 @@ def _number(message: Value, wanted: int) -> int:
     value = _field(message, wanted)
     if isinstance(value, int):
         return value
-    raise Broken("a number is a message")
+    raise DecodeError("a number is a message")
 
 
 def _listed(node: Value) -> list[str] | list[int]:

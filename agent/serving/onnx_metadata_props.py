@@ -8,7 +8,7 @@ from collections.abc import Mapping
 
 from agent.foundation.errors import Malformed
 from agent.serving.onnx_protobuf_messages import encode
-from agent.serving.protobuf_wire_format import Broken, Kind, fields
+from agent.serving.protobuf_wire_format import DecodeError, Kind, fields
 
 NOTES_MAX = 1000
 """Most notes that are read; exporters write about ten."""
@@ -34,7 +34,7 @@ def read_notes(content: bytes | mmap.mmap) -> dict[str, str]:
                         if form is Kind.BYTES
                     }
                     found[entry.get(_KEY, "")] = entry.get(_VALUE, "")
-        except Broken as error:
+        except DecodeError as error:
             raise Malformed("the file is no ONNX model", why=str(error)) from None
     return found
 

@@ -20,7 +20,7 @@ from typing import Final
 
 from agent.serving.onnx_graph import Constant, Graph, Node, Unreadable, read_graph
 from agent.serving.onnx_protobuf_messages import Message, Value, encode, parse, text
-from agent.serving.protobuf_wire_format import Broken
+from agent.serving.protobuf_wire_format import DecodeError
 
 BYTES_MAX: Final = 256 << 20
 """Larger models are not copied for this: they spend their time on matrices."""
@@ -53,7 +53,7 @@ def with_fused_operators(content: bytes) -> bytes:
         if graph.opset not in OPSETS or any(one.operator in _WITH_GRAPHS for one in graph.nodes):
             return content
         new = _Fusion(graph, [text(value, 1) for number, value in parts if number == _OUTPUT]).new
-    except (Broken, LookupError, Unreadable):
+    except (DecodeError, LookupError, Unreadable):
         return content
     if not new:
         return content

@@ -7,7 +7,7 @@ import struct
 from collections.abc import Iterable
 from typing import Final
 
-from agent.serving.protobuf_wire_format import Broken, Kind, fields
+from agent.serving.protobuf_wire_format import DecodeError, Kind, fields
 
 Value = int | float | bytes | memoryview
 """A whole number, a number of 32 bits, or a text or message."""
@@ -29,7 +29,7 @@ def parse(content: Value) -> Message:
     found: Message = []
     for number, kind, at, stop in fields(view, 0, len(view)):
         if kind is Kind.FIXED:
-            raise Broken("none of the messages read here has such a field")
+            raise DecodeError("none of the messages read here has such a field")
         found.append((number, stop if kind is Kind.NUMBER else view[at:stop]))
     return found
 
@@ -59,7 +59,7 @@ def encode(message: Iterable[tuple[int, Value]]) -> bytes:
 
 def _bytes(value: Value) -> bytes | memoryview:
     if isinstance(value, int | float):
-        raise Broken("a message is a number")
+        raise DecodeError("a message is a number")
     return value
 
 

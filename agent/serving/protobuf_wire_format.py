@@ -24,7 +24,7 @@ class Kind(Enum):
     """Four or eight bytes."""
 
 
-class Broken(ValueError):
+class DecodeError(ValueError):
     """The bytes are not a protobuf message; the text says why."""
 
 
@@ -38,7 +38,7 @@ def fields(view: memoryview, at: int, end: int) -> Iterator[tuple[int, Kind, int
         key, at = varint(view, at, end)
         number, kind = key >> 3, key & 7
         if number == 0:
-            raise Broken("a field has no number")
+            raise DecodeError("a field has no number")
         if kind == _VARINT:
             value, at = varint(view, at, end)
             yield number, Kind.NUMBER, 0, value
@@ -48,9 +48,9 @@ def fields(view: memoryview, at: int, end: int) -> Iterator[tuple[int, Kind, int
         elif kind in _FIXED_BYTES:
             size = _FIXED_BYTES[kind]
         else:
-            raise Broken(f"a field is of the unknown kind {kind}")
+            raise DecodeError(f"a field is of the unknown kind {kind}")
         if size > end - at:
-            raise Broken("it is cut off")
+            raise DecodeError("it is cut off")
         yield number, Kind.BYTES if kind == _BYTES else Kind.FIXED, at, at + size
         at += size
 
@@ -68,4 +68,4 @@ def varint(view: memoryview, at: int, end: int) -> tuple[int, int]:
         if byte < 0x80:  # noqa: PLR2004 - the last byte has no continuation bit
             return value, position + 1
         shift += 7
-    raise Broken("it is cut off" if end - at < VARINT_BYTES_MAX else "a number does not end")
+    raise DecodeError("it is cut off" if end - at < VARINT_BYTES_MAX else "a number does not end")

@@ -28,7 +28,7 @@ from agent.serving.batch_dimension_tracking import (
 from agent.serving.model_signature import FREE, Signature, TensorSpec
 from agent.serving.onnx_graph import Graph, Node, Unreadable, read_graph
 from agent.serving.row_independence_of_ml_operators import DOMAIN, ML_RULES
-from agent.serving.row_independence_of_operators import RULES, Outcome, Rule, Use, value_of
+from agent.serving.row_independence_of_operators import RULES, OperatorUse, Outcome, Rule, value_of
 
 _RULES: Final[Mapping[str, Mapping[str, Rule]]] = {"": RULES, DOMAIN: ML_RULES}
 """Rules by operator domain."""
@@ -130,7 +130,7 @@ def _outcomes(
         if isinstance(outcome, Unproven):
             raise outcome
         inputs.append(outcome)
-    use = Use(node, tuple(inputs), graph.opset, unknown)
+    use = OperatorUse(node, tuple(inputs), graph.opset, unknown)
     try:
         _check_known(node, graph)
         return _with_bits(node, inputs, _with_order(node, inputs, _applied(use)))
@@ -152,7 +152,7 @@ def _check_known(node: Node, graph: Graph) -> None:
         raise Unproven("it has a graph of its own")
 
 
-def _applied(use: Use) -> Sequence[Outcome]:
+def _applied(use: OperatorUse) -> Sequence[Outcome]:
     """Apply the operator's rule. A result of shared tensors alone is always shared."""
     reason = Unproven("it is not known to keep rows apart")
     if (rule := _RULES[use.node.domain].get(use.node.operator)) is not None:

@@ -10,12 +10,12 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from agent.serving.batch_dimension_tracking import ONE, Shape, Size, Unproven, total, with_shape
-from agent.serving.row_independence_of_operators import Outcome, Rule, Use, unary
+from agent.serving.row_independence_of_operators import OperatorUse, Outcome, Rule, unary
 
 DOMAIN: Final = "ai.onnx.ml"
 
 
-def _table(use: Use, index: int = 0) -> Shape:
+def _table(use: OperatorUse, index: int = 0) -> Shape:
     """Return the shape of a table with one row for each example."""
     shape = use.shape(index)
     if len(shape) != 2 or use.tensor(index).axis not in (None, 0):  # noqa: PLR2004 - a table
@@ -23,23 +23,23 @@ def _table(use: Use, index: int = 0) -> Shape:
     return shape
 
 
-def convert(use: Use) -> Sequence[Outcome]:
+def convert(use: OperatorUse) -> Sequence[Outcome]:
     """Independent rows of unchanged length."""
     return [with_shape(_table(use))]
 
 
-def regress(use: Use) -> Sequence[Outcome]:
+def regress(use: OperatorUse) -> Sequence[Outcome]:
     """Independent rows with an unknown number of outputs."""
     return [with_shape([_table(use)[0], use.unknown()])]
 
 
-def classify(use: Use) -> Sequence[Outcome]:
+def classify(use: OperatorUse) -> Sequence[Outcome]:
     """Classifier: a label and scores for each row."""
     rows = _table(use)[0]
     return [with_shape([rows]), with_shape([rows, use.unknown()])]
 
 
-def join_features(use: Use) -> Sequence[Outcome]:
+def join_features(use: OperatorUse) -> Sequence[Outcome]:
     """``FeatureVectorizer``: concatenates tables by column."""
     rows = {_table(use, index)[0] for index in range(len(use.inputs))}
     if len(rows) != 1:
@@ -47,7 +47,7 @@ def join_features(use: Use) -> Sequence[Outcome]:
     return [with_shape([*rows, use.unknown()])]
 
 
-def extract_features(use: Use) -> Sequence[Outcome]:
+def extract_features(use: OperatorUse) -> Sequence[Outcome]:
     """``ArrayFeatureExtractor``: selects columns; from a single list it selects one entry for each row."""
     value, shape, places = use.tensor(), use.shape(), use.shape(1)
     count = total(places)
@@ -61,7 +61,7 @@ def extract_features(use: Use) -> Sequence[Outcome]:
     return [with_shape([*shape[:-1], count])]
 
 
-def one_hot(use: Use) -> Sequence[Outcome]:
+def one_hot(use: OperatorUse) -> Sequence[Outcome]:
     """``OneHotEncoder``: a new last dimension with one element for each category."""
     known = use.integers("cats_int64s")
     return [with_shape([*use.shape(), Size(len(known)) if known else use.unknown()])]

@@ -37,7 +37,7 @@ END = 10**9
 
 
 @dataclass(frozen=True, slots=True)
-class Use:
+class OperatorUse:
     """One node of the graph, with what is known about its inputs."""
 
     node: Node
@@ -116,7 +116,7 @@ class Use:
 
 
 Outcome = Value | Unproven
-Rule = Callable[[Use], Sequence[Outcome]]
+Rule = Callable[[OperatorUse], Sequence[Outcome]]
 
 
 def _place(axis: int, rank: int) -> int:
@@ -132,7 +132,7 @@ def _keep_apart(value: Value, axes: Sequence[int]) -> None:
         raise Unproven("it works across the rows of the batch")
 
 
-def _batch_first(use: Use) -> Shape:
+def _batch_first(use: OperatorUse) -> Shape:
     """Return the shape of the first input, whose first dimension must be the rows."""
     if use.tensor().axis not in (None, 0):
         raise Unproven("rows stand in the place of channels")
@@ -140,7 +140,7 @@ def _batch_first(use: Use) -> Shape:
 
 
 # --- element by element ---------------------------------------------------------------------------
-def elementwise(use: Use) -> Sequence[Outcome]:
+def elementwise(use: OperatorUse) -> Sequence[Outcome]:
     """Elementwise with broadcasting."""
     values = [value for value in use.inputs if value is not None]
     if all(value.elements is not None and len(value.shape or ()) <= 1 for value in values):
@@ -149,7 +149,7 @@ def elementwise(use: Use) -> Sequence[Outcome]:
     return [broadcast(given, use.unknown)]
 
 
-def _listed(use: Use, lists: Sequence[tuple[Element, ...]]) -> Value:
+def _listed(use: OperatorUse, lists: Sequence[tuple[Element, ...]]) -> Value:
     """Elementwise on short lists of sizes."""
     length = max(map(len, lists), default=0)
     columns = [one * length if len(one) == 1 else one for one in lists]
@@ -158,7 +158,7 @@ def _listed(use: Use, lists: Sequence[tuple[Element, ...]]) -> Value:
     return with_shape([] if is_number else [Size(length)], found)
 
 
-def unary(use: Use) -> Sequence[Outcome]:
+def unary(use: OperatorUse) -> Sequence[Outcome]:
     """Elementwise on the first input; the others are parameters such as bounds."""
     use.share(1)
     first = use.tensor()
@@ -166,18 +166,18 @@ def unary(use: Use) -> Sequence[Outcome]:
     return [found] * len(use.node.outputs)
 
 
-def same(use: Use) -> Sequence[Outcome]:
+def same(use: OperatorUse) -> Sequence[Outcome]:
     """Identity, also for lists of sizes."""
     first = use.optional(0)
     return [UNKNOWN if first is None else Value(first.shape, first.axis, first.elements)]
 
 
-def cast(use: Use) -> Sequence[Outcome]:
+def cast(use: OperatorUse) -> Sequence[Outcome]:
     """``Cast``: sizes stay sizes as 32 or 64 bit integers."""
     return same(use) if use.node.attributes.get("to") in {6, 7} else unary(use)
 
 
-def dropout(use: Use) -> Sequence[Outcome]:
+def dropout(use: OperatorUse) -> Sequence[Outcome]:
     """``Dropout`` does nothing outside of training."""
     training = use.elements(2)
     if training is not None and training != (Size(0),):
@@ -185,7 +185,7 @@ def dropout(use: Use) -> Sequence[Outcome]:
     return unary(use)
 
 
-def quantize(use: Use) -> Sequence[Outcome]:
+def quantize(use: OperatorUse) -> Sequence[Outcome]:
     """Quantization with one scale for the tensor or one for each index along an axis."""
     use.share(1)
     value, scale = use.tensor(), use.tensor(1)
@@ -197,7 +197,7 @@ def quantize(use: Use) -> Sequence[Outcome]:
 
 
 # --- along axes -----------------------------------------------------------------------------------
-def softmax(use: Use) -> Sequence[Outcome]:
+def softmax(use: OperatorUse) -> Sequence[Outcome]:
     """``Softmax`` and the like: before opset 13 over all axes from ``axis`` on, then along one axis."""
     rank = len(use.shape())
     is_old = use.opset < 13  # noqa: PLR2004 - a version of the operator
@@ -209,14 +209,14 @@ def softmax(use: Use) -> Sequence[Outcome]:
 def along_axis(default: int) -> Rule:
     """Independent along one axis."""
 
-    def rule(use: Use) -> Sequence[Outcome]:
+    def rule(use: OperatorUse) -> Sequence[Outcome]:
         _keep_apart(use.tensor(), [_place(use.integer("axis", default), len(use.shape()))])
         return unary(use)
 
     return rule
 
 
-def cumulate(use: Use) -> Sequence[Outcome]:
+def cumulate(use: OperatorUse) -> Sequence[Outcome]:
     """Independent along an axis that is given as an input."""
     axes = use.numbers(1, "axis", since=0)
     if axes is None or len(axes) != 1:
@@ -225,7 +225,7 @@ def cumulate(use: Use) -> Sequence[Outcome]:
     return unary(use)
 
 
-def normalize_layer(use: Use) -> Sequence[Outcome]:
+def normalize_layer(use: OperatorUse) -> Sequence[Outcome]:
     """Normalization over all axes from ``axis`` on."""
     use.share(1)
     shape = use.shape()
@@ -238,7 +238,7 @@ def normalize_layer(use: Use) -> Sequence[Outcome]:
     return [found, *[means] * (len(use.node.outputs) - 1)]
 
 
-def normalize_variance(use: Use) -> Sequence[Outcome]:
+def normalize_variance(use: OperatorUse) -> Sequence[Outcome]:
     """``MeanVarianceNormalization``, by default over the batch too."""
     axes = use.integers("axes")
     rank = len(use.shape())
@@ -248,14 +248,14 @@ def normalize_variance(use: Use) -> Sequence[Outcome]:
     return unary(use)
 
 
-def normalize_batch(use: Use) -> Sequence[Outcome]:
+def normalize_batch(use: OperatorUse) -> Sequence[Outcome]:
     """``BatchNormalization`` with the mean and variance of training, which are weights."""
     if use.integer("training_mode", 0) or len([one for one in use.node.outputs if one]) > 1:
         raise Unproven("it normalizes by the batch")
     return in_channels(use)
 
 
-def in_channels(use: Use) -> Sequence[Outcome]:
+def in_channels(use: OperatorUse) -> Sequence[Outcome]:
     """Normalization of each row, with the channels along the second axis."""
     use.share(1)
     return [with_shape(_batch_first(use))]
@@ -264,7 +264,7 @@ def in_channels(use: Use) -> Sequence[Outcome]:
 def reduce(since: int) -> Rule:
     """Reduction over axes, which are an input from opset ``since`` on; by default over all."""
 
-    def rule(use: Use) -> Sequence[Outcome]:
+    def rule(use: OperatorUse) -> Sequence[Outcome]:
         value = use.optional(0)
         axes = use.numbers(1, "axes", since)
         is_noop = not axes and use.integer("noop_with_empty_axes", 0)
@@ -280,7 +280,7 @@ def reduce(since: int) -> Rule:
     return rule
 
 
-def _product(use: Use, value: Value, axes: tuple[int, ...] | None) -> Value:
+def _product(use: OperatorUse, value: Value, axes: tuple[int, ...] | None) -> Value:
     """Reduce a list of sizes."""
     sizes = [one for one in value.elements or () if isinstance(one, Size)]
     if len(sizes) != len(value.elements or ()) or axes not in (None, (), (0,), (-1,)):
@@ -289,7 +289,7 @@ def _product(use: Use, value: Value, axes: tuple[int, ...] | None) -> Value:
     return with_shape(shape, (total(sizes),))
 
 
-def _without(use: Use, axes: Sequence[int]) -> Value:
+def _without(use: OperatorUse, axes: Sequence[int]) -> Value:
     """Return the first input without some axes, or with size 1 along them."""
     _keep_apart(use.tensor(), axes)
     keeps = use.integer("keepdims", 1)
@@ -297,12 +297,12 @@ def _without(use: Use, axes: Sequence[int]) -> Value:
     return with_shape([ONE if i in axes else size for i, size in sizes if keeps or i not in axes])
 
 
-def choose(use: Use) -> Sequence[Outcome]:
+def choose(use: OperatorUse) -> Sequence[Outcome]:
     """``ArgMax`` and ``ArgMin``, by default along the first axis."""
     return [_without(use, [_place(use.integer("axis", 0), len(use.shape()))])]
 
 
-def top(use: Use) -> Sequence[Outcome]:
+def top(use: OperatorUse) -> Sequence[Outcome]:
     """``TopK``: the largest values along one axis, and their indices."""
     use.share(1)
     shape = list(use.shape())
@@ -312,7 +312,7 @@ def top(use: Use) -> Sequence[Outcome]:
     return [with_shape(shape)] * 2
 
 
-def upper(use: Use) -> Sequence[Outcome]:
+def upper(use: OperatorUse) -> Sequence[Outcome]:
     """``Trilu``: a triangle of the last two dimensions."""
     rank = len(use.shape())
     _keep_apart(use.tensor(), [rank - 1, rank - 2])
@@ -342,7 +342,7 @@ def matrices(second: int, singles: Sequence[int] = ()) -> Rule:
         singles: inputs that must be one number (scales and zero points may be given for each row).
     """
 
-    def rule(use: Use) -> Sequence[Outcome]:
+    def rule(use: OperatorUse) -> Sequence[Outcome]:
         use.share(1, second)
         use.share(second + 1)
         for index in singles:
@@ -354,7 +354,7 @@ def matrices(second: int, singles: Sequence[int] = ()) -> Rule:
     return rule
 
 
-def general_matrices(use: Use) -> Sequence[Outcome]:
+def general_matrices(use: OperatorUse) -> Sequence[Outcome]:
     """``Gemm``: either operand may be transposed, and a third one is added."""
     sides = []
     for index, name in enumerate(("transA", "transB")):
@@ -371,7 +371,7 @@ def general_matrices(use: Use) -> Sequence[Outcome]:
     return [found]
 
 
-def sum_products(use: Use) -> Sequence[Outcome]:
+def sum_products(use: OperatorUse) -> Sequence[Outcome]:
     """``Einsum`` with one letter for the rows, which must be in the result."""
     equation = use.node.attributes.get("equation")
     terms, arrow, result = str(equation).replace(" ", "").partition("->")
@@ -398,7 +398,7 @@ def sum_products(use: Use) -> Sequence[Outcome]:
 def convolve(weights: int) -> Rule:
     """Convolution of each row; ``weights`` is the index of the kernels."""
 
-    def rule(use: Use) -> Sequence[Outcome]:
+    def rule(use: OperatorUse) -> Sequence[Outcome]:
         use.share(1)
         shape, kernels = _batch_first(use), use.shape(weights)
         sizes = [size.number for size in kernels[2:]]
@@ -407,7 +407,7 @@ def convolve(weights: int) -> Rule:
     return rule
 
 
-def spread(use: Use) -> Sequence[Outcome]:
+def spread(use: OperatorUse) -> Sequence[Outcome]:
     """``ConvTranspose``."""
     use.share(1)
     shape, kernels = _batch_first(use), use.shape(1)
@@ -415,7 +415,7 @@ def spread(use: Use) -> Sequence[Outcome]:
     return [with_shape([shape[0], channels, *[use.unknown() for _ in shape[2:]]])]
 
 
-def pool(use: Use) -> Sequence[Outcome]:
+def pool(use: OperatorUse) -> Sequence[Outcome]:
     """``MaxPool``; the indices that it returns count from the start of the batch, so they are unproven."""
     shape = _batch_first(use)
     kernels = use.integers("kernel_shape") or ()
@@ -423,13 +423,13 @@ def pool(use: Use) -> Sequence[Outcome]:
     return [found, Unproven("the places that MaxPool tells count from the beginning of the batch")]
 
 
-def pool_all(use: Use) -> Sequence[Outcome]:
+def pool_all(use: OperatorUse) -> Sequence[Outcome]:
     """Global pooling: one element for each channel."""
     shape = _batch_first(use)
     return [with_shape([*shape[:2], *[ONE] * (len(shape) - 2)])]
 
 
-def _windows(use: Use, shape: Shape, kernels: Sequence[int | None]) -> list[Size]:
+def _windows(use: OperatorUse, shape: Shape, kernels: Sequence[int | None]) -> list[Size]:
     """Return the output size of a sliding window along each dimension; unknown in unusual cases."""
     count = len(shape) - 2
     strides = use.integers("strides") or (1,) * count
@@ -454,7 +454,7 @@ def _windows(use: Use, shape: Shape, kernels: Sequence[int | None]) -> list[Size
     return found
 
 
-def resize(use: Use) -> Sequence[Outcome]:
+def resize(use: OperatorUse) -> Sequence[Outcome]:
     """``Resize`` without a change of the batch dimension."""
     shape = list(use.shape())
     if use.node.attributes.get("coordinate_transformation_mode") == "tf_crop_and_resize":
@@ -478,13 +478,13 @@ def resize(use: Use) -> Sequence[Outcome]:
     return [with_shape(shape)]
 
 
-def blocks(use: Use) -> Sequence[Outcome]:
+def blocks(use: OperatorUse) -> Sequence[Outcome]:
     """``DepthToSpace`` and ``SpaceToDepth``."""
     shape = _batch_first(use)
     return [with_shape([shape[0], *[use.unknown() for _ in shape[1:]]])]
 
 
-def recur(use: Use) -> Sequence[Outcome]:
+def recur(use: OperatorUse) -> Sequence[Outcome]:
     """``RNN``, ``GRU`` and ``LSTM``: time first, then the batch, unless ``layout`` is 1."""
     axis = 0 if use.integer("layout", 0) else 1
     shape, rows = use.shape(), use.shape()[axis]
@@ -512,7 +512,7 @@ def recur(use: Use) -> Sequence[Outcome]:
 
 
 # --- shapes ---------------------------------------------------------------------------------------
-def constant(use: Use) -> Sequence[Outcome]:
+def constant(use: OperatorUse) -> Sequence[Outcome]:
     """``Constant`` with any kind of value."""
     for name, value in use.node.attributes.items():
         if isinstance(value, Constant):
@@ -541,7 +541,7 @@ def value_of(found: Constant) -> Value:
     return with_shape([Size(size) for size in found.shape], elements)
 
 
-def shape_of(use: Use) -> Sequence[Outcome]:
+def shape_of(use: OperatorUse) -> Sequence[Outcome]:
     """``Shape``: the number of rows becomes a number that the graph can compute with."""
     shape = _shape_of_any(use)
     start, end = use.integer("start", 0), use.integer("end", len(shape))
@@ -549,19 +549,19 @@ def shape_of(use: Use) -> Sequence[Outcome]:
     return [with_shape([Size(len(found))], tuple(found))]
 
 
-def size_of(use: Use) -> Sequence[Outcome]:
+def size_of(use: OperatorUse) -> Sequence[Outcome]:
     """``Size``: the number of elements."""
     return [with_shape([], (total(_shape_of_any(use)),))]
 
 
-def _shape_of_any(use: Use) -> Shape:
+def _shape_of_any(use: OperatorUse) -> Shape:
     value = use.optional(0)
     if value is None or value.shape is None:
         raise Unproven("the shape of a tensor is unknown")
     return value.shape
 
 
-def reshape(use: Use) -> Sequence[Outcome]:
+def reshape(use: OperatorUse) -> Sequence[Outcome]:
     """``Reshape``."""
     value = use.optional(0)
     wanted = use.elements(1)
@@ -571,7 +571,7 @@ def reshape(use: Use) -> Sequence[Outcome]:
     return [reshaped(value, wanted, is_zero_copied=is_zero_copied, unknown=use.unknown)]
 
 
-def flatten(use: Use) -> Sequence[Outcome]:
+def flatten(use: OperatorUse) -> Sequence[Outcome]:
     """``Flatten``."""
     shape = use.shape()
     axis = use.integer("axis", 1)
@@ -580,7 +580,7 @@ def flatten(use: Use) -> Sequence[Outcome]:
     return [reshaped(use.tensor(), wanted, is_zero_copied=False, unknown=use.unknown)]
 
 
-def squeeze(use: Use) -> Sequence[Outcome]:
+def squeeze(use: OperatorUse) -> Sequence[Outcome]:
     """``Squeeze``."""
     value, shape = use.optional(0), _shape_of_any(use)
     axes = use.numbers(1, "axes", since=13)
@@ -596,7 +596,7 @@ def squeeze(use: Use) -> Sequence[Outcome]:
     return [with_shape(left, value.elements)]
 
 
-def unsqueeze(use: Use) -> Sequence[Outcome]:
+def unsqueeze(use: OperatorUse) -> Sequence[Outcome]:
     """``Unsqueeze``."""
     value, shape = use.optional(0), list(_shape_of_any(use))
     axes = use.numbers(1, "axes", since=13)
@@ -608,7 +608,7 @@ def unsqueeze(use: Use) -> Sequence[Outcome]:
     return [with_shape(shape, value.elements)]
 
 
-def transpose(use: Use) -> Sequence[Outcome]:
+def transpose(use: OperatorUse) -> Sequence[Outcome]:
     """``Transpose``, by default with all dimensions reversed."""
     shape = use.shape()
     order = use.integers("perm") or range(len(shape))[::-1]
@@ -623,7 +623,7 @@ def transpose(use: Use) -> Sequence[Outcome]:
     return [with_shape([shape[place] for place in order], elements)]
 
 
-def concat(use: Use) -> Sequence[Outcome]:
+def concat(use: OperatorUse) -> Sequence[Outcome]:
     """``Concat``, also for lists of sizes."""
     if all(one is None or (one.axis is None and len(one.shape or ()) == 1) for one in use.inputs):
         lists = [use.elements(index) or () for index in range(len(use.inputs))]
@@ -645,7 +645,7 @@ def concat(use: Use) -> Sequence[Outcome]:
     return [with_shape(found)]
 
 
-def split(use: Use) -> Sequence[Outcome]:
+def split(use: OperatorUse) -> Sequence[Outcome]:
     """``Split``, by default along the first axis."""
     shape = list(use.shape())
     axis = _place(use.integer("axis", 0), len(shape))
@@ -662,7 +662,7 @@ def split(use: Use) -> Sequence[Outcome]:
     return found
 
 
-def cut(use: Use) -> Sequence[Outcome]:
+def cut(use: OperatorUse) -> Sequence[Outcome]:
     """``Slice``."""
     value, shape = use.optional(0), list(_shape_of_any(use))
     is_old = use.opset < 10  # noqa: PLR2004 - a version of the operator
@@ -726,7 +726,7 @@ def _sizes(numbers: Sequence[int] | None) -> tuple[Element, ...] | None:
     return None if numbers is None else tuple(map(Size, numbers))
 
 
-def gather(use: Use) -> Sequence[Outcome]:
+def gather(use: OperatorUse) -> Sequence[Outcome]:
     """``Gather``, by default along the first axis."""
     value, places = use.optional(0), use.tensor(1)
     shape, wanted = _shape_of_any(use), use.shape(1)
@@ -747,7 +747,7 @@ def gather(use: Use) -> Sequence[Outcome]:
     return [with_shape([*shape[:axis], *wanted, *shape[axis + 1 :]], elements)]
 
 
-def gather_each(use: Use) -> Sequence[Outcome]:
+def gather_each(use: OperatorUse) -> Sequence[Outcome]:
     """``GatherElements`` within each row."""
     value, places = use.tensor(), use.tensor(1)
     shape, wanted = use.shape(), use.shape(1)
@@ -759,13 +759,13 @@ def gather_each(use: Use) -> Sequence[Outcome]:
     return [with_shape(wanted)]
 
 
-def scatter(use: Use) -> Sequence[Outcome]:
+def scatter(use: OperatorUse) -> Sequence[Outcome]:
     """``ScatterElements`` and the like, on shared tensors only."""
     use.share(0)
     return [Value(use.shape())]
 
 
-def expand(use: Use) -> Sequence[Outcome]:
+def expand(use: OperatorUse) -> Sequence[Outcome]:
     """``Expand``; a shared tensor may become one with rows."""
     wanted = use.elements(1)
     if wanted is None:
@@ -774,13 +774,13 @@ def expand(use: Use) -> Sequence[Outcome]:
     return [broadcast([use.tensor(), with_shape(sizes)], use.unknown)]
 
 
-def _size(element: Element, use: Use) -> Size:
+def _size(element: Element, use: OperatorUse) -> Size:
     if isinstance(element, float):
         raise Unproven("a shape has a fraction")
     return use.unknown() if element is None else element
 
 
-def tile(use: Use) -> Sequence[Outcome]:
+def tile(use: OperatorUse) -> Sequence[Outcome]:
     """``Tile``."""
     shape, times = use.shape(), use.elements(1)
     if times is None or len(times) != len(shape):
@@ -794,7 +794,7 @@ def tile(use: Use) -> Sequence[Outcome]:
     return [with_shape(found)]
 
 
-def filled(use: Use) -> Sequence[Outcome]:
+def filled(use: OperatorUse) -> Sequence[Outcome]:
     """``ConstantOfShape``."""
     wanted = use.elements(0)
     if wanted is None:
@@ -808,7 +808,7 @@ def filled(use: Use) -> Sequence[Outcome]:
     return [with_shape(sizes, (element_of(number[0]),) * length)]
 
 
-def pad(use: Use) -> Sequence[Outcome]:
+def pad(use: OperatorUse) -> Sequence[Outcome]:
     """``Pad``."""
     use.share(2)
     shape = list(use.shape())
@@ -826,7 +826,7 @@ def pad(use: Use) -> Sequence[Outcome]:
     return [with_shape(shape)]
 
 
-def count(use: Use) -> Sequence[Outcome]:
+def count(use: OperatorUse) -> Sequence[Outcome]:
     """``Range``, if it does not depend on the requests."""
     use.share(0)
     start, limit, step = ((use.elements(index) or (None,))[0] for index in range(3))
@@ -834,7 +834,7 @@ def count(use: Use) -> Sequence[Outcome]:
     return [with_shape([limit if is_plain and isinstance(limit, Size) else use.unknown()])]
 
 
-def one_hot(use: Use) -> Sequence[Outcome]:
+def one_hot(use: OperatorUse) -> Sequence[Outcome]:
     """``OneHot``: a new dimension, by default the last."""
     use.share(1)
     shape = list(use.shape())

@@ -113,7 +113,7 @@ class Application:
 _NO_TOKEN = Application(LOCAL)
 
 
-class Access:
+class TokenAuthenticator:
     """Authenticates requests with the tokens of one site."""
 
     def __init__(self, *, is_required: bool, tokens: Iterable[ApplicationToken] = ()) -> None:

@@ -59,7 +59,7 @@ class KeptToken:
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class TokenChange:
     """A new or changed token, and the name of an old one that is deleted to make room."""
 
     token: KeptToken
@@ -89,7 +89,7 @@ class TokenStore:
             if token.state(now) == "valid"
         )
 
-    def create(self, token: KeptToken, now: float) -> Change:
+    def create(self, token: KeptToken, now: float) -> TokenChange:
         """Add ``token``; it replaces an expired or revoked one of the same name.
 
         Raises:
@@ -105,7 +105,7 @@ class TokenStore:
                 mend=f"take another name, or revoke it first: atoll app token revoke {token.name}",
             )
         if former is not None or len(self._tokens) < TOKENS_MAX:
-            return Change(token)
+            return TokenChange(token)
         over = [one for one in self._tokens.values() if one.state(now) != "valid"]
         if not over:
             raise UsageError(
@@ -113,9 +113,9 @@ class TokenStore:
                 why="that is the most one site keeps",
                 mend="revoke those that are not used (atoll app token list)",
             )
-        return Change(token, min(over, key=lambda one: (one.over_at, one.name)).name)
+        return TokenChange(token, min(over, key=lambda one: (one.over_at, one.name)).name)
 
-    def revoke(self, name: str, now: float) -> Change:
+    def revoke(self, name: str, now: float) -> TokenChange:
         """Revoke the token of ``name``; an expired one may be revoked too.
 
         Raises:
@@ -127,10 +127,10 @@ class TokenStore:
                 f"no application {name!r} has a token here", mend="see atoll app token list"
             )
         if token.revoked_at is not None:
-            return Change(token)
-        return Change(replace(token, revoked_at=now))
+            return TokenChange(token)
+        return TokenChange(replace(token, revoked_at=now))
 
-    def apply(self, change: Change) -> None:
+    def apply(self, change: TokenChange) -> None:
         """Apply a change whose writes are stored."""
         if change.dropped is not None:
             del self._tokens[change.dropped]

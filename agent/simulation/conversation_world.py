@@ -14,7 +14,7 @@ from agent.routing.site_eligibility import ALLOWED, Eligibility
 from agent.routing.site_selection import is_text_better_away
 from agent.routing.text_length import TextLength
 from agent.serving.token_cost import TokenTimes
-from agent.simulation.routing_world import HOT_SHARE, KEY, Plan, Request, World
+from agent.simulation.routing_world import HOT_SHARE, KEY, Request, RoutingScenario, RoutingWorld
 from agent.wire.membership_records import Served
 
 PROMPT_TOKEN_US, ANSWER_TOKEN_US = 3600, 16_000
@@ -37,10 +37,10 @@ class _Conversation:
     """Where the last turn was answered."""
 
 
-class ConversationWorld(World):
+class ConversationWorld(RoutingWorld):
     """Each request is the next turn of a conversation."""
 
-    def __init__(self, plan: Plan, *, is_remembered: bool) -> None:
+    def __init__(self, plan: RoutingScenario, *, is_remembered: bool) -> None:
         """``is_remembered``: senders know which site has answered a conversation."""
         super().__init__(plan, is_oracle=False)
         self._is_remembered = is_remembered
@@ -99,7 +99,7 @@ class ConversationWorld(World):
         """Learn nothing: the time that a text takes says little about the site."""
 
 
-def mean_s(plan: Plan, *, is_remembered: bool) -> float:
+def mean_s(plan: RoutingScenario, *, is_remembered: bool) -> float:
     """Return the mean completion time of a turn, seconds."""
     return fmean(ConversationWorld(plan, is_remembered=is_remembered).run())
 
@@ -113,7 +113,7 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 def run(args: Namespace) -> int:
     """Print the mean times with and without routing by conversation."""
-    plan = Plan(args.seed, args.sites, args.requests, utilisation=0.3)
+    plan = RoutingScenario(args.seed, args.sites, args.requests, utilisation=0.3)
     with_it, without = (mean_s(plan, is_remembered=which) for which in (True, False))
     print(f"a turn takes {with_it:.2f} s if conversations return, otherwise {without:.2f} s")
     return 0

@@ -12,12 +12,12 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from agent.federation.job_register_transitions import EPOCH_JUMP
-from agent.simulation.job_fleet import Scenario
+from agent.simulation.job_fleet import JobScenario
 from agent.simulation.job_world import simulate
 
 
 @dataclass(frozen=True, slots=True)
-class Ending:
+class JobSeedResult:
     """The result of one seed."""
 
     seed: int
@@ -36,7 +36,7 @@ class Ending:
     """Virtual seconds from the last fault until every site had the whole history."""
 
 
-def scenario_of(seed: int) -> Scenario:
+def scenario_of(seed: int) -> JobScenario:
     """The faults of ``seed``."""
     rng = Random(f"job scenario {seed}")  # noqa: S311 - reproducible on purpose
     committee = rng.choice((1, 3, 3, 3, 5, 5))
@@ -45,7 +45,7 @@ def scenario_of(seed: int) -> Scenario:
     kind = rng.random()
     turnover = rng.randint(1, 4) if may_lose and kind < 0.3 else 0  # noqa: PLR2004 - a share
     gone = rng.randint(0, min(committee // 2, sites - 4)) if may_lose and not turnover else 0
-    scenario = Scenario(
+    scenario = JobScenario(
         sites=sites, committee=committee, rounds=rng.randint(2, 6),
         seconds=rng.uniform(20.0, 70.0), loss=rng.choice((0.0, 0.03, 0.1)),
         duplicate=rng.choice((0.0, 0.03, 0.1)), delay_mean_s=rng.choice((0.005, 0.02, 0.1)),
@@ -70,13 +70,13 @@ def scenario_of(seed: int) -> Scenario:
     )  # fmt: skip
 
 
-def live(seed: int) -> Ending:
+def live(seed: int) -> JobSeedResult:
     """Run one seed to its end and check it."""
     scenario = scenario_of(seed)
     report = simulate(seed, scenario)
     rosters = [choice.value.roster for choice in report.evidence.chosen]
     counted = max((len(rows) for rows in report.evidence.histories.values()), default=0)
-    return Ending(
+    return JobSeedResult(
         seed, tuple(report.violations), report.trace, report.epochs, report.rounds,
         max((roster.generation for roster in rosters if roster is not None), default=0),
         scenario.cancel, scenario.regions, counted,
@@ -84,12 +84,12 @@ def live(seed: int) -> Ending:
     )  # fmt: skip
 
 
-def live_all(seeds: Iterable[int]) -> list[Ending]:
+def live_all(seeds: Iterable[int]) -> list[JobSeedResult]:
     """Run several seeds, in a process of a pool."""
     return [live(seed) for seed in seeds]
 
 
-def told(endings: Iterable[Ending]) -> Counter[str]:
+def told(endings: Iterable[JobSeedResult]) -> Counter[str]:
     """Totals over all seeds."""
     totals: Counter[str] = Counter()
     for ending in endings:

@@ -98,7 +98,7 @@ class Dropped:
 
 
 @dataclass(frozen=True, slots=True)
-class Cut:
+class NetworkCut:
     """A network cut, during which ``minority`` could not reach a majority of the committee."""
 
     began_at: float
@@ -107,7 +107,7 @@ class Cut:
 
 
 @dataclass(slots=True)
-class Evidence:
+class JobRecording:
     """Everything that a run has recorded for the checks."""
 
     committee: tuple[SiteId, ...]
@@ -131,7 +131,7 @@ class Evidence:
     """Generation of a committee that was put in place, its sites that held all that the register named,
     and how many it has."""
     dropped: list[Dropped] = field(default_factory=list)
-    cuts: list[Cut] = field(default_factory=list)
+    cuts: list[NetworkCut] = field(default_factory=list)
     invitations: set[tuple[int, SiteId]] = field(default_factory=set)
     """(epoch, site) of every site that acted as the aggregator."""
     unheld: list[str] = field(default_factory=list)
@@ -150,11 +150,11 @@ class Evidence:
     """Blobs that were still on disks when nothing needed them."""
     region: str = ""
     """The region, if this is not the evidence of the whole job."""
-    regions: dict[str, "Evidence"] = field(default_factory=dict)
+    regions: dict[str, "JobRecording"] = field(default_factory=dict)
     """Evidence of the whole job's regions."""
 
 
-def violations(evidence: Evidence) -> list[str]:
+def violations(evidence: JobRecording) -> list[str]:
     """Every broken rule, as sentences."""
     found = [
         *_fencing(evidence),
@@ -175,7 +175,7 @@ def violations(evidence: Evidence) -> list[str]:
     return found
 
 
-def contents(evidence: Evidence) -> dict[Digest, Contributions]:
+def contents(evidence: JobRecording) -> dict[Digest, Contributions]:
     """Every contributions blob that a proposed value names, by digest."""
     names = {value.contributions for value in evidence.proposed} - {None}
     return {
@@ -185,7 +185,7 @@ def contents(evidence: Evidence) -> dict[Digest, Contributions]:
     }
 
 
-def _fencing(evidence: Evidence) -> Iterator[str]:
+def _fencing(evidence: JobRecording) -> Iterator[str]:
     """Check that an epoch has one aggregator, and that only its rounds are committed in it."""
     aggregators: defaultdict[int, set[SiteId]] = defaultdict(set)
     for choice in evidence.chosen:
@@ -211,7 +211,7 @@ def _fencing(evidence: Evidence) -> Iterator[str]:
             )
 
 
-def _one_history(evidence: Evidence) -> Iterator[str]:
+def _one_history(evidence: JobRecording) -> Iterator[str]:
     """Check that committed values, in the order of their ballots, only move forward, one round at a time.
 
     A recovery is the exception: rounds whose parameters were lost with the majority are run again.
@@ -245,7 +245,7 @@ def _one_history(evidence: Evidence) -> Iterator[str]:
         last = value
 
 
-def chain(evidence: Evidence) -> tuple[dict[int, tuple[Digest, Contributions]], list[str]]:
+def chain(evidence: JobRecording) -> tuple[dict[int, tuple[Digest, Contributions]], list[str]]:
     """The committed rounds by number, followed back from the last chosen value."""
     if not evidence.chosen:
         return {}, []
@@ -269,7 +269,7 @@ def chain(evidence: Evidence) -> tuple[dict[int, tuple[Digest, Contributions]], 
     return rounds, found
 
 
-def _counting(evidence: Evidence) -> Iterator[str]:
+def _counting(evidence: JobRecording) -> Iterator[str]:
     rounds, found = chain(evidence)
     yield from found
     seen: dict[Digest, int] = {}
@@ -298,7 +298,7 @@ def _counting(evidence: Evidence) -> Iterator[str]:
         yield from _made(evidence, number, content, None if before is None else before[1])
 
 
-def _best(evidence: Evidence) -> Iterator[str]:
+def _best(evidence: JobRecording) -> Iterator[str]:
     """Check that the best round is the one with the highest mean score over all hold-outs."""
     last = max(evidence.chosen, key=lambda choice: choice.ballot, default=None)
     if last is None or evidence.region or last.value.recoveries:
@@ -326,7 +326,7 @@ def _best(evidence: Evidence) -> Iterator[str]:
         yield f"round {best.round} is called the best, and another has a higher score"
 
 
-def _final(evidence: Evidence, final: Evaluation) -> Iterator[str]:
+def _final(evidence: JobRecording, final: Evaluation) -> Iterator[str]:
     """Check that each site's metrics of the result are reported, and that the mean was computed from them."""
     if final.by_site is None or final.by_site not in evidence.blobs:
         yield "what each site has found of the result is nowhere"
@@ -343,7 +343,7 @@ def _final(evidence: Evidence, final: Evaluation) -> Iterator[str]:
 
 
 def _of_region(
-    evidence: Evidence, number: int, entry: Contribution, made_for: int, base: Digest
+    evidence: JobRecording, number: int, entry: Contribution, made_for: int, base: Digest
 ) -> Iterator[str]:
     """Check that a region's update is the result of the rounds that it names."""
     what = f"round {number} counts of {entry.region} what"
@@ -369,7 +369,7 @@ def _of_region(
 
 
 def _made(
-    evidence: Evidence, number: int, content: Contributions, before: Contributions | None
+    evidence: JobRecording, number: int, content: Contributions, before: Contributions | None
 ) -> Iterator[str]:
     """Check that a round's result is the mean of what it counted."""
     weighed = [
@@ -388,7 +388,7 @@ def _made(
         yield f"round {number} leaves to the next what is not its own optimizer's"
 
 
-def _sites_agree(evidence: Evidence) -> Iterator[str]:
+def _sites_agree(evidence: JobRecording) -> Iterator[str]:
     rounds, _ = chain(evidence)
     for site, rows in sorted(evidence.histories.items()):
         for number, row in sorted(rows.items()):
@@ -408,7 +408,7 @@ def _sites_agree(evidence: Evidence) -> Iterator[str]:
                 yield f"site {site} has another round {number} than was committed"
 
 
-def _beliefs(evidence: Evidence) -> Iterator[str]:
+def _beliefs(evidence: JobRecording) -> Iterator[str]:
     """Check that no site goes back, or goes on from a value that no majority of the committee has on disk."""
     chosen = {choice.value for choice in evidence.chosen}
     last: dict[int, JobValue] = {}
@@ -427,7 +427,7 @@ def _beliefs(evidence: Evidence) -> Iterator[str]:
             )
 
 
-def _told(evidence: Evidence) -> Iterator[str]:
+def _told(evidence: JobRecording) -> Iterator[str]:
     """Check that tombstones tell how the job has ended."""
     ends = {
         (c.value.state, c.value.round, c.value.exported, c.value.exported or c.value.parameters)
@@ -439,7 +439,7 @@ def _told(evidence: Evidence) -> Iterator[str]:
             yield f"site {site} was told that the job has {value.state} with round {value.round}"
 
 
-def _cuts(evidence: Evidence) -> Iterator[str]:
+def _cuts(evidence: JobRecording) -> Iterator[str]:
     """Check that the majority's side of a cut accepts nothing from a proposer on the minority's side."""
     for cut in evidence.cuts:
         for choice in evidence.chosen:
@@ -449,7 +449,7 @@ def _cuts(evidence: Evidence) -> Iterator[str]:
                 yield f"a minority committed round {choice.value.round}"
 
 
-def _handed_over(evidence: Evidence) -> Iterator[str]:
+def _handed_over(evidence: JobRecording) -> Iterator[str]:
     for generation, holders, size in evidence.handed_over:
         if holders <= size // 2 and not evidence.is_cancelled:
             yield (
@@ -458,7 +458,7 @@ def _handed_over(evidence: Evidence) -> Iterator[str]:
             )
 
 
-def _dropped(evidence: Evidence) -> Iterator[str]:
+def _dropped(evidence: JobRecording) -> Iterator[str]:
     begun = {(c.value.round + 1, c.value.parameters) for c in evidence.chosen if c.value.above}
     for drop in evidence.dropped:
         others = {base for round_, base in begun if round_ == drop.round} - {drop.base}

@@ -31,11 +31,11 @@ from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.simulation.job_checks import (
     EFFECTS_AT_ONCE_MAX,
     Chosen,
-    Evidence,
+    JobRecording,
     named,
 )
 from agent.simulation.job_recorder import Choice, JobRecorder, named_by, value_of
-from agent.simulation.job_site import AGAIN, JOB, Row, SimulatedSite, handed_over
+from agent.simulation.job_site import AGAIN, JOB, JobSite, Row, handed_over
 from agent.simulation.job_site_effects import (
     SimulatedContext,
     SimulatedEffects,
@@ -52,7 +52,7 @@ from agent.wire.messagepack_codec import unpack
 
 
 @dataclass(frozen=True, slots=True)
-class Scenario:
+class JobScenario:
     """Size, duration and faults of a run."""
 
     sites: int = 8
@@ -118,10 +118,10 @@ class Scenario:
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class JobsUnderTest:
     """Parts that a test can replace; each default is the real one."""
 
-    tombstones: Callable[[SimulatedSite], Mapping[bytes, Tombstone]] = SimulatedSite.tombstones
+    tombstones: Callable[[JobSite], Mapping[bytes, Tombstone]] = JobSite.tombstones
     """Reads the tombstones back when a site starts."""
     machine: type[JobMachine] = JobMachine
     outside: type[SimulatedEffects] = SimulatedEffects
@@ -159,9 +159,9 @@ class TightLoop(Exception):
 
 
 class Fleet:
-    """The sites of one run; ``job_world.World`` causes their faults."""
+    """The sites of one run; ``job_world.JobWorld`` causes their faults."""
 
-    def __init__(self, rng: Random, scenario: Scenario, parts: Parts) -> None:
+    def __init__(self, rng: Random, scenario: JobScenario, parts: JobsUnderTest) -> None:
         """Nothing happens before ``run``."""
         self.rng, self.scenario, self._parts = rng, scenario, parts
         self.faults = Faults(scenario.loss, scenario.duplicate, 0.002, scenario.delay_mean_s)
@@ -182,7 +182,7 @@ class Fleet:
             if len(workers) < min(len(ids), enough) and idle[n]:
                 idle[n] = False
                 workers.append(n)
-        self.sites = [SimulatedSite(n, site, idle[n]) for n, site in enumerate(ids)]
+        self.sites = [JobSite(n, site, idle[n]) for n, site in enumerate(ids)]
         self.by_id = sorted(range(len(ids)), key=lambda n: ids[n])
         self.index = {site: n for n, site in enumerate(ids)}
         self.job = Job(
@@ -195,7 +195,7 @@ class Fleet:
         )  # fmt: skip
         if scenario.has_code:
             self.job = replace(self.job, recipe=RECIPE, code=named(CODE), base=named(BASE))
-        self.evidence = Evidence(
+        self.evidence = JobRecording(
             committee, scenario.rounds, scenario.staleness_max, carries(self.job)
         )
         self.books = {JOB: self.evidence}
@@ -204,7 +204,7 @@ class Fleet:
         for one in regions:
             within = regional(self.job, one)
             self.committees[within.id] = one.committee
-            self.books[within.id] = Evidence(
+            self.books[within.id] = JobRecording(
                 one.committee, within.rounds, scenario.staleness_max,
                 blobs=self.evidence.blobs, region=one.name,
             )  # fmt: skip
@@ -213,7 +213,7 @@ class Fleet:
         if scenario.again:
             self.jobs.append(replace(self.job, id=AGAIN))
             self.committees[AGAIN] = committee
-            self.books[AGAIN] = Evidence(
+            self.books[AGAIN] = JobRecording(
                 committee, scenario.rounds, scenario.staleness_max, carries(self.job),
                 blobs=self.evidence.blobs,
             )  # fmt: skip
@@ -232,7 +232,7 @@ class Fleet:
         self.finished_at: float | None = None
 
     # --- start and crash -------------------------------------------------------------------------
-    def crash(self, site: SimulatedSite) -> None:
+    def crash(self, site: JobSite) -> None:
         """SIGKILL: what is not on disk is gone; blobs on disk stay."""
         if not site.is_up:
             return
@@ -246,7 +246,7 @@ class Fleet:
         site.callers.clear()
         self.views_change()
 
-    def start(self, site: SimulatedSite) -> None:
+    def start(self, site: JobSite) -> None:
         """Start a new process of the site from what is on its disk."""
         if site.is_up or site.is_gone:
             return
@@ -273,7 +273,7 @@ class Fleet:
         self.views_change()
         self._arm(site)
 
-    def _open_again(self, site: SimulatedSite) -> None:
+    def _open_again(self, site: JobSite) -> None:
         """Open the second submission of the job, now or when it reaches the site."""
         boot, site_jobs = site.boot_epoch, site.site_jobs
 
@@ -285,7 +285,7 @@ class Fleet:
         if self.scenario.again:
             self.network.call_at(max(self.network.now, AGAIN_AFTER_S), submitted)
 
-    def _restored(self, site: SimulatedSite, job: JobId) -> Restored:
+    def _restored(self, site: JobSite, job: JobId) -> Restored:
         """Read a job back, as ``daemon.startup_state_loading`` does."""
         value = next((row["value"] for row in site.rows("jobs", job)), None)
         register = next(iter(site.rows("register", job)), None)
@@ -314,7 +314,7 @@ class Fleet:
                 later = self.network.now + self.rng.uniform(0.1, 2.0)
                 self.network.call_at(later, lambda s=site, b=boot: self._see_truth(s, b))
 
-    def _see_truth(self, site: SimulatedSite, boot: int) -> None:
+    def _see_truth(self, site: JobSite, boot: int) -> None:
         seen = {
             other.index
             for other in self.sites
@@ -339,13 +339,13 @@ class Fleet:
             spokes = [site.index for site in self.sites if site.index != self.hub]
             self.network.cut(spokes, spokes)
 
-    def see(self, site: SimulatedSite, boot: int, seen: set[int]) -> None:
+    def see(self, site: JobSite, boot: int, seen: set[int]) -> None:
         """Set the sites that ``site`` believes to be alive."""
         if self.lives(site, boot) and seen != site.view:
             site.view = seen
             self.later(site, self.network.now, job_events.ViewChanged())
 
-    def tell_of_cancellation(self, site: SimulatedSite) -> None:
+    def tell_of_cancellation(self, site: JobSite) -> None:
         """Deliver the cancelled document some time later, if the site is up then."""
         boot = site.boot_epoch
 
@@ -381,11 +381,11 @@ class Fleet:
         return f"region-{number % self._regions}"
 
     # --- driving the machines --------------------------------------------------------------------
-    def lives(self, site: SimulatedSite, boot: int) -> bool:
+    def lives(self, site: JobSite, boot: int) -> bool:
         """Whether the process of that boot still runs."""
         return site.is_up and site.boot_epoch == boot
 
-    def later(self, site: SimulatedSite, at: float, event: JobEvent) -> None:
+    def later(self, site: JobSite, at: float, event: JobEvent) -> None:
         """Feed ``event`` at ``at``, unless the site has died by then; a paused site sees it later."""
         boot = site.boot_epoch
 
@@ -399,7 +399,7 @@ class Fleet:
 
         self.network.call_at(at, feed)
 
-    def feed(self, site: SimulatedSite, event: JobEvent, job: JobId = JOB) -> None:
+    def feed(self, site: JobSite, event: JobEvent, job: JobId = JOB) -> None:
         """Give the machines one event and carry out their effects.
 
         ``job``: whose it is, where the event does not say so.
@@ -422,7 +422,7 @@ class Fleet:
         self._take(site, list(effects))
         self._arm(site)
 
-    def _arm(self, site: SimulatedSite) -> None:
+    def _arm(self, site: JobSite) -> None:
         if site.site_jobs is None:
             return
         at = site.site_jobs.wake_at()
@@ -446,7 +446,7 @@ class Fleet:
 
         self.network.call_at(at, wake)
 
-    def _take(self, site: SimulatedSite, effects: list[JobEffect]) -> None:
+    def _take(self, site: JobSite, effects: list[JobEffect]) -> None:
         """The Ready rule of ``daemon.state_machine_driver``: what follows a write waits for it, lists in order."""
         if not effects:
             return
@@ -462,7 +462,7 @@ class Fleet:
             return
         self._perform_all(site, effects)
 
-    def _write(self, site: SimulatedSite) -> None:
+    def _write(self, site: JobSite) -> None:
         site.is_writing = True
         lists = list(site.queue)
         site.queue.clear()
@@ -472,7 +472,7 @@ class Fleet:
             commit_s += 0.5
         self.network.call_at(self.network.now + commit_s, lambda: self._written(site, boot, lists))
 
-    def _written(self, site: SimulatedSite, boot: int, lists: list[list[JobEffect]]) -> None:
+    def _written(self, site: JobSite, boot: int, lists: list[list[JobEffect]]) -> None:
         if not self.lives(site, boot):
             return  # the crash came first
         if until := self.network.paused_until(site.index):
@@ -491,7 +491,7 @@ class Fleet:
             if site.queue:
                 self._write(site)
 
-    def _make_durable(self, site: SimulatedSite, effects: list[JobEffect]) -> None:
+    def _make_durable(self, site: JobSite, effects: list[JobEffect]) -> None:
         for effect in effects:
             if isinstance(effect, job_events.StoreBytes):
                 self._effects.hold(site, effect.digest, effect.data)
@@ -502,7 +502,7 @@ class Fleet:
                     else:
                         site.bury(write)
 
-    def _persist(self, site: SimulatedSite, write: Put) -> None:
+    def _persist(self, site: JobSite, write: Put) -> None:
         row: Row = dict(write.row)
         key = tuple(row[name] for name in KEYS[write.table])
         if write.table == TABLE:
@@ -546,7 +546,7 @@ class Fleet:
                 handed_over = (value.roster.generation, full, len(members))
                 self.evidence.handed_over.append(handed_over)
 
-    def _perform_all(self, site: SimulatedSite, effects: list[JobEffect]) -> bool:
+    def _perform_all(self, site: JobSite, effects: list[JobEffect]) -> bool:
         boot = site.boot_epoch
         for effect in effects:
             if not self.lives(site, boot):
@@ -561,7 +561,7 @@ class Fleet:
             self._perform(site, effect)
         return self.lives(site, boot)
 
-    def _perform(self, site: SimulatedSite, effect: JobEffect) -> None:  # noqa: C901, PLR0912 - one case an effect
+    def _perform(self, site: JobSite, effect: JobEffect) -> None:  # noqa: C901, PLR0912 - one case an effect
         match effect:
             case job_events.Ask():
                 self._ask(site, effect)
@@ -598,7 +598,7 @@ class Fleet:
             ):  # fmt: skip
                 pass
 
-    def _remove(self, site: SimulatedSite, digest: Digest) -> None:
+    def _remove(self, site: JobSite, digest: Digest) -> None:
         """Remove a blob, unless the same bytes were made anew since the machine let it go."""
         if digest in site.forgotten:
             site.forgotten.discard(digest)
@@ -606,7 +606,7 @@ class Fleet:
             site.labels.discard(digest)
 
     # --- calls -----------------------------------------------------------------------------------
-    def _ask(self, site: SimulatedSite, effect: job_events.Ask) -> None:
+    def _ask(self, site: JobSite, effect: job_events.Ask) -> None:
         self.asks += 1
         if isinstance(effect.message, Notice):
             book = self.books[JobId(effect.message.job)]

@@ -12,7 +12,7 @@ from agent.federation.tombstone import TABLE
 from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.simulation.job_checks import ASKS_PER_SECOND_MAX, Dropped
-from agent.simulation.job_site import SimulatedSite, whole
+from agent.simulation.job_site import JobSite, whole
 from agent.wire.messagepack_codec import unpack
 
 if TYPE_CHECKING:
@@ -49,11 +49,11 @@ class JobRecorder:
         self.taken_at: dict[tuple[Choice, SiteId], float] = {}
         """When each acceptor accepted each value; its disk may have been slower."""
 
-    def log(self, site: SimulatedSite, what: str) -> None:
+    def log(self, site: JobSite, what: str) -> None:
         """Add one event to the trace."""
         self.trace.update(f"{self._fleet.network.now:.6f} {site.index} {what}\n".encode())
 
-    def see(self, site: SimulatedSite, effect: JobEffect) -> None:
+    def see(self, site: JobSite, effect: JobEffect) -> None:
         """Record an effect of a site's machines."""
         self.log(site, type(effect).__name__)
         match effect:
@@ -80,7 +80,7 @@ class JobRecorder:
             case _:
                 pass
 
-    def _see_forgotten(self, site: SimulatedSite, digest: Digest) -> None:
+    def _see_forgotten(self, site: JobSite, digest: Digest) -> None:
         site.forgotten.add(digest)
         machines = {} if site.site_jobs is None else site.site_jobs.machines
         for name, machine in machines.items():
@@ -91,7 +91,7 @@ class JobRecorder:
             if origin is not None and origin[0] == site.id:
                 self._drop(site, job, origin[1], origin[2])
 
-    def _see_row(self, site: SimulatedSite, write: Put) -> None:
+    def _see_row(self, site: JobSite, write: Put) -> None:
         row: Mapping[str, Any] = write.row
         if write.table == TABLE:
             site.read.update(dict.fromkeys(self._fleet.books, ALL_ROUNDS))
@@ -115,11 +115,11 @@ class JobRecorder:
         elif write.table == "updates" and row["state"] != "open":
             self._drop(site, job, row["round"], row["base"])
 
-    def _drop(self, site: SimulatedSite, job: JobId, round_: int, base: Digest) -> None:
+    def _drop(self, site: JobSite, job: JobId, round_: int, base: Digest) -> None:
         if not self._fleet.scenario.cancel:
             self._fleet.books[job].dropped.append(Dropped(site.index, round_, site.read[job], base))
 
-    def _count(self, site: SimulatedSite, target: int, kind: str) -> None:
+    def _count(self, site: JobSite, target: int, kind: str) -> None:
         second = int(self._fleet.network.now)
         if site.second[0] != second:
             site.second = (second, Counter())

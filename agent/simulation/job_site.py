@@ -21,7 +21,7 @@ Row = dict[str, Any]
 
 
 @dataclass(slots=True)
-class SimulatedSite:
+class JobSite:
     """One site: what survives a crash (disk, blobs), and what does not."""
 
     index: int

@@ -11,12 +11,12 @@ from agent.foundation.ids import Digest, SiteId
 from agent.simulation.job_checks import carried_of, mean_of, metrics_of, named
 from agent.training.update_ranges import parts_of
 from agent.wire.catalog_documents import Job
-from agent.wire.mesh_calls import Cut
+from agent.wire.mesh_calls import UpdateParts
 from agent.wire.messagepack_codec import pack, unpack
 
 if TYPE_CHECKING:
     from agent.simulation.job_fleet import Fleet
-    from agent.simulation.job_site import SimulatedSite
+    from agent.simulation.job_site import JobSite
 
 Work = (
     job_events.Initialise | job_events.Aggregate | job_events.AggregateRange | job_events.Join
@@ -33,13 +33,13 @@ def carries(job: Job) -> bool:
 
 def parts_named(data: bytes) -> tuple[Digest, ...]:
     """The parts that the blob of a cut update names; none if the update is whole."""
-    return () if data.startswith(b"update\0") else unpack(Cut, data).parts
+    return () if data.startswith(b"update\0") else unpack(UpdateParts, data).parts
 
 
 class SimulatedContext:
     """``JobContext`` of one site."""
 
-    def __init__(self, world: "Fleet", site: "SimulatedSite") -> None:
+    def __init__(self, world: "Fleet", site: "JobSite") -> None:
         self._world, self._site = world, site
 
     def alive(self) -> Mapping[SiteId, float]:
@@ -125,13 +125,13 @@ class SimulatedEffects:
         """The update of each part."""
         self._link_free_at: dict[int, float] = {}
 
-    def hold(self, site: "SimulatedSite", digest: Digest, data: bytes) -> None:
+    def hold(self, site: "JobSite", digest: Digest, data: bytes) -> None:
         """The blob is on the disk of ``site``."""
         self._fleet.evidence.blobs[digest] = data
         site.blobs.add(digest)
         site.forgotten.discard(digest)
 
-    def fetch(self, site: "SimulatedSite", digest: Digest, sources: Sequence[SiteId]) -> None:
+    def fetch(self, site: "JobSite", digest: Digest, sources: Sequence[SiteId]) -> None:
         """Fetch the blob from any source that is connected, has it, and may share it."""
         takes_s = self._takes_s(site, digest)
         boot = site.boot_epoch
@@ -164,7 +164,7 @@ class SimulatedEffects:
         """Bytes of a blob, if links have a rate."""
         return self.blob_bytes
 
-    def _takes_s(self, site: "SimulatedSite", digest: Digest) -> float:
+    def _takes_s(self, site: "JobSite", digest: Digest) -> float:
         """Duration of a fetch; on a link with a rate, blobs come one after the other."""
         rate = self._fleet.scenario.link_bytes_per_s
         if not rate:
@@ -174,14 +174,14 @@ class SimulatedEffects:
         self._link_free_at[site.index] = begins_at + self.size(digest) / rate
         return self._link_free_at[site.index] - now + 2 * self._fleet.faults.delay_mean_s
 
-    def read(self, site: "SimulatedSite", digest: Digest) -> None:
+    def read(self, site: "JobSite", digest: Digest) -> None:
         """Read a small blob, if it is here."""
         event: JobEvent = job_events.BlobMissing(digest, "not held")
         if digest in site.blobs:
             event = job_events.BlobRead(digest, self._fleet.evidence.blobs[digest])
         self._fleet.later(site, self._fleet.network.now + 0.001, event)
 
-    def train(self, site: "SimulatedSite", effect: job_events.Train) -> None:
+    def train(self, site: "JobSite", effect: job_events.Train) -> None:
         """Train for a random time; the attempt may fail, or make an update that spoils every mean."""
         takes_s = self._fleet.rng.expovariate(1 / self._fleet.scenario.train_mean_s)
         if self._fleet.rng.random() < 0.03:  # noqa: PLR2004 - now and then a straggler
@@ -211,7 +211,7 @@ class SimulatedEffects:
             parts = self._cut(site, data, effect.job)
             if not self._fleet.lives(site, boot):
                 return
-            data = pack(Cut(parts)) if parts else data
+            data = pack(UpdateParts(parts)) if parts else data
             digest, samples = named(data), self._fleet.rng.randint(1, 1000)
             if is_same:
                 samples = 1 + site.index
@@ -231,10 +231,10 @@ class SimulatedEffects:
 
         self._fleet.network.call_at(self._fleet.network.now + takes_s, end)
 
-    def _has_faulty_code(self, site: "SimulatedSite") -> bool:
+    def _has_faulty_code(self, site: "JobSite") -> bool:
         return site.index < self._fleet.scenario.faulty_code
 
-    def _is_wrong_start(self, site: "SimulatedSite", effect: job_events.Train) -> bool:
+    def _is_wrong_start(self, site: "JobSite", effect: job_events.Train) -> bool:
         """Whether an attempt starts from blobs that are not here or belong to different rounds; note it."""
         evidence = self._fleet.evidence
         self._check_code(site, effect.job)
@@ -250,7 +250,7 @@ class SimulatedEffects:
             evidence.unheld.append(f"site {site.index} trains on parameters it does not hold")
         return not is_here
 
-    def _check_code(self, site: "SimulatedSite", job: Job) -> None:
+    def _check_code(self, site: "JobSite", job: Job) -> None:
         """Note it if the job's code runs where it is missing or not approved."""
         context = SimulatedContext(self._fleet, site)
         if not context.may_run(job):
@@ -258,7 +258,7 @@ class SimulatedEffects:
         if not context.has_base(job):
             self._fleet.evidence.unheld.append(f"site {site.index} trains without the base")
 
-    def _cut(self, site: "SimulatedSite", update: bytes, job: Job) -> tuple[Digest, ...]:
+    def _cut(self, site: "JobSite", update: bytes, job: Job) -> tuple[Digest, ...]:
         """Store the parts of an update, if the job cuts updates."""
         count = parts_of(job)
         pieces = [PART + b"%d " % n + named(update) for n in range(count)] if count > 1 else []
@@ -267,7 +267,7 @@ class SimulatedEffects:
             self._fleet.feed(site, job_events.BlobArrived(named(piece)))
         return tuple(named(piece) for piece in pieces)
 
-    def evaluate(self, site: "SimulatedSite", effect: job_events.Evaluate) -> None:
+    def evaluate(self, site: "JobSite", effect: job_events.Evaluate) -> None:
         """Evaluate parameters on the site's hold-out."""
         boot = site.boot_epoch
 
@@ -282,7 +282,7 @@ class SimulatedEffects:
 
     def work(
         self,
-        site: "SimulatedSite",
+        site: "JobSite",
         effect: Work,
     ) -> None:
         """Do a piece of work; the result names exactly what went into it."""

@@ -19,13 +19,13 @@ from agent.federation.events import LookAgain, RecoverRegister, ViewChanged
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.simulation.job_checks import (
-    Cut,
-    Evidence,
+    JobRecording,
+    NetworkCut,
     named,
     violations,
 )
-from agent.simulation.job_fleet import BASE, CODE, Fleet, Parts, Scenario, TightLoop
-from agent.simulation.job_site import SimulatedSite
+from agent.simulation.job_fleet import BASE, CODE, Fleet, JobScenario, JobsUnderTest, TightLoop
+from agent.simulation.job_site import JobSite
 
 JUMP_S = 1e7
 """Wall clocks jump by up to four months when a site was stopped."""
@@ -33,10 +33,10 @@ KINDS = (b"update\0", b"part\0", b"range\0", b"carried\0", b"mean\0", b"initial\
 
 
 @dataclass(slots=True)
-class Report:
+class JobReport:
     """The result of a run."""
 
-    evidence: Evidence
+    evidence: JobRecording
     violations: list[str]
     trace: str
     """Hash of everything that happened, in order."""
@@ -46,10 +46,10 @@ class Report:
     rounds: int
 
 
-class World(Fleet):
+class JobWorld(Fleet):
     """One run; start it with ``simulate``."""
 
-    def run(self) -> Report:
+    def run(self) -> JobReport:
         """Run with faults, then without, and then check that the sites fall silent."""
         scenario, rng = self.scenario, self.rng
         for site in self.sites:
@@ -89,7 +89,7 @@ class World(Fleet):
         for file in (CODE, BASE):
             self._effects.hold(author, named(file), file)
 
-        def approve(site: SimulatedSite) -> None:
+        def approve(site: JobSite) -> None:
             site.has_approved = True
             self.later(site, self.network.now, LookAgain())
 
@@ -97,7 +97,7 @@ class World(Fleet):
             at = self.rng.uniform(0.0, self.scenario.seconds / 2)
             self.network.call_at(at, lambda site=site: approve(site))
 
-    def _report(self) -> Report:
+    def _report(self) -> JobReport:
         evidence = self.evidence
         for site in self.sites:
             if not site.is_gone:
@@ -106,7 +106,7 @@ class World(Fleet):
                     book.histories[site.index] = {row["round"]: row for row in rows}
         epochs = max((c.value.epoch for c in evidence.chosen), default=0)
         rounds = max((c.value.round for c in evidence.chosen), default=0)
-        return Report(
+        return JobReport(
             evidence, self._violations(), self.recorder.trace.hexdigest(), self.finished_at, self.asks,
             epochs, rounds,
         )  # fmt: skip
@@ -135,7 +135,7 @@ class World(Fleet):
             for site in self.sites
         )
 
-    def _is_buried_elsewhere(self, site: SimulatedSite) -> bool:
+    def _is_buried_elsewhere(self, site: JobSite) -> bool:
         """Whether the site learned of the end from a tombstone: rounds that it lacks are lost."""
         return bool(site.tombstones()) and self.evidence.buried > 0
 
@@ -229,7 +229,7 @@ class World(Fleet):
     def _heal(self) -> None:
         if self.cut is not None:
             began_at, minority = self.cut
-            self.evidence.cuts.append(Cut(began_at, self.network.now, minority))
+            self.evidence.cuts.append(NetworkCut(began_at, self.network.now, minority))
             self.cut = None
         self.network.heal()
         self.cut_spokes()
@@ -308,7 +308,7 @@ class World(Fleet):
             self.network.now + self.rng.uniform(0.0, 10.0), lambda: self._recover(set(lost))
         )
 
-    def _best_informed(self, lost: set[int]) -> SimulatedSite | None:
+    def _best_informed(self, lost: set[int]) -> JobSite | None:
         """The site that an operator would choose: one that stays, and has the blobs that its value names."""
         found = [
             site for site in self.sites
@@ -349,12 +349,14 @@ class World(Fleet):
         self._heal()
 
 
-def simulate(seed: int, scenario: Scenario | None = None, parts: Parts | None = None) -> Report:
+def simulate(
+    seed: int, scenario: JobScenario | None = None, parts: JobsUnderTest | None = None
+) -> JobReport:
     """Run one seed to its end and check its evidence."""
-    world = World(
+    world = JobWorld(
         Random(seed),  # noqa: S311 - reproducible on purpose
-        scenario if scenario is not None else Scenario(),
-        parts if parts is not None else Parts(),
+        scenario if scenario is not None else JobScenario(),
+        parts if parts is not None else JobsUnderTest(),
     )
     try:
         return world.run()
@@ -375,7 +377,7 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 def run(args: Namespace) -> int:
     """``python -m agent.simulation job``: 0 if every seed's job kept every rule and ended."""
-    scenario = Scenario(
+    scenario = JobScenario(
         sites=args.sites, committee=args.committee, rounds=args.rounds, seconds=args.seconds,
         cancel=args.cancel, gone=1 if args.sites > 3 else 0,  # noqa: PLR2004 - three sites need all
     )  # fmt: skip

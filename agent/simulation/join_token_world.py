@@ -50,7 +50,7 @@ class Disk:
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class IssuerUnderTest:
     """The tested functions of the issuer; tests replace them by mutants."""
 
     judge: Redeem = redeem
@@ -110,7 +110,7 @@ def _request(who: int) -> JoinRequest:
     )
 
 
-def _handle(disk: Disk, who: int, at_s: float, parts: Parts) -> Iterator[str]:
+def _handle(disk: Disk, who: int, at_s: float, parts: IssuerUnderTest) -> Iterator[str]:
     """Serve one request; the power may fail at each yield."""
     now = NOW + timedelta(seconds=at_s)
     changed, outcome = parts.judge(disk.written, _request(who), now)
@@ -131,9 +131,9 @@ def _handle(disk: Disk, who: int, at_s: float, parts: Parts) -> Iterator[str]:
         yield answer
 
 
-def tell(seed: int, parts: Parts | None = None) -> TokenStory:
+def tell(seed: int, parts: IssuerUnderTest | None = None) -> TokenStory:
     """Run one seed: requests in random order, power failures at random moments, lost answers."""
-    parts = Parts() if parts is None else parts
+    parts = IssuerUnderTest() if parts is None else parts
     rng = Random(seed)  # noqa: S311 - reproducible on purpose
     row = _token()[1]
     disk = Disk(row, row)

@@ -17,8 +17,8 @@ from agent.membership.swim import Swim
 from agent.simulation.membership_attacker import Attacker
 from agent.simulation.membership_checks import Violation
 from agent.simulation.membership_encrypted_world import LinkedSealer, RevokingNotary, SealedWorld
-from agent.simulation.membership_encrypted_world_checks import Broken
-from agent.simulation.membership_world import Site
+from agent.simulation.membership_encrypted_world_checks import RuleBroken
+from agent.simulation.membership_world import MembershipSite
 from agent.simulation.network import Faults
 
 LAN = Faults(delay_min_s=0.0003, delay_mean_s=0.0005)
@@ -37,18 +37,18 @@ AUDIT_EVERY_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class MembershipUnderTest:
     """The tested classes; tests replace them by mutants."""
 
     machine: Callable[..., Swim] = Swim
     sealer: Callable[..., Sealer] = LinkedSealer
-    signer: Callable[[SealedWorld, Site], RevokingNotary] = RevokingNotary
+    signer: Callable[[SealedWorld, MembershipSite], RevokingNotary] = RevokingNotary
     world: type[SealedWorld] = SealedWorld
     is_epoch_synced: bool = True
 
 
 @dataclass(slots=True)
-class Ending:
+class MembershipSeedResult:
     """Result of one seed."""
 
     seed: int
@@ -73,9 +73,11 @@ class Ending:
 class Chaos:
     """Chooses random faults, reports them to the checks and keeps a log."""
 
-    def __init__(self, seed: int, *, sites: int, seconds: float, parts: Parts) -> None:
+    def __init__(
+        self, seed: int, *, sites: int, seconds: float, parts: MembershipUnderTest
+    ) -> None:
         """Build the world of a seed; ``live`` runs it."""
-        self.ending = Ending(seed)
+        self.ending = MembershipSeedResult(seed)
         self.sites, self.seconds = sites, seconds
         self.world = parts.world(
             seed=seed,
@@ -114,7 +116,7 @@ class Chaos:
         )
 
     # --- the run ---------------------------------------------------------------------------------
-    def live(self) -> Ending:
+    def live(self) -> MembershipSeedResult:
         """Run the seed to its end or to the first broken rule."""
         ending = self.ending
         try:
@@ -142,7 +144,7 @@ class Chaos:
         for _ in range(self.sites):
             self._install(self._new_host(), self.ids[:1])
         if world.until_converged(20.0) is None:
-            raise Broken("convergence", "sites that start together never agree")
+            raise RuleBroken("convergence", "sites that start together never agree")
         faults = world.network.faults
         faults.loss = rng.choice((0.0, 0.0, 0.1, 0.2, 0.3))
         faults.duplicate = rng.choice((0.0, 0.1))
@@ -167,14 +169,18 @@ class Chaos:
         start = self.world.now
         while not self.world.has_converged():
             if self.world.now - start > AGREED_WITHIN_S:
-                raise Broken("convergence", f"no agreement {AGREED_WITHIN_S:g} s after all trouble")
+                raise RuleBroken(
+                    "convergence", f"no agreement {AGREED_WITHIN_S:g} s after all trouble"
+                )
             self._run(0.5)
         self.ending.agreed_after_s = self.world.now - start
         self._tell(f"all agree after {self.ending.agreed_after_s:.1f} s")
         agreed_at = self.world.now
         while any(self.world.swim(me).waiting_rumors for me in self._standing()):
             if self.world.now - agreed_at > QUIET_WITHIN_S:
-                raise Broken("quiet", f"rumors still travel {QUIET_WITHIN_S:g} s after all agree")
+                raise RuleBroken(
+                    "quiet", f"rumors still travel {QUIET_WITHIN_S:g} s after all agree"
+                )
             self._run(0.5)
         self._tell(f"the last rumor is told after {self.world.now - agreed_at:.1f} s")
 
@@ -414,12 +420,16 @@ class Chaos:
 
 
 def live(
-    seed: int, *, sites: int = 10, seconds: float = TROUBLE_S, parts: Parts | None = None
-) -> Ending:
-    """Run one seed: faults for at most ``seconds`` of virtual time, then none; see ``Ending``."""
-    return Chaos(seed, sites=sites, seconds=seconds, parts=parts or Parts()).live()
+    seed: int,
+    *,
+    sites: int = 10,
+    seconds: float = TROUBLE_S,
+    parts: MembershipUnderTest | None = None,
+) -> MembershipSeedResult:
+    """Run one seed: faults for at most ``seconds`` of virtual time, then none; see ``MembershipSeedResult``."""
+    return Chaos(seed, sites=sites, seconds=seconds, parts=parts or MembershipUnderTest()).live()
 
 
-def digest(endings: list[Ending]) -> str:
+def digest(endings: list[MembershipSeedResult]) -> str:
     """Combine the traces of many seeds into one digest."""
     return hashlib.sha256("".join(ending.trace for ending in endings).encode()).hexdigest()

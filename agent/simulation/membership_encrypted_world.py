@@ -36,8 +36,8 @@ from agent.simulation.membership_encrypted_world_checks import FleetChecks
 from agent.simulation.membership_world import (
     SYNC_TIMEOUT_S,
     FakeNotary,
+    MembershipSite,
     MembershipWorld,
-    Site,
     site_id,
 )
 from agent.simulation.network import Faults
@@ -83,7 +83,7 @@ class LinkedSealer(Sealer):
 class RevokingNotary(FakeNotary):
     """A ``FakeNotary`` that reports signatures and rejects revoked keys."""
 
-    def __init__(self, world: "SealedWorld", site: Site) -> None:
+    def __init__(self, world: "SealedWorld", site: MembershipSite) -> None:
         super().__init__(site.id, site.known, world.made)
         self._world, self._site, self._revoked = world, site.id, world.revoked[site.id]
 
@@ -118,7 +118,7 @@ class SealedWorld(MembershipWorld):
         faults: Faults | None = None,
         machine: Callable[..., Swim] = Swim,
         sealer: Callable[..., Sealer] = LinkedSealer,
-        signer: Callable[["SealedWorld", Site], Signer] = RevokingNotary,
+        signer: Callable[["SealedWorld", MembershipSite], Signer] = RevokingNotary,
         is_epoch_synced: bool = True,
     ) -> None:
         """As ``MembershipWorld``; ``sealer``, ``signer`` and ``is_epoch_synced`` are for mutants."""
@@ -145,7 +145,7 @@ class SealedWorld(MembershipWorld):
     def install(self, index: int, host: str, seeds: Iterable[SiteId] = ()) -> SiteId:
         """A new identity at ``host``; it knows the revocations that its seeds know."""
         me, seeds = site_id(index), list(seeds)
-        self.sites[me] = Site(me, Endpoint(host, 7411, 7412), {me})
+        self.sites[me] = MembershipSite(me, Endpoint(host, 7411, 7412), {me})
         self._shorts[me[:SHORT_ID_BYTES]] = me
         self.revoked[me] = set()
         self.hosts[host] = me
@@ -220,7 +220,7 @@ class SealedWorld(MembershipWorld):
             self.checks.revocation_came(me, victim, self.now)
             self.step(me, Revoked((victim,)))
 
-    def signer(self, site: Site) -> Signer:
+    def signer(self, site: MembershipSite) -> Signer:
         """Reports each signature to the checks."""
         return self._make_signer(self, site)
 
@@ -239,18 +239,20 @@ class SealedWorld(MembershipWorld):
         """Send any bytes."""
         self.network.post(source, target, Datagram(packet, target))
 
-    def _send(self, site: Site, effect: SendGossip) -> None:
+    def _send(self, site: MembershipSite, effect: SendGossip) -> None:
         if site.has_dead_uplink:
             failed = SendFailed(effect.target)
             self.network.call_at(self.now, lambda: self.step(site.id, failed))
             return
         self._seal_and_post(site, effect.target, effect.endpoint, self.pack(site, effect.message))
 
-    def pack(self, site: Site, message: GossipMessage) -> bytes:  # noqa: ARG002 - other versions ask
+    def pack(self, site: MembershipSite, message: GossipMessage) -> bytes:  # noqa: ARG002 - other versions ask
         """Encode a message of ``site``."""
         return GOSSIP.pack(message)
 
-    def _seal_and_post(self, site: Site, target: SiteId, endpoint: Endpoint, body: bytes) -> None:
+    def _seal_and_post(
+        self, site: MembershipSite, target: SiteId, endpoint: Endpoint, body: bytes
+    ) -> None:
         try:
             packet = self._sealers[site.id].seal(target, body)
         except NotFound:
@@ -287,24 +289,29 @@ class SealedWorld(MembershipWorld):
             self.checks.answered(target, self.now)
         self.step(target, Heard(sender, message))
 
-    def open(self, site: Site, source: SiteId, packet: bytes) -> tuple[SiteId, bytes] | None:  # noqa: ARG002 - a mutant trusts the address
+    def open(
+        self,
+        site: MembershipSite,
+        source: SiteId,  # noqa: ARG002 - a mutant trusts the address
+        packet: bytes,
+    ) -> tuple[SiteId, bytes] | None:
         """Decrypt a packet into sender and body; None if it is invalid."""
         try:
             return self._sealers[site.id].open(packet)
         except Malformed:
             return None
 
-    def _public_of(self, site: Site, other: SiteId) -> bytes | None:
+    def _public_of(self, site: MembershipSite, other: SiteId) -> bytes | None:
         if other not in site.known or other in self.revoked[site.id]:
             return None
         return gossip_public(other)
 
-    def _epoch_of(self, site: Site, other: SiteId) -> int:
+    def _epoch_of(self, site: MembershipSite, other: SiteId) -> int:
         member = None if site.swim is None else site.swim.members().get(other)
         return 0 if member is None else member.record.boot_epoch
 
     # --- state sync ------------------------------------------------------------------------------
-    def _carry_out(self, site: Site, effect: SwimEffect) -> None:
+    def _carry_out(self, site: MembershipSite, effect: SwimEffect) -> None:
         if isinstance(effect, SyncWith):
             owner = self.hosts.get(effect.endpoint.host)
             if owner != effect.site:
@@ -315,7 +322,7 @@ class SealedWorld(MembershipWorld):
                 return
         super()._carry_out(site, effect)
 
-    def may_sync(self, site: Site, other: Site) -> bool:
+    def may_sync(self, site: MembershipSite, other: MembershipSite) -> bool:
         """Exchange trust logs first; a site refuses peers that it knows to be revoked."""
         if other.swim is None:
             return True
@@ -328,7 +335,11 @@ class SealedWorld(MembershipWorld):
         return True
 
     def _introduce(
-        self, site: Site, pairs: Iterable[tuple[SiteId, Signed]], *, is_caller: bool = False
+        self,
+        site: MembershipSite,
+        pairs: Iterable[tuple[SiteId, Signed]],
+        *,
+        is_caller: bool = False,
     ) -> None:
         revoked = self.revoked[site.id]
         kept = [pair for pair in pairs if pair[0] not in revoked]

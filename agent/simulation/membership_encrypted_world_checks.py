@@ -42,7 +42,7 @@ HEADER = slice(9, 21)
 IP_UDP_BYTES = 28
 
 
-class Broken(Violation):
+class RuleBroken(Violation):
     """A rule was broken; the message starts with the rule's name."""
 
     def __init__(self, rule: str, text: str) -> None:
@@ -169,7 +169,7 @@ class FleetChecks(MembershipChecks):
     def booted(self, site: SiteId, epoch: int) -> None:
         """A process starts with this boot epoch."""
         if epoch <= self._epochs.get(site, 0):
-            raise Broken("boot epoch", f"{short(site)} starts again with epoch {epoch}")
+            raise RuleBroken("boot epoch", f"{short(site)} starts again with epoch {epoch}")
         self._epochs[site] = epoch
 
     def started(self, site: SiteId, now: float) -> None:
@@ -207,7 +207,7 @@ class FleetChecks(MembershipChecks):
         if statement.site == me:
             last = self._signed.get(me)
             if last is not None and statement.sequence <= last.sequence and statement != last:
-                raise Broken("order", f"{short(me)} signs sequence {statement.sequence} again")
+                raise RuleBroken("order", f"{short(me)} signs sequence {statement.sequence} again")
             self._signed[me] = statement
             before = self._told.get(me)
             self._told[me] = plain = replace(statement, sequence=0, coordinate=b"")
@@ -229,15 +229,17 @@ class FleetChecks(MembershipChecks):
         quiet_s = self.bounds.undisturbed_for_s
         since = max(self._cut_until.get(me, -inf), self._running.get(me, inf))
         if now - stirred > quiet_s and now - since > quiet_s:
-            raise Broken("blame", f"{short(me)} accuses {short(subject)}, to whom nothing happened")
+            raise RuleBroken(
+                "blame", f"{short(me)} accuses {short(subject)}, to whom nothing happened"
+            )
 
     def sealed(self, me: SiteId, packet: bytes, now: float) -> None:
         """A site encrypts a packet."""
         if len(packet) > PACKET_BYTES_MAX:
-            raise Broken("bytes", f"a packet of {len(packet)} bytes")
+            raise RuleBroken("bytes", f"a packet of {len(packet)} bytes")
         nonce = (me, packet[HEADER])
         if nonce in self._nonces:
-            raise Broken("replay", f"{short(me)} uses a nonce twice")
+            raise RuleBroken("replay", f"{short(me)} uses a nonce twice")
         self._nonces.add(nonce)
         self._trace.update(packet)
         self._sealed[packet] = me
@@ -254,20 +256,24 @@ class FleetChecks(MembershipChecks):
         self.packets_per_s = max(self.packets_per_s, own)
         self.bytes_per_s = max(self.bytes_per_s, size)
         if own > bounds.packets_per_s or size > bounds.bytes_per_s + answers * bounds.answer_bytes:
-            raise Broken("bytes", f"{short(me)} sends {packets} packets, {size} bytes in a second")
+            raise RuleBroken(
+                "bytes", f"{short(me)} sends {packets} packets, {size} bytes in a second"
+            )
 
     def opened(self, me: SiteId, sender: SiteId, packet: bytes, now: float) -> None:
         """A site accepts a packet as sent by ``sender``."""
         second, heard = self._heard.get(me, (0, 0))
         self._heard[me] = (int(now), heard + 1 if second == int(now) else 1)
         if self._sealed.get(packet) != sender:
-            raise Broken("forgery", f"{short(me)} hears {short(sender)}, who never sealed that")
+            raise RuleBroken("forgery", f"{short(me)} hears {short(sender)}, who never sealed that")
         once = (me, self._epochs[me], packet)
         if once in self._opened:
-            raise Broken("replay", f"{short(me)} hears a packet of {short(sender)} twice")
+            raise RuleBroken("replay", f"{short(me)} hears a packet of {short(sender)} twice")
         self._opened.add(once)
         if (me, sender) in self._revoked_at:
-            raise Broken("revocation", f"{short(me)} hears {short(sender)}, whose key is revoked")
+            raise RuleBroken(
+                "revocation", f"{short(me)} hears {short(sender)}, whose key is revoked"
+            )
 
     # --- each step -------------------------------------------------------------------------------
     def stepped(self, me: SiteId, swim: Swim, effects: list[SwimEffect], now: float) -> None:
@@ -277,7 +283,9 @@ class FleetChecks(MembershipChecks):
         for effect in effects:
             if isinstance(effect, RecordChanged):
                 if (me, effect.site) in self._revoked_at:
-                    raise Broken("revocation", f"{short(me)} believes revoked {short(effect.site)}")
+                    raise RuleBroken(
+                        "revocation", f"{short(me)} believes revoked {short(effect.site)}"
+                    )
             elif isinstance(effect, IsolationChanged):
                 if effect.is_isolated:
                     self._check_isolated(me, now)
@@ -292,7 +300,9 @@ class FleetChecks(MembershipChecks):
         since = max(self._cut_until.get(me, -inf), self._running.get(me, inf))
         is_free = me not in self._cut and me not in self._out
         if self.is_calm and is_free and now - since > self.bounds.undisturbed_for_s:
-            raise Broken("isolation", f"{short(me)} says that it is isolated, in a calm network")
+            raise RuleBroken(
+                "isolation", f"{short(me)} says that it is isolated, in a calm network"
+            )
 
     def _check_accusers(self, me: SiteId, swim: Swim, subject: SiteId) -> int:
         """Return the number of real accusations of the known incarnation."""
@@ -303,9 +313,9 @@ class FleetChecks(MembershipChecks):
             statement = self._read(signed.body)
             assert isinstance(statement, Accusation), "evidence is an accusation"
             if self._made.get(signed.body) != statement.accuser:
-                raise Broken("forgery", f"{short(me)} counts an accusation that no site made")
+                raise RuleBroken("forgery", f"{short(me)} counts an accusation that no site made")
             if since >= self._revoked_at.get((me, statement.accuser), inf):
-                raise Broken("revocation", f"{short(me)} counts what a revoked key says")
+                raise RuleBroken("revocation", f"{short(me)} counts what a revoked key says")
             true += (
                 statement.subject == subject
                 and statement.incarnation == member.record.incarnation
@@ -318,22 +328,24 @@ class FleetChecks(MembershipChecks):
         alive = sum(member.state == "alive" for member in swim.members().values())
         needed = max(1, min(ACCUSERS_NEEDED, alive + 1))
         if true < needed and swim.members()[subject].state == "dead":
-            raise Broken(
+            raise RuleBroken(
                 "evidence", f"{short(me)} declares {short(subject)} dead on {true} of {needed}"
             )
         quiet_s = self.bounds.undisturbed_for_s
         if self._is_undisturbed(subject, now, quiet_s) and self._is_undisturbed(me, now, quiet_s):
-            raise Broken("accuracy", f"{short(me)} declares {short(subject)} dead, which runs")
+            raise RuleBroken("accuracy", f"{short(me)} declares {short(subject)} dead, which runs")
 
     def _check_record(self, me: SiteId, swim: Swim, effect: RecordChanged) -> None:
         signed = self._signed_record(me, swim, effect)
         if signed is not None and self._made.get(signed.body) != effect.record.site:
-            raise Broken("forgery", f"{short(me)} believes what {short(effect.site)} never said")
+            raise RuleBroken(
+                "forgery", f"{short(me)} believes what {short(effect.site)} never said"
+            )
         height = (effect.record.sequence, effect.record.incarnation)
         heights = self._believed.setdefault(me, {})
         before = heights.get(effect.site, (-1, -1))
         if height[0] <= before[0] or height[1] < before[1]:
-            raise Broken(
+            raise RuleBroken(
                 "order", f"{short(effect.site)} falls from {before} to {height} at {short(me)}"
             )
         heights[effect.site] = height
@@ -355,11 +367,11 @@ class FleetChecks(MembershipChecks):
             members = swim.members()
             self.rumors_waiting = max(self.rumors_waiting, swim.waiting_rumors)
             if swim.waiting_rumors > (2 + ACCUSERS_KEPT) * (len(members) + 1):
-                raise Broken("queues", f"{swim.waiting_rumors} rumors wait at {short(me)}")
+                raise RuleBroken("queues", f"{swim.waiting_rumors} rumors wait at {short(me)}")
             self._check_uplink(me, swim, now)
             for site, member in members.items():
                 if self._read(member.signed.body) != member.record:
-                    raise Broken(
+                    raise RuleBroken(
                         "forgery", f"{short(me)} holds of {short(site)} what it never said"
                     )
             if self._is_undisturbed(me, now, bounds.dead_within_s):
@@ -372,14 +384,14 @@ class FleetChecks(MembershipChecks):
         since = self._no_uplink_since.get(me, inf)
         since = max(since, self._stirred_until.get(me, 0.0), self._answered.get(me, 0.0))
         if now - since > self.bounds.isolated_within_s and not swim.is_isolated:
-            raise Broken("isolation", f"{short(me)} has no uplink and does not notice")
+            raise RuleBroken("isolation", f"{short(me)} has no uplink and does not notice")
 
     def _check_stopped(self, me: SiteId, swim: Swim, now: float) -> None:
         for subject, down_at in self._down_at.items():
             member = swim.members().get(subject)
             is_believed = member is not None and member.state in ("alive", "suspect")
             if is_believed and now - down_at > self.bounds.dead_within_s:
-                raise Broken("completeness", f"{short(subject)} lives on at {short(me)}")
+                raise RuleBroken("completeness", f"{short(subject)} lives on at {short(me)}")
 
     def _check_news(self, me: SiteId, swim: Swim, now: float, late_s: float) -> None:
         undisturbed_for_s = late_s + self.bounds.undisturbed_for_s
@@ -390,4 +402,4 @@ class FleetChecks(MembershipChecks):
             old = max((sequence for at, sequence in published if at <= now - late_s), default=0)
             member = members.get(subject)
             if old and (member is None or member.record.sequence < old):
-                raise Broken("news", f"{short(me)} has missed what {short(subject)} says")
+                raise RuleBroken("news", f"{short(me)} has missed what {short(subject)} says")

@@ -69,7 +69,7 @@ class FakeNotary:
 
 
 @dataclass(slots=True)
-class Site:
+class MembershipSite:
     """One simulated site: its machine, and state that survives a restart."""
 
     id: SiteId
@@ -172,7 +172,7 @@ class MembershipWorld:
         self.rng = Random(seed)  # noqa: S311 - reproducible on purpose
         self.settings = settings
         self.network: Network[SiteId] = Network(self.rng, self._deliver, faults)
-        self.sites: dict[SiteId, Site] = {}
+        self.sites: dict[SiteId, MembershipSite] = {}
         self.metered: frozenset[int] = frozenset()
         """Numbers of the sites that are to be on metered links."""
         self.made: dict[bytes, SiteId] = {}
@@ -188,11 +188,11 @@ class MembershipWorld:
         """Virtual time in seconds."""
         return self.network.now
 
-    def local(self, site: Site) -> float:
+    def local(self, site: MembershipSite) -> float:
         """Return the monotonic clock of ``site``."""
         return self.now + site.clock_s
 
-    def signer(self, site: Site) -> Signer:
+    def signer(self, site: MembershipSite) -> Signer:
         """Return what signs for ``site``."""
         return FakeNotary(site.id, site.known, self.made)
 
@@ -201,7 +201,7 @@ class MembershipWorld:
         """Install and start the n-th site; it joins through ``seeds``."""
         me = site_id(index)
         endpoint = Endpoint(f"10.{index >> 16 & 255}.{index >> 8 & 255}.{index & 255}", 7411, 7412)
-        self.sites[me] = Site(me, endpoint, {me}, is_metered=index in self.metered)
+        self.sites[me] = MembershipSite(me, endpoint, {me}, is_metered=index in self.metered)
         self.start(me, seeds)
         return me
 
@@ -309,11 +309,11 @@ class MembershipWorld:
         self.checks.stepped(me, site.swim, effects, self.network.now)
         self._arm(site)
 
-    def _step_late(self, site: Site, boot: int, event: SwimEvent) -> None:
+    def _step_late(self, site: MembershipSite, boot: int, event: SwimEvent) -> None:
         if site.boot_epoch == boot:
             self.step(site.id, event)
 
-    def _arm(self, site: Site) -> None:
+    def _arm(self, site: MembershipSite) -> None:
         if site.swim is None:
             return
         at = site.swim.wake_at() - site.clock_s
@@ -322,7 +322,7 @@ class MembershipWorld:
             site.wake = at
             self.network.call_at(at, self._wake, site, site.boot_epoch)
 
-    def _wake(self, site: Site, boot: int) -> None:
+    def _wake(self, site: MembershipSite, boot: int) -> None:
         if site.swim is None or site.boot_epoch != boot or self.network.now < site.wake:
             return
         if (until := self.network.paused_until(site.id)) > 0.0:
@@ -335,7 +335,7 @@ class MembershipWorld:
         else:
             self._arm(site)
 
-    def _carry_out(self, site: Site, effect: SwimEffect) -> None:
+    def _carry_out(self, site: MembershipSite, effect: SwimEffect) -> None:
         match effect:
             case SendGossip():
                 self._send(site, effect)
@@ -351,7 +351,7 @@ class MembershipWorld:
             case _:
                 pass
 
-    def _send(self, site: Site, effect: SendGossip) -> None:
+    def _send(self, site: MembershipSite, effect: SendGossip) -> None:
         if self.measures_bytes:
             size = len(GOSSIP.pack(effect.message)) + ENVELOPE_BYTES
             assert size <= PACKET_BYTES_MAX, f"a packet of {size} bytes"
@@ -384,11 +384,11 @@ class MembershipWorld:
         self.step(target, Heard(source, payload.message))
 
     # --- state sync ------------------------------------------------------------------------------
-    def may_sync(self, site: Site, other: Site) -> bool:
+    def may_sync(self, site: MembershipSite, other: MembershipSite) -> bool:
         """Whether two sites accept each other's certificates."""
         return site is not other
 
-    def _start_sync(self, site: Site, target: SiteId) -> None:
+    def _start_sync(self, site: MembershipSite, target: SiteId) -> None:
         one_way_s = self.network.one_way_s(site.id, target)
         boot = site.boot_epoch
         self.network.call_at(
@@ -396,7 +396,7 @@ class MembershipWorld:
             lambda: self._sync(site, self.sites[target], boot),
         )
 
-    def _sync(self, site: Site, other: Site, boot: int) -> None:
+    def _sync(self, site: MembershipSite, other: MembershipSite, boot: int) -> None:
         if site.swim is None or site.boot_epoch != boot:
             return
         paused = max(self.network.paused_until(site.id), self.network.paused_until(other.id))
@@ -420,12 +420,12 @@ class MembershipWorld:
         other.arrivals.add(boot, site.id, heads, self.now)
         self.network.call_at(other.arrivals.due_at, lambda: self._answer_arrivals(other))
 
-    def _answer_arrivals(self, other: Site) -> None:
+    def _answer_arrivals(self, other: MembershipSite) -> None:
         for boot, site, heads in other.arrivals.take(self.now):
             self._answer_sync(self.sites[site], other, boot, heads)
 
     def _answer_sync(
-        self, site: Site, other: Site, boot: int, heads: tuple[MemberHead, ...]
+        self, site: MembershipSite, other: MembershipSite, boot: int, heads: tuple[MemberHead, ...]
     ) -> None:
         if site.swim is None or site.boot_epoch != boot:
             return
@@ -444,7 +444,11 @@ class MembershipWorld:
         self.step(site.id, SyncEnded(other.id, succeeded=True))
 
     def _introduce(
-        self, site: Site, pairs: Iterable[tuple[SiteId, Signed]], *, is_caller: bool = False
+        self,
+        site: MembershipSite,
+        pairs: Iterable[tuple[SiteId, Signed]],
+        *,
+        is_caller: bool = False,
     ) -> None:
         pairs = list(pairs)
         site.known.update(speaker for speaker, _ in pairs)

@@ -46,7 +46,7 @@ def read(value: bytes) -> Ledger:
 
 
 @dataclass(slots=True)
-class Operation:
+class ClientOperation:
     """One operation as seen by its client."""
 
     id: int
@@ -62,17 +62,17 @@ class Operation:
 
 
 @dataclass(slots=True)
-class History:
+class OperationHistory:
     """The recorded history."""
 
-    operations: list[Operation] = field(default_factory=list)
+    operations: list[ClientOperation] = field(default_factory=list)
     ballots: dict[tuple[int, bytes], set[int]] = field(default_factory=dict)
     """Proposers (run numbers) that prepared each ballot."""
     proposals: dict[tuple[int, bytes], set[bytes]] = field(default_factory=dict)
     """Values proposed under each ballot."""
 
 
-def violations(history: History) -> list[str]:
+def violations(history: OperationHistory) -> list[str]:
     """Return the broken rules as text; empty if the history is consistent with a single register."""
     observations = [
         operation
@@ -88,15 +88,15 @@ def violations(history: History) -> list[str]:
     ]
 
 
-def _ledger(operation: Operation) -> tuple[int, ...]:
+def _ledger(operation: ClientOperation) -> tuple[int, ...]:
     return () if operation.observed is None else operation.observed.operations
 
 
-def _longest(observations: Iterable[Operation]) -> tuple[int, ...]:
+def _longest(observations: Iterable[ClientOperation]) -> tuple[int, ...]:
     return max((_ledger(operation) for operation in observations), key=len, default=())
 
 
-def _ballot_rules(history: History) -> list[str]:
+def _ballot_rules(history: OperationHistory) -> list[str]:
     return [
         f"ballot {ballot[0]} was used by {len(runs)} proposers"
         for ballot, runs in history.ballots.items()
@@ -108,7 +108,7 @@ def _ballot_rules(history: History) -> list[str]:
     ]
 
 
-def _order_rules(observations: Sequence[Operation]) -> list[str]:
+def _order_rules(observations: Sequence[ClientOperation]) -> list[str]:
     longest = _longest(observations)
     return [
         f"operation {operation.id} saw a value that is not on the one history"
@@ -118,7 +118,7 @@ def _order_rules(observations: Sequence[Operation]) -> list[str]:
 
 
 def _real_time_rules(
-    operations: Sequence[Operation], observations: Sequence[Operation]
+    operations: Sequence[ClientOperation], observations: Sequence[ClientOperation]
 ) -> list[str]:
     found = []
     longest = _longest(observations)
@@ -143,7 +143,9 @@ def _real_time_rules(
     return found
 
 
-def _effect_rules(operations: Sequence[Operation], observations: Sequence[Operation]) -> list[str]:
+def _effect_rules(
+    operations: Sequence[ClientOperation], observations: Sequence[ClientOperation]
+) -> list[str]:
     longest = _longest(observations)
     took_effect = set(longest)
     found = []
@@ -159,7 +161,9 @@ def _effect_rules(operations: Sequence[Operation], observations: Sequence[Operat
     return found
 
 
-def _replay_rules(operations: Sequence[Operation], observations: Sequence[Operation]) -> list[str]:
+def _replay_rules(
+    operations: Sequence[ClientOperation], observations: Sequence[ClientOperation]
+) -> list[str]:
     by_id = {operation.id: operation for operation in operations}
     epoch, holder, rounds = 0, 0, 0
     states = [(epoch, holder, rounds)]

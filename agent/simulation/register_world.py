@@ -4,7 +4,7 @@ Faults: loss, duplication, reordering, one-way and two-way cuts, pauses, crashes
 yet committed to disk, and (once in a run at most) a wiped disk, after which the site is a new one and no
 longer of the committee. ``register_checker`` checks the history and shares no code with this.
 
-``Parts`` names what is under test, so that a mutant is one changed part (tests/simulation).
+``RegisterUnderTest`` names what is under test, so that a mutant is one changed part (tests/simulation).
 """
 
 import sys
@@ -18,15 +18,15 @@ from random import Random
 from agent.election.acceptor import Acceptor, RegisterCall, RegisterReply, state_of
 from agent.election.committee_reconfiguration import (
     CommitteeRoster,
-    Known,
+    KnownCommittee,
     pinned,
     released,
     replaced,
 )
 from agent.election.proposer import (
     Ask,
+    ChangeDeclined,
     Decided,
-    Declined,
     NoQuorum,
     OutcomeUnknown,
     Proposer,
@@ -42,10 +42,10 @@ from agent.foundation.state_machine_interface import NEVER, Machine, Woke
 from agent.simulation.network import Faults, Network
 from agent.simulation.register_checker import (
     OPERATIONS_MAX,
-    History,
+    ClientOperation,
     Kind,
     Ledger,
-    Operation,
+    OperationHistory,
     read,
     violations,
     written,
@@ -57,10 +57,10 @@ RETRIES = 3
 """How often a client retries an operation with unknown outcome, with the same id."""
 Row = dict[str, Scalar]
 Change = Callable[[bytes | None], bytes | Refusal]
-ChangeOf = Callable[[Operation], Change]
+ChangeOf = Callable[[ClientOperation], Change]
 
 
-def change_of(operation: Operation) -> Change:
+def change_of(operation: ClientOperation) -> Change:
     """The idempotent change of a claim or commit, as in ``agent.federation``."""
 
     def change(value: bytes | None) -> bytes | Refusal:
@@ -84,7 +84,9 @@ def roster_of(value: bytes) -> CommitteeRoster | None:
     return read(value).roster
 
 
-def swap_of(operation: Operation, present: CommitteeRoster, gone: SiteId, by: SiteId) -> Change:
+def swap_of(
+    operation: ClientOperation, present: CommitteeRoster, gone: SiteId, by: SiteId
+) -> Change:
     """Start to replace ``gone`` by ``by``, or complete a change that has started."""
 
     def change(value: bytes | None) -> bytes | Refusal:
@@ -107,7 +109,7 @@ def swap_of(operation: Operation, present: CommitteeRoster, gone: SiteId, by: Si
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class RegisterUnderTest:
     """The tested classes; tests replace them by mutants."""
 
     acceptor: type[Acceptor] = Acceptor
@@ -119,7 +121,7 @@ class Parts:
 
 
 @dataclass(frozen=True, slots=True)
-class Scenario:
+class RegisterScenario:
     """Size, duration and faults of a run."""
 
     sites: int = 6
@@ -153,13 +155,13 @@ class _Site:
     disk_free_at: float = 0.0
     epoch_seen: int = 0
     after: int = 0
-    known: Known | None = None
+    known: KnownCommittee | None = None
 
 
 @dataclass(slots=True)
 class _Run:
     number: int
-    operation: Operation
+    operation: ClientOperation
     machine: Machine[RegisterEvent, RegisterEffect]
     site: int
     boot_epoch: int
@@ -185,10 +187,10 @@ def site_id(index: int) -> SiteId:
 
 
 @dataclass(slots=True)
-class Report:
+class RegisterReport:
     """Result of a run."""
 
-    history: History
+    history: OperationHistory
     violations: list[str]
     messages: int
     is_final_read_decided: bool
@@ -198,10 +200,10 @@ class Report:
     """Generation of the committee at the end: two for each member that was replaced."""
 
 
-class World:
+class RegisterWorld:
     """One run; use ``simulate``."""
 
-    def __init__(self, rng: Random, scenario: Scenario, parts: Parts) -> None:
+    def __init__(self, rng: Random, scenario: RegisterScenario, parts: RegisterUnderTest) -> None:
         assert scenario.operations <= OPERATIONS_MAX, "the ledger must fit one register"
         self._rng, self._scenario, self._parts = rng, scenario, parts
         self._faults = Faults(scenario.loss, scenario.duplicate, 0.002, scenario.delay_mean_s)
@@ -214,10 +216,10 @@ class World:
         self._runs: dict[int, _Run] = {}
         self._next_operation = 1
         self._run_numbers = count(1)
-        self._history = History()
+        self._history = OperationHistory()
         self._is_calm = False
 
-    def run(self) -> Report:
+    def run(self) -> RegisterReport:
         """Run with faults, then without, then a last claim and read."""
         scenario = self._scenario
         for _ in range(scenario.operations - 2):
@@ -242,7 +244,7 @@ class World:
         outcomes: dict[str, int] = {}
         for operation in self._history.operations:
             outcomes[operation.outcome] = outcomes.get(operation.outcome, 0) + 1
-        return Report(
+        return RegisterReport(
             self._history,
             violations(self._history),
             self._network.posted,
@@ -321,9 +323,9 @@ class World:
         if roster is None:
             return
         if site.known is None or site.known.roster.generation < roster.generation:
-            site.known = Known(roster)
+            site.known = KnownCommittee(roster)
         if self._newest.roster.generation < roster.generation:
-            self._newest = Known(roster)
+            self._newest = KnownCommittee(roster)
             if self._turnover_left and not self._is_calm:
                 at = self._network.now + self._rng.uniform(1.0, 3.0)
                 self._network.call_at(at, self._turn_over)
@@ -363,15 +365,15 @@ class World:
         kind: Kind = "claim" if dice < 0.25 else "commit" if dice < 0.7 else "read"  # noqa: PLR2004 - a mix
         self._begin(self._operation(kind, site.index))
 
-    def _operation(self, kind: Kind, index: int) -> Operation:
-        operation = Operation(
+    def _operation(self, kind: Kind, index: int) -> ClientOperation:
+        operation = ClientOperation(
             self._next_operation, kind, index, self._sites[index].epoch_seen, self._network.now
         )
         self._next_operation += 1
         self._history.operations.append(operation)
         return operation
 
-    def _begin(self, operation: Operation, retries_left: int = RETRIES) -> None:
+    def _begin(self, operation: ClientOperation, retries_left: int = RETRIES) -> None:
         site = self._sites[operation.site]
         machine = self._machine(operation, site, is_retry=retries_left < RETRIES)
         number = next(self._run_numbers)
@@ -379,7 +381,9 @@ class World:
         self._runs[number] = run
         self._carry_out(run, machine.start())
 
-    def _machine(self, operation: Operation, site: _Site, *, is_retry: bool) -> Proposer | Reader:
+    def _machine(
+        self, operation: ClientOperation, site: _Site, *, is_retry: bool
+    ) -> Proposer | Reader:
         if operation.kind == "read":
             return self._parts.reader(
                 job=JOB,
@@ -411,7 +415,7 @@ class World:
             roster_of=roster_of,
         )
 
-    def _swap(self, operation: Operation, site: _Site) -> Change:
+    def _swap(self, operation: ClientOperation, site: _Site) -> Change:
         """Choose a member to replace, preferably one that lost its disk, and its successor."""
         present = (site.known or pinned(self._committee)).roster
         members = present.members
@@ -434,7 +438,7 @@ class World:
                 case Decided(value, ballot):
                     self._sites[run.site].after = 0 if ballot is None else ballot.number
                     self._end(run, "decided", value)
-                case Declined(refusal):
+                case ChangeDeclined(refusal):
                     self._end(run, "declined", refusal.value)
                 case NoQuorum():
                     self._end(run, "failed", None)
@@ -472,7 +476,7 @@ class World:
         if outcome in {"decided", "declined"}:
             operation.ended_at = self._network.now
 
-    def _retry(self, operation: Operation, boot_epoch: int, retries_left: int) -> None:
+    def _retry(self, operation: ClientOperation, boot_epoch: int, retries_left: int) -> None:
         site = self._sites[operation.site]
         if site.is_up and site.boot_epoch == boot_epoch:
             self._begin(operation, retries_left)
@@ -533,12 +537,14 @@ class World:
         self._network.call_at(site.disk_free_at, committed)
 
 
-def simulate(seed: int, scenario: Scenario | None = None, parts: Parts | None = None) -> Report:
+def simulate(
+    seed: int, scenario: RegisterScenario | None = None, parts: RegisterUnderTest | None = None
+) -> RegisterReport:
     """Run one seed and check its history."""
-    return World(
+    return RegisterWorld(
         Random(seed),  # noqa: S311 - reproducible on purpose
-        scenario if scenario is not None else Scenario(),
-        parts if parts is not None else Parts(),
+        scenario if scenario is not None else RegisterScenario(),
+        parts if parts is not None else RegisterUnderTest(),
     ).run()
 
 
@@ -560,7 +566,7 @@ def run(args: Namespace) -> int:
     add_arguments(parser)
     given = {name: value for name, value in vars(args).items() if value is not None}
     args = parser.parse_args([], Namespace(**given))
-    scenario = Scenario(
+    scenario = RegisterScenario(
         sites=max(args.sites, args.committee),
         committee=args.committee,
         seconds=args.seconds,

@@ -1,9 +1,9 @@
 """Simulates rollouts at twenty sites with restarts, lost messages and partitions.
 
-Each site runs the real ``Part`` of ``catalog/rollout.py``. Around it, as the daemon and membership have it:
+Each site runs the real ``SiteRollout`` of ``catalog/rollout.py``. Around it, as the daemon and membership have it:
 records spread by gossip, newest wins; a site that is not heard of is a suspect, then away; what a part
 decides is told at once and durable a little later; a crash loses what was not durable, and all counters.
-What the version is like (``Scenario.version``) and what happens to sites and network follows from the seed.
+What the version is like (``RolloutScenario.version``) and what happens to sites and network follows from the seed.
 """
 
 from argparse import ArgumentParser, Namespace
@@ -17,17 +17,17 @@ from agent.catalog.rollout import (
     GONE_BACK,
     GONE_ON,
     LocalVersion,
-    Part,
     RolloutPeer,
     RolloutState,
+    SiteRollout,
     restored,
     waves,
 )
-from agent.catalog.rollout_gates import BOUNDS_S, Counts
+from agent.catalog.rollout_gates import BOUNDS_S, RequestCounts
 from agent.foundation.ids import SiteId
 from agent.simulation.network import Faults, Network
 from agent.wire.catalog_documents import Rollout
-from agent.wire.membership_records import Stage, Trial
+from agent.wire.membership_records import RolloutProgress, Stage
 
 ID, VERSION = b"rollout8", "m:2"
 TICK_S = 0.5
@@ -44,7 +44,7 @@ Version = Literal["good", "refused", "failing", "slow", "odd"]
 
 
 @dataclass(frozen=True, slots=True)
-class Scenario:
+class RolloutScenario:
     """Size, duration and faults of a run."""
 
     version: Version = "good"
@@ -61,9 +61,9 @@ class Scenario:
     cut_every_s: float = 15.0
 
 
-def calm(version: Version) -> Scenario:
+def calm(version: Version) -> RolloutScenario:
     """Settings without faults."""
-    return Scenario(
+    return RolloutScenario(
         version, trouble_s=0.0, loss=0.0, duplicate=0.0, crash_every_s=0.0, cut_every_s=0.0
     )
 
@@ -73,29 +73,31 @@ class Told:
     """What a site knows about another: its sequence, its report, and when that arrived."""
 
     sequence: int
-    trial: Trial | None
+    trial: RolloutProgress | None
     heard_at: float
 
 
 @dataclass(slots=True)
-class SimulatedSite:
+class RolloutSite:
     """One site, with state that survives a crash (``disk``) and state that does not."""
 
     id: SiteId
-    part: Part
+    part: SiteRollout
     disk: RolloutState = RolloutState()  # noqa: RUF009 - immutable
     is_up: bool = True
     boots: int = 0
     sequence: int = 0
     known: dict[SiteId, Told] = field(default_factory=dict)
     loading_since: float | None = None
-    counts: Counts = Counts()  # noqa: RUF009 - immutable
+    counts: RequestCounts = RequestCounts()  # noqa: RUF009 - immutable
 
 
-class World:
+class RolloutWorld:
     """The sites, their network and the observations."""
 
-    def __init__(self, seed: int, scenario: Scenario, part: type[Part] = Part) -> None:
+    def __init__(
+        self, seed: int, scenario: RolloutScenario, part: type[SiteRollout] = SiteRollout
+    ) -> None:
         """``part``: the tested machine, or a mutant."""
         self.scenario, self._part, self.rng = scenario, part, Random(seed)  # noqa: S311 - reproducible
         faults = Faults(loss=scenario.loss, duplicate=scenario.duplicate)
@@ -104,7 +106,7 @@ class World:
         self.waves = waves(scenario.terms, VERSION, ids)
         self.wave_of = {s: number for number, wave in enumerate(self.waves) for s in wave}
         self.odd = self.waves[1][0] if len(self.waves) > 1 else None
-        self.sites = {one: SimulatedSite(one, part(one, ID, VERSION)) for one in ids}
+        self.sites = {one: RolloutSite(one, part(one, ID, VERSION)) for one in ids}
         for site in self.sites.values():
             site.known = {one: Told(0, None, 0.0) for one in ids if one != site.id}
         self.broken: list[str] = []
@@ -122,7 +124,7 @@ class World:
         """Time of the last site that went back or stopped serving the new version."""
 
     # --- running ---------------------------------------------------------------------------------
-    def run(self) -> "World":
+    def run(self) -> "RolloutWorld":
         """Run with faults, then without, then check the rules."""
         network, scenario, rng = self.network, self.scenario, self.rng
         for one in self.sites:
@@ -175,7 +177,7 @@ class World:
             if known is not None and sequence > known.sequence:
                 site.known[other] = Told(sequence, trial, self.network.now)
 
-    def _moved(self, site: SimulatedSite, before: RolloutState) -> None:
+    def _moved(self, site: RolloutSite, before: RolloutState) -> None:
         state, now = site.part.state, self.network.now
         self._changed_at = now
         self._check(site, before)
@@ -197,7 +199,7 @@ class World:
 
         self.network.call_at(now + COMMIT_S, commit)
 
-    def _serve(self, site: SimulatedSite) -> None:
+    def _serve(self, site: RolloutSite) -> None:
         """Load the wanted versions, and answer with them once they are ready."""
         if not site.part.serves_new:
             site.loading_since = None
@@ -212,15 +214,15 @@ class World:
         times[-1 if version == "slow" else 5] = REQUESTS_A_TICK
         if version == "failing":
             errors = sum(self.rng.random() < 0.3 for _ in range(REQUESTS_A_TICK))  # noqa: PLR2004 - a third
-        site.counts = site.counts.plus(Counts(REQUESTS_A_TICK, errors, tuple(times)))
+        site.counts = site.counts.plus(RequestCounts(REQUESTS_A_TICK, errors, tuple(times)))
 
-    def _version_at(self, site: SimulatedSite) -> Version:
+    def _version_at(self, site: RolloutSite) -> Version:
         version = self.scenario.version
         if version == "odd":
             return "failing" if site.id == self.odd else "good"
         return version
 
-    def _here(self, site: SimulatedSite) -> LocalVersion:
+    def _here(self, site: RolloutSite) -> LocalVersion:
         if site.loading_since is None:
             return LocalVersion("absent", tried=site.counts)
         if self.network.now < site.loading_since + LOAD_S:
@@ -229,7 +231,7 @@ class World:
             return LocalVersion("refused", "it is broken")
         return LocalVersion("ready", tried=site.counts)
 
-    def _peers(self, site: SimulatedSite) -> dict[SiteId, RolloutPeer]:
+    def _peers(self, site: RolloutSite) -> dict[SiteId, RolloutPeer]:
         found = {}
         for one, told in site.known.items():
             silence_s = self.network.now - told.heard_at
@@ -257,7 +259,7 @@ class World:
         site.is_up, site.boots = True, site.boots + 1
         site.part = self._part(one, ID, VERSION, restored(ID, {ID: site.disk}))
         site.known = {other: Told(0, None, now) for other in site.known}
-        site.loading_since, site.counts = None, Counts()
+        site.loading_since, site.counts = None, RequestCounts()
         site.sequence += 1_000  # its boot epoch
         self._tick(one, site.boots)
 
@@ -274,7 +276,7 @@ class World:
         self.network.call_at(now + self.rng.expovariate(1 / scenario.cut_every_s), self._cut)
 
     # --- rules -----------------------------------------------------------------------------------
-    def _check(self, site: SimulatedSite, before: RolloutState) -> None:
+    def _check(self, site: RolloutSite, before: RolloutState) -> None:
         """Check the rules that hold at every change."""
         stage, wave = site.part.state.stage, self.wave_of[site.id]
         name = f"site {site.id.hex()[:4]} of wave {wave + 1}"
@@ -316,10 +318,10 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 def run(args: Namespace) -> int:
     """Run and print each seed; return 1 if a rule was broken."""
-    scenario = calm(args.version) if args.calm else Scenario(args.version)
+    scenario = calm(args.version) if args.calm else RolloutScenario(args.version)
     is_broken = False
     for seed in range(args.seed, args.seed + args.seeds):
-        world = World(seed, scenario).run()
+        world = RolloutWorld(seed, scenario).run()
         is_broken |= bool(world.broken)
         names = sorted(stage.name for stage in world.stages().values())
         ended = ", ".join(f"{names.count(name)} {name}" for name in dict.fromkeys(names))

@@ -24,7 +24,7 @@ HOT_SHARE = 0.5
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class RoutingScenario:
     """Settings of a simulation."""
 
     seed: int
@@ -46,10 +46,10 @@ class Request:
     """Requests from ``home`` that were in flight to ``site`` when this one was sent."""
 
 
-class World:
+class RoutingWorld:
     """Event-driven simulation of sites with one runner each."""
 
-    def __init__(self, plan: Plan, *, is_oracle: bool) -> None:
+    def __init__(self, plan: RoutingScenario, *, is_oracle: bool) -> None:
         self._plan, self._is_oracle = plan, is_oracle
         rng = self._rng = Random(plan.seed)  # noqa: S311 - reproducible on purpose
         count = plan.sites
@@ -176,9 +176,9 @@ class World:
         self._latencies[home].answered(self._names[site], KEY, sent, took_ms, now_s)
 
 
-def run_world(plan: Plan, *, is_oracle: bool) -> list[float]:
+def run_world(plan: RoutingScenario, *, is_oracle: bool) -> list[float]:
     """Completion times of all requests, seconds, sorted."""
-    return World(plan, is_oracle=is_oracle).run()
+    return RoutingWorld(plan, is_oracle=is_oracle).run()
 
 
 def p99_s(times_s: list[float]) -> float:
@@ -199,7 +199,7 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 def run(args: Namespace) -> int:
     """Print the p99 of both routers and their ratio."""
-    plan = Plan(args.seed, args.sites, args.requests)
+    plan = RoutingScenario(args.seed, args.sites, args.requests)
     oracle, ours = (p99_s(run_world(plan, is_oracle=which)) for which in (True, False))
     print(f"p99: {ours * 1000:.1f} ms, oracle {oracle * 1000:.1f} ms, ratio {ours / oracle:.2f}")
     return 0

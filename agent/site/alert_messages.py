@@ -92,7 +92,7 @@ class _Channel:
     problem: str = ""
 
 
-class Outbox:
+class AlertOutbox:
     """Messages that are not delivered yet, for each channel."""
 
     def __init__(self, stored: Iterable[Message], channels: Iterable[str]) -> None:

@@ -20,7 +20,7 @@ from agent.distribution.retention import (
     Retention,
     RetentionEvent,
     StorageFull,
-    Withdraw,
+    WithdrawBlob,
 )
 from agent.federation.events import ForgetBlob
 from agent.foundation.errors import Malformed
@@ -210,7 +210,7 @@ class BlobRetention:
                     self._step(BlobsListed(self._blobs()), now)
                 case Remove(digest, why):
                     self._remove(digest, why, now)
-                case Withdraw(digest):
+                case WithdrawBlob(digest):
                     self._withdraw(digest, now)
                 case KeepBlob(digest):
                     self._restore(digest, now)

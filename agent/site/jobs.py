@@ -28,7 +28,7 @@ from agent.identity.known_identities import KnownIdentities
 from agent.membership.swim import Swim
 from agent.site.blocked_port_detection import Reachability
 from agent.site.code_permission import CodePermission
-from agent.site.restored_state import JOBS_KEPT, SiteSettings
+from agent.site.restored_state import JOBS_KEPT, SiteCapabilities
 from agent.site.unreachable_reason_codes import NO_ANSWER
 from agent.wire.catalog_documents import Job
 from agent.wire.residency_matching import covers, is_within
@@ -59,7 +59,7 @@ class SiteJobContext:
         identity: Identity,
         swim: Swim,
         identities: KnownIdentities,
-        settings: SiteSettings,
+        settings: SiteCapabilities,
         held: set[Digest],
         reachability: Reachability,
         unix_s: Callable[[float], float],

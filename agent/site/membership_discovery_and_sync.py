@@ -11,7 +11,7 @@ from random import Random
 from typing import Protocol, assert_never
 
 from agent.catalog.catalog import Catalog
-from agent.catalog.history import History
+from agent.catalog.history import DocumentHistory
 from agent.catalog.hybrid_clock import Clocks, HybridClock
 from agent.foundation.database_write_requests import Put, Scalar, Write
 from agent.foundation.errors import Malformed
@@ -76,7 +76,7 @@ Then = Callable[[CallEnded, float], None]
 
 
 class MembersHost(Protocol):
-    """What ``Members`` needs from the rest of the site."""
+    """What ``SiteMembership`` needs from the rest of the site."""
 
     def emit(self, effect: SiteEffect) -> None:
         """Add an effect, to be carried out after those before it."""
@@ -110,7 +110,7 @@ class MembersHost(Protocol):
         """Unix time."""
 
 
-class Members:
+class SiteMembership:
     """Membership, discovery and state sync of one site."""
 
     def __init__(
@@ -126,7 +126,7 @@ class Members:
         trust: TrustLog,
         catalog: Catalog,
         clock: HybridClock,
-        history: History,
+        history: DocumentHistory,
         rng: Random,
         now: float,
     ) -> None:

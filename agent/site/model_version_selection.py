@@ -10,8 +10,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from agent.catalog.catalog import Catalog
 from agent.catalog.deployment_site_matching import (
     Abilities,
-    Member,
     Placement,
+    PlacementCandidate,
     place_of,
     placements,
 )
@@ -100,7 +100,7 @@ class ModelVersions:
         """
         record = self._swim.record
         is_taking = record.status == "alive" and not record.closed
-        me = Member(record.site, place_of(self._claims), record.capacity, is_taking)
+        me = PlacementCandidate(record.site, place_of(self._claims), record.capacity, is_taking)
         others = list(self._others()) if self.has_replicas else []
         catalog = self._catalog if as_written else RolloutCatalog(self._catalog, self._rollouts)
         return placements(catalog, me, others, self.abilities, self._identities.groups)
@@ -114,13 +114,13 @@ class ModelVersions:
         """When to check versions again that are kept until other replicas are ready."""
         return self._lingering.wake_at()
 
-    def _others(self) -> Iterator[Member]:
+    def _others(self) -> Iterator[PlacementCandidate]:
         for member in self._swim.members().values():
             identity, record = self._identities.get(member.site), member.record
             if identity is None or member.state not in ("alive", "suspect"):
                 continue
             is_taking = record.status == "alive" and not record.closed
-            yield Member(
+            yield PlacementCandidate(
                 member.site, place_of(identity.claims), record.capacity, is_taking,
                 member.ready, member.refused,
             )  # fmt: skip

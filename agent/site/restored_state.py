@@ -72,7 +72,7 @@ class Program:
 
 
 @dataclass(frozen=True, slots=True)
-class SiteSettings:
+class SiteCapabilities:
     """What configuration and hardware say about this site."""
 
     datasets: dict[str, tuple[str, ...]]

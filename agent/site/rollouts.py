@@ -1,6 +1,6 @@
 """This site's part in rollouts, which replace a model version in waves of sites.
 
-Each rollout that includes this site has a ``Part`` here. It is checked when the catalog, a member,
+Each rollout that includes this site has a ``SiteRollout`` here. It is checked when the catalog, a member,
 a local model or the traffic changes, at most every ``LOOK_INTERVAL_S``. Its decisions are on disk
 before they take effect. The progress announced in this site's record needs no such wait: it reports
 what has happened and promises nothing.
@@ -12,21 +12,21 @@ from functools import reduce
 from typing import Literal
 
 from agent.catalog.catalog import Catalog
-from agent.catalog.deployment_site_matching import Place, Placement, place_of, selects
+from agent.catalog.deployment_site_matching import Placement, SiteProperties, place_of, selects
 from agent.catalog.rollout import (
     GONE_BACK,
     TABLE,
     LocalVersion,
-    Part,
     RolloutPeer,
     RolloutState,
+    SiteRollout,
     has_ended_elsewhere,
     is_rollout,
     restored,
     rollout_id,
     waves,
 )
-from agent.catalog.rollout_gates import NO_COUNTS, Counts, Meter
+from agent.catalog.rollout_gates import NO_COUNTS, Meter, RequestCounts
 from agent.foundation.database_write_requests import Delete, Write
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
@@ -38,7 +38,7 @@ from agent.site.model_load_overrides import ModelOverrides
 from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.limits import TRIALS_PER_RECORD_MAX
-from agent.wire.membership_records import Stage, Trial
+from agent.wire.membership_records import RolloutProgress, Stage
 
 LOOK_INTERVAL_S = 0.5
 """Many members change at once when a cluster is in trouble; a rollback still takes only seconds."""
@@ -60,11 +60,11 @@ class RolloutCatalog:
     rollouts: "Rollouts"
 
     def model(self, name: str, version: str) -> ModelVersion | None:
-        """See ``deployment_site_matching.Models``."""
+        """See ``deployment_site_matching.ModelCatalog``."""
         return self.catalog.model(name, version)
 
     def of_kind(self, kind: type[Deployment]) -> list[Deployment]:
-        """See ``deployment_site_matching.Models``."""
+        """See ``deployment_site_matching.ModelCatalog``."""
         return [
             replace(one, version=self.rollouts.version_here(one))
             for one in self.catalog.of_kind(kind)
@@ -85,11 +85,11 @@ class Rollouts:
         stored: Mapping[str, tuple[bytes, RolloutState]],
     ) -> None:
         """``stored``: state from the database, by model."""
-        self._place: Place = place_of(claims)
+        self._place: SiteProperties = place_of(claims)
         self._catalog, self._site_models, self._swim = catalog, site_models, swim
         self._overrides, self._identities = overrides, identities
         self._stored = dict(stored)
-        self.parts: dict[str, Part] = {}
+        self.parts: dict[str, SiteRollout] = {}
         """By model."""
         self._holders: dict[str, tuple[SiteId, ...]] = {}
         """The sites chosen for the replicas of each part's model."""
@@ -98,7 +98,7 @@ class Rollouts:
         self._checked_at = -LOOK_INTERVAL_S
         self._peers_seen = 0
         """Number of peers in the last check."""
-        self.release_trial: Trial | None = None
+        self.release_trial: RolloutProgress | None = None
         """This site's progress in an upgrade of the agent (``site/upgrade.py``)."""
         self.counts_all = False
         """Whether an upgrade needs the requests of all models."""
@@ -158,7 +158,7 @@ class Rollouts:
             if part.state.stage in stages
         ]
 
-    def trials(self) -> tuple[Trial, ...]:
+    def trials(self) -> tuple[RolloutProgress, ...]:
         """The progress to announce in this site's record; rollouts that other sites wait for come first."""
         found = [
             part.trial
@@ -205,14 +205,16 @@ class Rollouts:
         return self._peers(deployment, self._holders.get(deployment.model, ()), trials)
 
     # --- changes ---------------------------------------------------------------------------------
-    def count_requests(self, counts: Mapping[bytes, Counts]) -> None:
+    def count_requests(self, counts: Mapping[bytes, RequestCounts]) -> None:
         """Take the gateway's request counts of the ``counted_models``."""
         for key, one in counts.items():
             self._meters.setdefault(key, Meter()).note(one)
 
-    def all_counts(self) -> Counts:
+    def all_counts(self) -> RequestCounts:
         """The requests to all counted versions since this process started."""
-        return reduce(Counts.plus, (meter.total for meter in self._meters.values()), NO_COUNTS)
+        return reduce(
+            RequestCounts.plus, (meter.total for meter in self._meters.values()), NO_COUNTS
+        )
 
     def crashed(self, key: bytes, reason: str) -> None:
         """A model crashed its worker."""
@@ -227,7 +229,7 @@ class Rollouts:
         """
         self._checked_at = now
         writes: list[Write] = []
-        present: dict[str, Part] = {}
+        present: dict[str, SiteRollout] = {}
         all_trials = self._all_trials()
         self._peers_seen = 0
         for one in placed:
@@ -259,12 +261,12 @@ class Rollouts:
         self._forget_counts()
         return writes
 
-    def _begin(self, deployment: Deployment) -> Part:
+    def _begin(self, deployment: Deployment) -> SiteRollout:
         id_ = rollout_id(deployment)
         stored = dict([self._stored[deployment.model]] if deployment.model in self._stored else [])
         key = model_key(deployment.model, deployment.version)
         self._crashed.pop(key, None)
-        return Part(
+        return SiteRollout(
             self._swim.record.site, id_, f"{deployment.model}:{deployment.version}",
             restored(id_, stored),
         )  # fmt: skip
@@ -275,7 +277,7 @@ class Rollouts:
         self._crashed = {key: one for key, one in self._crashed.items() if key in watched}
 
     # --- what a part sees ------------------------------------------------------------------------
-    def _part(self, deployment: Deployment) -> Part | None:
+    def _part(self, deployment: Deployment) -> SiteRollout | None:
         part = self.parts.get(deployment.model)
         return part if part is not None and part.id == rollout_id(deployment) else None
 
@@ -288,7 +290,7 @@ class Rollouts:
             placed.deployment, version, self._place, self._identities.groups
         )
 
-    def _local_version(self, placed: Placement, part: Part) -> LocalVersion:
+    def _local_version(self, placed: Placement, part: SiteRollout) -> LocalVersion:
         deployment = placed.deployment
         assert deployment.rollout is not None
         key = _key(part.version)
@@ -314,11 +316,11 @@ class Rollouts:
         # Code that is not approved counts as loading: the rollout waits for the operator.
         return ("ready", "") if item.stage == "ready" else ("loading", item.reason)
 
-    def _total(self, key: bytes) -> Counts:
+    def _total(self, key: bytes) -> RequestCounts:
         meter = self._meters.get(key)
         return NO_COUNTS if meter is None else meter.total
 
-    def _trials_of(self, id_: bytes) -> dict[SiteId, Trial]:
+    def _trials_of(self, id_: bytes) -> dict[SiteId, RolloutProgress]:
         """What each other site announced about a rollout, dead ones included."""
         return {
             member.site: trial
@@ -327,9 +329,9 @@ class Rollouts:
             if trial.rollout == id_
         }
 
-    def _all_trials(self) -> dict[bytes, dict[SiteId, Trial]]:
+    def _all_trials(self) -> dict[bytes, dict[SiteId, RolloutProgress]]:
         """The same for all rollouts, by their ids."""
-        found: dict[bytes, dict[SiteId, Trial]] = {}
+        found: dict[bytes, dict[SiteId, RolloutProgress]] = {}
         for member in self._swim.members().values():
             for trial in member.record.trials:
                 found.setdefault(trial.rollout, {})[member.site] = trial
@@ -339,7 +341,7 @@ class Rollouts:
         self,
         deployment: Deployment,
         holders: Iterable[SiteId],
-        trials: Mapping[SiteId, Trial],
+        trials: Mapping[SiteId, RolloutProgress],
         among: Collection[SiteId] | None = None,
     ) -> dict[SiteId, RolloutPeer]:
         """The other sites in the rollout, and any other that reports a failure.

@@ -11,7 +11,7 @@ from random import Random
 from typing import assert_never, cast
 
 from agent.catalog.catalog import Catalog
-from agent.catalog.history import History
+from agent.catalog.history import DocumentHistory
 from agent.catalog.hybrid_clock import HybridClock
 from agent.catalog.immutable_versions import require_same_content
 from agent.catalog.rollout import TABLE as ROLLOUTS
@@ -33,10 +33,10 @@ from agent.membership.settings import Settings as SwimSettings
 from agent.site.blob_garbage_collection import BlobRetention
 from agent.site.code_permission import CodePermission, not_run
 from agent.site.jobs import SiteJobContext, SiteJobs
-from agent.site.membership_discovery_and_sync import Members, Then, record_of
+from agent.site.membership_discovery_and_sync import SiteMembership, Then, record_of
 from agent.site.model_and_blob_reconciliation import SiteBlobs
 from agent.site.model_load_overrides import ModelOverrides
-from agent.site.restored_state import SiteSettings, StoredState
+from agent.site.restored_state import SiteCapabilities, StoredState
 from agent.site.site_events_and_effects import (
     Ask,
     BlobDamaged,
@@ -93,7 +93,7 @@ from agent.wire.catalog_documents import (
     Scope,
     Stamp,
     Submitter,
-    Unknown,
+    UnknownDocument,
 )
 from agent.wire.membership_records import Endpoint, Passport, SiteRecord
 from agent.wire.mesh_calls import (
@@ -127,7 +127,7 @@ class Site:
         passport: Passport,
         endpoint: Endpoint,
         boot_epoch: int,
-        settings: SiteSettings,
+        settings: SiteCapabilities,
         swim_settings: SwimSettings,
         signer: Signer,
         identities: KnownIdentities,
@@ -159,10 +159,10 @@ class Site:
             is_metered=swim_settings.is_metered, sends_alerts=settings.sends_alerts,
         )  # fmt: skip
         self._outbox: list[SiteEffect] = []
-        self._members = members = Members(
+        self._members = members = SiteMembership(
             host=self, record=record, identity=identity, passport=passport, signer=signer,
             settings=swim_settings, identities=identities, trust=trust, catalog=self.catalog,
-            clock=self._clock, history=History(stored.history), rng=rng, now=now,
+            clock=self._clock, history=DocumentHistory(stored.history), rng=rng, now=now,
         )  # fmt: skip
         self.swim, self.discovery, self.reachability = (
             members.swim,
@@ -551,7 +551,9 @@ class Site:
                     self._job_effects(self.site_jobs.step(body.id, job.Cancelled(), now), now)
                 else:
                     self._job_effects(self.site_jobs.pause(body, now), now)
-            case ModelVersion() | Deployment() | Policy() | Scope() | Submitter() | Unknown():
+            case (
+                ModelVersion() | Deployment() | Policy() | Scope() | Submitter() | UnknownDocument()
+            ):
                 pass  # ``take_documents`` updates the models once, after all changes
             case Release():
                 self.upgrade.schedule_check(now)

@@ -7,7 +7,7 @@ Those of its parts (membership, federation) that pass through unchanged are defi
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from agent.catalog.rollout_gates import Counts
+from agent.catalog.rollout_gates import RequestCounts
 from agent.federation import events as job
 from agent.federation.events import JobEvent
 from agent.foundation.database_write_requests import Write
@@ -220,7 +220,7 @@ class LoadMeasured:
 
     load: float
     service_us: Mapping[bytes, int]
-    counts: Mapping[bytes, Counts] = field(default_factory=dict)
+    counts: Mapping[bytes, RequestCounts] = field(default_factory=dict)
     """Requests of the versions in rollouts, since the gateway started."""
     token_times: Mapping[bytes, tuple[int, int]] = field(default_factory=dict)
     """As ``ModelState.token_times``."""

@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 
 from agent.catalog.catalog import Catalog, Difference, row_of
 from agent.catalog.document_lifetime import is_forgotten
-from agent.catalog.history import History
+from agent.catalog.history import DocumentHistory
 from agent.catalog.hybrid_clock import HybridClock
 from agent.catalog.immutable_versions import displaced
 from agent.foundation.database_write_requests import Delete, Write
@@ -94,7 +94,7 @@ class StateSync:
         catalog: Catalog,
         clock: HybridClock,
         trust: TrustLog,
-        history: History,
+        history: DocumentHistory,
     ) -> None:
         """``trust`` says who is revoked and whose documents are valid; ``history`` keeps replaced documents."""
         self._history = history

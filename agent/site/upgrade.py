@@ -20,7 +20,7 @@ from agent.catalog.release_rollout import (
     why_needed,
 )
 from agent.catalog.rollout import GONE_BACK, LocalVersion, RolloutPeer, RolloutState, waves
-from agent.catalog.rollout_gates import NO_COUNTS, Counts
+from agent.catalog.rollout_gates import NO_COUNTS, RequestCounts
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
@@ -42,12 +42,12 @@ from agent.site.transfer_hours import TransferHours
 from agent.wire.catalog_documents import RELEASE, Build, Document, Key, Release
 from agent.wire.installer_messages import ORDER_S_MAX, Journal, Phase
 from agent.wire.limits import INVENTORY_MAX
-from agent.wire.membership_records import Gate, Stage, Trial
+from agent.wire.membership_records import Gate, RolloutProgress, Stage
 from agent.wire.messagepack_codec import AtMost, Length, omitted, pack, unpack
 
 PROGRAM = "atoll"
 MEMORY_KEY = "upgrade"
-"""The ``meta`` row with this site's ``Memory``."""
+"""The ``meta`` row with this site's ``UpgradeState``."""
 LOOK_S = 1.0
 """Pause between two looks while something is awaited."""
 LOOK_PASSED_S = 10.0
@@ -63,7 +63,7 @@ _BEGUN = (Stage.TRYING, Stage.PASSED, Stage.ENDED, Stage.FAILED)
 
 
 @dataclass(frozen=True, slots=True)
-class Memory:
+class UpgradeState:
     """What the next version has to know of this site."""
 
     attempt: Annotated[bytes, AtMost(8)] = b""
@@ -74,7 +74,7 @@ class Memory:
     """Keys of the models that were ready when its turn came."""
     met: int = 0
     """Number of sites that were alive then."""
-    counts: Counts = omitted(NO_COUNTS)
+    counts: RequestCounts = omitted(NO_COUNTS)
     """Requests to all models before."""
 
 
@@ -96,7 +96,7 @@ class SiteUpgrade:
         emit: Callable[[SiteEffect], None],
         update_record: Callable[[LocalChanged, float], None],
     ) -> None:
-        """``stored``: the ``Memory`` in the database; empty: none."""
+        """``stored``: the ``UpgradeState`` in the database; empty: none."""
         self._me, self._name, self._program = me, name, program
         self._catalog, self._swim, self._identities = catalog, swim, identities
         self._site_blobs, self._emit, self._update_record = site_blobs, emit, update_record
@@ -227,7 +227,7 @@ class SiteUpgrade:
     def _part_of(self, release: Release, now: float) -> ReleasePart:
         id_ = release_id(release)
         if self.part is None or self.part.id != id_:
-            memory = self._memory if self._memory.attempt == id_ else Memory()
+            memory = self._memory if self._memory.attempt == id_ else UpgradeState()
             state = RolloutState(memory.stage, memory.gate, memory.reason)
             self.part = ReleasePart(self._me, id_, release.version, state)
             self._known_at, self._ordered_at, self._fetch_at = now, NEVER, now
@@ -388,7 +388,7 @@ class SiteUpgrade:
         machine = self._program.machine
         return next((one for one in release.builds if one.machine == machine), None)
 
-    def _trial_of(self, member: Member, id_: bytes) -> Trial | None:
+    def _trial_of(self, member: Member, id_: bytes) -> RolloutProgress | None:
         """How far a member is with this release; None if it has never told.
 
         Its first record after a restart tells nothing. What it told before holds then: without it, the waves would be
@@ -422,14 +422,14 @@ class SiteUpgrade:
         return found
 
 
-def _restored(stored: bytes) -> Memory:
+def _restored(stored: bytes) -> UpgradeState:
     try:
-        return unpack(Memory, stored) if stored else Memory()
+        return unpack(UpgradeState, stored) if stored else UpgradeState()
     except Malformed:
-        return Memory()  # of a version that keeps it in another way
+        return UpgradeState()  # of a version that keeps it in another way
 
 
-def _is_restarting(trial: Trial | None) -> bool:
+def _is_restarting(trial: RolloutProgress | None) -> bool:
     return trial is not None and trial.stage is Stage.TRYING and not trial.is_up
 
 

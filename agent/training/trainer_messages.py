@@ -1,6 +1,6 @@
 """Messages between the control process and its training workers, over an inherited socket pair.
 
-Both ends always have the same version. Each request has one reply; a worker answers ``Failed`` if a request
+Both ends always have the same version. Each request has one reply; a worker answers ``RequestFailed`` if a request
 fails, and a crash closes the channel. Input files are passed as read-only descriptors, so a confined process
 needs no paths; a trainer writes its results under the given name in its job's folder.
 """
@@ -89,8 +89,8 @@ class UpdatesRejected(AttemptFailed):
 
 # --- control -> trainer --------------------------------------------------------------------------
 @dataclass(frozen=True, slots=True)
-class Prepare:
-    """Read the data, if any, before any code of the job runs; answered by ``Prepared``.
+class PrepareRequest:
+    """Read the data, if any, before any code of the job runs; answered by ``PrepareReply``.
 
     Optional descriptors: the job's own code (``agent.training.code_bundle``), and the fixed part of its model
     (``agent.training.safetensors_header``).
@@ -101,20 +101,20 @@ class Prepare:
 
 
 @dataclass(frozen=True, slots=True)
-class Load:
-    """Run the job's code or recipe: build the model and convert the data; answered by ``Loaded``."""
+class LoadRequest:
+    """Run the job's code or recipe: build the model and convert the data; answered by ``LoadReply``."""
 
 
 @dataclass(frozen=True, slots=True)
-class Initialise:
+class InitialiseRequest:
     """Write random initial parameters from the job's seed; answered by ``Written``."""
 
     file: FileName
 
 
 @dataclass(frozen=True, slots=True)
-class Train:
-    """Train from the parameters in the descriptor; answered by ``Attempted``.
+class TrainRequest:
+    """Train from the parameters in the descriptor; answered by ``TrainReply``.
 
     Second descriptor, for jobs with SCAFFOLD: the state after the previous round.
     """
@@ -129,12 +129,12 @@ class Train:
 
 
 @dataclass(frozen=True, slots=True)
-class Evaluate:
-    """Evaluate the parameters in the descriptor on the hold-out; answered by ``Evaluated``."""
+class EvaluateRequest:
+    """Evaluate the parameters in the descriptor on the hold-out; answered by ``EvaluateReply``."""
 
 
 @dataclass(frozen=True, slots=True)
-class Export:
+class ExportRequest:
     """Export the parameters in the descriptor as ONNX; answered by ``Written``."""
 
     file: FileName
@@ -152,7 +152,7 @@ class TrainerReady:
 
 
 @dataclass(frozen=True, slots=True)
-class Prepared:
+class PrepareReply:
     """The data is read; 0 samples without a dataset."""
 
     samples: Counter
@@ -160,7 +160,7 @@ class Prepared:
 
 
 @dataclass(frozen=True, slots=True)
-class Loaded:
+class LoadReply:
     """The job's code can be used."""
 
 
@@ -172,24 +172,24 @@ class Written:
 
 
 @dataclass(frozen=True, slots=True)
-class Attempted:
+class TrainReply:
     """The update (the parameters after local training) is complete in the job's folder."""
 
     metrics: Metrics
-    """Results of the base parameters on the hold-out, as in ``Evaluated``."""
+    """Results of the base parameters on the hold-out, as in ``EvaluateReply``."""
     train_s: Annotated[float, Range(0.0, 1e9)]
 
 
 @dataclass(frozen=True, slots=True)
-class Evaluated:
+class EvaluateReply:
     """Results on the hold-out, such as accuracy, loss and chance."""
 
     metrics: Metrics
 
 
 @dataclass(frozen=True, slots=True)
-class Underway:
-    """Progress of training; ``Attempted`` or ``Failed`` follows."""
+class TrainProgress:
+    """Progress of training; ``TrainReply`` or ``RequestFailed`` follows."""
 
     done: Annotated[float, Range(0.0, 1.0)]
     """Completed share of the steps."""
@@ -199,7 +199,7 @@ class Underway:
 
 
 @dataclass(frozen=True, slots=True)
-class Failed:
+class RequestFailed:
     """The request failed; the process continues."""
 
     reason: Text
@@ -212,7 +212,7 @@ class Failed:
 
 # --- control -> aggregation ----------------------------------------------------------------------
 @dataclass(frozen=True, slots=True)
-class Outer:
+class OuterOptimizerSettings:
     """The outer optimizer; see ``agent.workers.outer_optimizer``."""
 
     rule: Literal["momentum", "nesterov", "adam", "yogi"]
@@ -223,7 +223,7 @@ class Outer:
 
 
 @dataclass(frozen=True, slots=True)
-class Begin:
+class BeginMean:
     """Begin a mean. Optional descriptor: the parameters whose layout all updates must have."""
 
     is_float: bool = False
@@ -236,8 +236,8 @@ class Begin:
 
 
 @dataclass(frozen=True, slots=True)
-class Include:
-    """Include the update in the descriptor; answered by ``Included`` or ``Failed`` (not included).
+class IncludeUpdate:
+    """Include the update in the descriptor; answered by ``Included`` or ``RequestFailed`` (not included).
 
     Second descriptor: the parameters from which it was trained, if not the round's own.
     """
@@ -246,14 +246,14 @@ class Include:
 
 
 @dataclass(frozen=True, slots=True)
-class Finish:
+class FinishMean:
     """Write the mean to the descriptor; answered by ``Averaged``.
 
-    ``outer`` is applied to the parameters given in ``Begin``. With an optimizer or control variates, the second
+    ``outer`` is applied to the parameters given in ``BeginMean``. With an optimizer or control variates, the second
     descriptor receives the new state, and the third contains the previous one (missing in the first round).
     """
 
-    outer: Outer | None = None
+    outer: OuterOptimizerSettings | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -262,14 +262,14 @@ class FinishRange:
 
 
 @dataclass(frozen=True, slots=True)
-class Join:
-    """As ``Finish``, for a mean whose ranges were sent as ``Part`` before."""
+class JoinRanges:
+    """As ``FinishMean``, for a mean whose ranges were sent as ``IncludeRange`` before."""
 
-    outer: Outer | None = None
+    outer: OuterOptimizerSettings | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class IncludeRange:
     """The next range of the mean, written by ``FinishRange``, as descriptor; answered by ``Included``."""
 
 
@@ -301,8 +301,8 @@ class Rank:
 
 # --- control -> fork server ----------------------------------------------------------------------
 @dataclass(frozen=True, slots=True)
-class Fork:
-    """Start a worker; answered by ``Forked``. Descriptors: its channel and its log."""
+class ForkRequest:
+    """Start a worker; answered by ``ForkReply``. Descriptors: its channel and its log."""
 
     kind: Literal["trainer", "aggregation"]
     folder: PathText
@@ -324,36 +324,47 @@ class Fork:
 
 
 @dataclass(frozen=True, slots=True)
-class Reap:
-    """Ask for a worker's exit status and reap it; answered at once by ``Reaped``."""
+class ReapRequest:
+    """Ask for a worker's exit status and reap it; answered at once by ``ReapReply``."""
 
     pid: Annotated[int, Range(1, 2**31 - 1)]
 
 
 # --- fork server -> control ----------------------------------------------------------------------
 @dataclass(frozen=True, slots=True)
-class Forked:
+class ForkReply:
     """The worker has started; it sends ``TrainerReady`` on its own channel."""
 
     pid: Annotated[int, Range(1, 2**31 - 1)]
 
 
 @dataclass(frozen=True, slots=True)
-class Reaped:
+class ReapReply:
     """The worker's exit status, or the signal that killed it as a negative number."""
 
     status: Annotated[int, Range(-128, 255)] | None
     """None: still running."""
 
 
-TO_FORK_SERVER = Tagged({1: Fork, 2: Reap})
-FROM_FORK_SERVER = Tagged({1: TrainerReady, 2: Forked, 3: Reaped, 4: Failed})
-TO_TRAINER = Tagged({1: Prepare, 2: Initialise, 3: Train, 4: Export, 5: Evaluate, 6: Load})
+TO_FORK_SERVER = Tagged({1: ForkRequest, 2: ReapRequest})
+FROM_FORK_SERVER = Tagged({1: TrainerReady, 2: ForkReply, 3: ReapReply, 4: RequestFailed})
+TO_TRAINER = Tagged(
+    {
+        1: PrepareRequest,
+        2: InitialiseRequest,
+        3: TrainRequest,
+        4: ExportRequest,
+        5: EvaluateRequest,
+        6: LoadRequest,
+    }
+)
 FROM_TRAINER = Tagged(
     {
-        1: TrainerReady, 2: Prepared, 3: Written, 4: Attempted, 5: Failed, 6: Evaluated, 7: Underway,
-        8: Loaded,
+        1: TrainerReady, 2: PrepareReply, 3: Written, 4: TrainReply, 5: RequestFailed, 6: EvaluateReply, 7: TrainProgress,
+        8: LoadReply,
     }
 )  # fmt: skip
-TO_AGGREGATION = Tagged({1: Begin, 2: Include, 3: Finish, 4: FinishRange, 5: Part, 6: Join})
-FROM_AGGREGATION = Tagged({1: TrainerReady, 2: Included, 3: Averaged, 4: Failed})
+TO_AGGREGATION = Tagged(
+    {1: BeginMean, 2: IncludeUpdate, 3: FinishMean, 4: FinishRange, 5: IncludeRange, 6: JoinRanges}
+)
+FROM_AGGREGATION = Tagged({1: TrainerReady, 2: Included, 3: Averaged, 4: RequestFailed})

@@ -6,7 +6,7 @@ same documents hold the same catalog.
 
 To extend a document, add fields with defaults (``wire/messagepack_codec.py``). Sites pass on the signed bytes
 unchanged, so fields that a site does not know are not lost. A new kind gets a tag from 4 on, and
-its first two fields are ``kind`` and ``name``: older sites keep it and pass it on as ``Unknown``. A
+its first two fields are ``kind`` and ``name``: older sites keep it and pass it on as ``UnknownDocument``. A
 new value in a ``Literal`` needs a new kind, because older sites refuse the document.
 """
 
@@ -327,17 +327,17 @@ class Release:
 
 
 @dataclass(frozen=True, slots=True)
-class Unknown:
+class UnknownDocument:
     """A document of a kind that only newer versions know; it is kept and passed on."""
 
     kind: Annotated[str, AtMost(KIND_CHARS_MAX)]
     name: Name
 
 
-Body = ModelVersion | Deployment | Job | Policy | Scope | Submitter | Release | Unknown
+Body = ModelVersion | Deployment | Job | Policy | Scope | Submitter | Release | UnknownDocument
 BODIES = Tagged(
     {1: ModelVersion, 2: Deployment, 3: Job, 4: Policy, 5: Scope, 6: Submitter, 7: Release},
-    others=Unknown,
+    others=UnknownDocument,
 )
 
 
@@ -396,5 +396,5 @@ def key_of(body: Body) -> Key:
             return Key("deployment", body.model)
         case Job():
             return Key("job", body.id)
-        case Policy() | Scope() | Submitter() | Release() | Unknown():
+        case Policy() | Scope() | Submitter() | Release() | UnknownDocument():
             return Key(body.kind, body.name)

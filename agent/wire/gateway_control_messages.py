@@ -22,7 +22,7 @@ from agent.wire.membership_records import (
 from agent.wire.messagepack_codec import AtMost, Length, Range, Tagged
 from agent.wire.model_inventory import find_model
 from agent.wire.residency_matching import GROUPS_MAX, Group, LawDigest
-from agent.wire.worker_messages import Milliseconds, ModelKey, Ping, Pong, Text
+from agent.wire.worker_messages import LivenessCheck, Milliseconds, ModelKey, Pong, Text
 
 IdempotencyKey = Annotated[bytes, Length(16)]
 """Digest of the application and the key it sent."""
@@ -332,7 +332,7 @@ class BlobUnreadable:
 
 @dataclass(frozen=True, slots=True)
 class AuditRefusal:
-    """Equal requests that labels or policies forbid; see ``agent.audit.refusals.Refusal``."""
+    """Equal requests that labels or policies forbid; see ``agent.audit.refusals.RefusedRequests``."""
 
     site: Site
     """This site."""
@@ -499,7 +499,7 @@ TO_GATEWAY = Tagged(
         9: ControlMetrics,
         10: WorkerHolds,
         11: KeyClaimed,
-        12: Ping,
+        12: LivenessCheck,
         13: StopServing,
         14: Chained,
     }

@@ -89,7 +89,7 @@ class Gate(IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Trial:
+class RolloutProgress:
     """A site's progress in one rollout; other sites continue or roll back accordingly."""
 
     rollout: Annotated[bytes, Length(8)]
@@ -160,7 +160,7 @@ class SiteRecord:
     mark: Annotated[bytes, AtMost(8)] = omitted(b"")
     """Random, new at each start. Two marks with one boot epoch mean that two processes use one
     key."""
-    trials: Annotated[tuple[Trial, ...], AtMost(TRIALS_PER_RECORD_MAX)] = omitted(())
+    trials: Annotated[tuple[RolloutProgress, ...], AtMost(TRIALS_PER_RECORD_MAX)] = omitted(())
     """Rollouts in which the site takes part."""
     inventory: InventoryHead | None = omitted(None)
     """Set if there are more models than fit into ``serving``; older sites only see those."""

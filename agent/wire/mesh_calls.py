@@ -246,7 +246,7 @@ Parts = Annotated[tuple[BlobDigest, ...], AtMost(RANGES_MAX)]
 
 
 @dataclass(frozen=True, slots=True)
-class Cut:
+class UpdateParts:
     """Content of a blob that lists the parts of an update, in order."""
 
     parts: Parts
@@ -307,7 +307,7 @@ class Offer:
     a site's update."""
     parts: Parts = omitted(())
     """Set if several sites compute the mean together: one blob for each part of the update's file.
-    ``update`` is then a blob that lists them (``Cut``)."""
+    ``update`` is then a blob that lists them (``UpdateParts``)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -506,7 +506,7 @@ class CohortWanted:
 
 
 @dataclass(frozen=True, slots=True)
-class CohortMember:
+class CohortReportEntry:
     """A participating site or region, as its aggregator sees it."""
 
     site: Site
@@ -520,10 +520,10 @@ COHORT_TOLD_MAX = 1000
 
 
 @dataclass(frozen=True, slots=True)
-class Cohort:
+class CohortReport:
     """The participants; missing and failed ones come first."""
 
-    members: Annotated[tuple[CohortMember, ...], AtMost(COHORT_TOLD_MAX)]
+    members: Annotated[tuple[CohortReportEntry, ...], AtMost(COHORT_TOLD_MAX)]
     waiting_for: Annotated[str, AtMost(400)]
 
 
@@ -602,7 +602,7 @@ Reply = (
     | RangeNotSummed
     | Inventories
     | DialedBack
-    | Cohort
+    | CohortReport
     | SiteAnswered
 )
 CALLS = Tagged(
@@ -650,7 +650,7 @@ REPLIES = Tagged(
         16: RangeNotSummed,
         17: Inventories,
         18: DialedBack,
-        19: Cohort,
+        19: CohortReport,
         20: SiteAnswered,
     }
 )

@@ -18,13 +18,13 @@ Milliseconds = Annotated[float, Range(0.0, 1e9)]
 
 # --- both ways; also between control process and gateway -----------------------------------------
 @dataclass(frozen=True, slots=True)
-class Ping:
+class LivenessCheck:
     """Answer with ``Pong``; a process that does not is checked, and restarted if it hangs."""
 
 
 @dataclass(frozen=True, slots=True)
 class Pong:
-    """Answers ``Ping``."""
+    """Answers ``LivenessCheck``."""
 
     text_bytes: Counter = 0
     """Memory of the texts that a language model works on or remembers."""
@@ -120,5 +120,5 @@ class ModelUnreadable:
     key: ModelKey
 
 
-TO_WORKER = Tagged({1: AttachGateway, 2: LoadModel, 3: UnloadModel, 4: Ping})
+TO_WORKER = Tagged({1: AttachGateway, 2: LoadModel, 3: UnloadModel, 4: LivenessCheck})
 FROM_WORKER = Tagged({1: WorkerReady, 2: ModelLoaded, 3: ModelRefused, 4: Pong, 5: ModelUnreadable})

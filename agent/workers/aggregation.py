@@ -11,15 +11,15 @@ from agent.training.trainer_messages import (
     FROM_AGGREGATION,
     TO_AGGREGATION,
     Averaged,
-    Begin,
-    Finish,
+    BeginMean,
+    FinishMean,
     FinishRange,
-    Fork,
-    Include,
+    ForkRequest,
     Included,
-    Join,
-    Outer,
-    Part,
+    IncludeRange,
+    IncludeUpdate,
+    JoinRanges,
+    OuterOptimizerSettings,
     TrainerReady,
 )
 from agent.training.update_ranges import cut
@@ -74,7 +74,7 @@ class MeanWriter:
             self._after.values[first : first + controls.size] = controls
 
 
-class Aggregation:
+class AggregationWorker:
     """Answers the control process's messages one by one."""
 
     def __init__(self, threads: int = 1) -> None:
@@ -100,27 +100,27 @@ class Aggregation:
 
     def _answer(self, message: object, descriptors: list[int]) -> object:
         match message, descriptors:
-            case Begin() as begin, base:
+            case BeginMean() as begin, base:
                 self._base, self._ranges = read(base[0]) if base else None, []
                 self._has_controls = begin.has_controls
                 self._chunks = self._chunks_of(begin) if begin.parts else None
                 self._mean = (FloatMean if begin.is_float else Mean)(self._base, self._like())
-            case Include(samples=samples), [update, *older]:
+            case IncludeUpdate(samples=samples), [update, *older]:
                 mean, started_from = self._current(), read(older[0]) if older else None
                 if self._chunks is None:
                     mean.include(read(update), samples, started_from)
                 else:
                     mean.include_part(mapped(update), self._chunks, samples, started_from)
-            case Part(), [part]:
+            case IncludeRange(), [part]:
                 self._current()
                 if len(self._ranges) >= RANGES_MAX:
                     raise UsageError(f"more than {RANGES_MAX} ranges")
                 self._ranges.append(mapped(part))
-            case Finish(outer=outer), [out, *state]:
+            case FinishMean(outer=outer), [out, *state]:
                 return self._finish(self._taken(), outer, out, state)
             case FinishRange(), [out] if self._chunks is not None:
                 return Averaged(make_range(self._taken(), self._chunks, out, self._threads))
-            case Join(outer=outer), [out, *state]:
+            case JoinRanges(outer=outer), [out, *state]:
                 self._taken()
                 like = self._like()
                 assert like is not None, "ranges are of the base's layout"
@@ -137,7 +137,9 @@ class Aggregation:
             return self._base
         return with_controls(self._base)
 
-    def _finish(self, mean: Blocks, outer: Outer | None, out: int, state: list[int]) -> Averaged:
+    def _finish(
+        self, mean: Blocks, outer: OuterOptimizerSettings | None, out: int, state: list[int]
+    ) -> Averaged:
         base = self._base
         made = make(mean.like if base is None else base, out)
         place: Place | None = within(made.values)
@@ -156,7 +158,7 @@ class Aggregation:
         make_all(mean, blocks(mean.like), self._threads, place=place, take=take)
         return Averaged(len(made.content))
 
-    def _chunks_of(self, begin: Begin) -> range:
+    def _chunks_of(self, begin: BeginMean) -> range:
         like = self._like()
         assert like is not None, "parts are of the base's layout"
         head, size = head_of(like)
@@ -175,11 +177,13 @@ class Aggregation:
         return mean
 
 
-def run(channel: BlockingChannel, wanted: Fork) -> None:
+def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     """Confine the process, then serve ``channel`` until it closes; called after the fork.
 
     The process can read no folder; its files come as descriptors.
     """
     sandbox = confine(read=(), memory_bytes=wanted.memory_bytes or None)
     channel.send(FROM_AGGREGATION.pack(TrainerReady(f"numpy {np.__version__}", sandbox)))
-    serve_requests(channel, TO_AGGREGATION, FROM_AGGREGATION, Aggregation(wanted.threads).answer)
+    serve_requests(
+        channel, TO_AGGREGATION, FROM_AGGREGATION, AggregationWorker(wanted.threads).answer
+    )

@@ -1,7 +1,7 @@
 """Sends one message to the operator, by webhook or e-mail, in a process of its own.
 
 So neither a slow server nor a name that does not resolve can hold up the site, which ends the process when it takes too
-long. It reads an ``Order`` as JSON from standard input and prints an ``Outcome``. It connects only to the server that the
+long. It reads an ``Order`` as JSON from standard input and prints an ``DeliveryResult``. It connects only to the server that the
 operator has named, follows no redirect and uses no proxy.
 
 Sources: RFC 5321 and RFC 3207 (SMTP, STARTTLS), RFC 3834, section 5 (``Auto-Submitted``), RFC 2104 (HMAC).
@@ -53,7 +53,7 @@ class Order:
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class DeliveryResult:
     """Whether the server has taken the message, and what was wrong."""
 
     is_delivered: bool
@@ -61,7 +61,7 @@ class Outcome:
     mend: str = ""
 
 
-def deliver(order: Order) -> Outcome:
+def deliver(order: Order) -> DeliveryResult:
     """Send a message; never raises for what a server, the network or a file does."""
     try:
         return _post(order) if order.channel == "webhook" else _mail(order)
@@ -69,7 +69,7 @@ def deliver(order: Order) -> Outcome:
         return _refused_mail(error)
     except (OSError, HTTPException, _Unreadable) as error:
         name = "webhook" if order.channel == "webhook" else "mail server"
-        return Outcome(False, *_explained(error, name))
+        return DeliveryResult(False, *_explained(error, name))
 
 
 def _explained(error: Exception, name: str) -> tuple[str, str]:
@@ -123,7 +123,7 @@ def _plain(text: object) -> str:
 
 
 # --- webhook -------------------------------------------------------------------------------------
-def _post(order: Order) -> Outcome:
+def _post(order: Order) -> DeliveryResult:
     url = urlsplit(order.settings["webhook"])
     body = json.dumps(dict(order.message)).encode()
     headers = {"Content-Type": "application/json", "User-Agent": "atoll"}
@@ -143,21 +143,21 @@ def _post(order: Order) -> Outcome:
         response = connection.getresponse()
         status, said = response.status, response.read(4 * SAID_CHARS_MAX).decode(errors="replace")
     if status // 100 == 2:  # noqa: PLR2004 - success
-        return Outcome(True)
+        return DeliveryResult(True)
     if status // 100 == 3:  # noqa: PLR2004 - redirects
         where = urlsplit(response.headers.get("Location", "")).netloc or host
-        return Outcome(
+        return DeliveryResult(
             False, f"the webhook redirects to {_plain(where)}, which is not followed ({status})",
             "if that is right, write the address there into [alerts] webhook",
         )  # fmt: skip
-    return Outcome(
+    return DeliveryResult(
         False, f"the webhook answers {status} {_plain(response.reason)}: {_plain(said) or 'nothing more'}",
         "make a new webhook there, or correct its address" if status in (401, 403, 404, 410) else "look at its log",
     )  # fmt: skip
 
 
 # --- e-mail --------------------------------------------------------------------------------------
-def _mail(order: Order) -> Outcome:
+def _mail(order: Order) -> DeliveryResult:
     settings, context = order.settings, ssl.create_default_context()
     host, port = split_host_port(settings["mail_server"]) or ("", 0)
     user = settings["mail_user"]
@@ -176,10 +176,10 @@ def _mail(order: Order) -> Outcome:
         mail = _composed(order.message, settings["mail_from"], settings["mail_to"])
         refused = server.send_message(mail, settings["mail_from"], list(settings["mail_to"]))
     if refused:  # others have got it, so it is not sent again
-        return Outcome(
+        return DeliveryResult(
             True, f"the mail server refuses {', '.join(refused)}", "check mail_to in [alerts]"
         )
-    return Outcome(True)
+    return DeliveryResult(True)
 
 
 def _sign_in(server: smtplib.SMTP, user: str, password: str) -> None:
@@ -209,7 +209,7 @@ def _composed(message: Mapping[str, Any], sender: str, to: list[str]) -> EmailMe
     return mail
 
 
-def _refused_mail(error: smtplib.SMTPException) -> Outcome:
+def _refused_mail(error: smtplib.SMTPException) -> DeliveryResult:
     match error:
         case smtplib.SMTPAuthenticationError():
             why, mend = (
@@ -233,7 +233,7 @@ def _refused_mail(error: smtplib.SMTPException) -> Outcome:
                 "does not take the mail",
                 "check mail_server and mail_tls, and look at its log",
             )
-    return Outcome(False, f"the mail server {why}: {_said(error)}", mend)
+    return DeliveryResult(False, f"the mail server {why}: {_said(error)}", mend)
 
 
 def _said(error: smtplib.SMTPException) -> str:

@@ -32,8 +32,8 @@ from agent.workers.code_values import (
 )
 from agent.workers.inference_exceptions import LoadRefused, RunFailed, Terminated
 from agent.workers.inference_tensors import Array, array_of, elements_of
-from agent.workers.model_code_cancellation import Cancelled, Interruption, RequestOver
-from agent.workers.model_to_model_calls import ModelCallFailed, ModelCalls, Models
+from agent.workers.model_code_cancellation import Interruption, RequestCancelled, RequestOver
+from agent.workers.model_to_model_calls import ModelCallClient, ModelCallFailed, Models
 from agent.workers.out_of_memory import is_out_of_memory
 from agent.workers.triton_classification import best_classes
 
@@ -69,7 +69,7 @@ class CodeModel:
         module: BundleModule,
         name: str,
         version: str,
-        calls: ModelCalls,
+        calls: ModelCallClient,
         interruption: Interruption,
     ) -> None:
         """Run the bundle's main file, whose folder must be in ``sys.path``.
@@ -203,7 +203,7 @@ class CodeModel:
         try:
             return self._interruption.run(code)
         except BaseException as error:  # noqa: BLE001 - as above
-            if isinstance(error, Cancelled):
+            if isinstance(error, RequestCancelled):
                 raise Terminated(str(error)) from None
             if isinstance(error, ValueError) and self._module.raises(error):
                 raise UsageError(

@@ -21,7 +21,7 @@ from agent.workers.inference_exceptions import LoadRefused, RunFailed
 from agent.workers.inference_session import ModelSession, run_options
 
 NOTE: Final = "atoll.language.encoder"
-"""Key of ``Settings`` in the file's metadata; a decoder has none."""
+"""Key of ``EncoderSettings`` in the file's metadata; a decoder has none."""
 NOISE_MAX = 1e-4
 """Allowed difference of an answer when texts run together, relative to its largest number: sums in another order change the
 last bits. Models whose numbers are quantized while they run exceed it."""
@@ -43,7 +43,7 @@ class Tokens:
 
 
 @dataclass(frozen=True, slots=True)
-class Settings:
+class EncoderSettings:
     """What the folder of the model says beside its parameters (``agent.cli.encoder_conversion``)."""
 
     task: str
@@ -65,7 +65,7 @@ class Settings:
     """Whether scores are mapped to 0 to 1."""
 
 
-def read_settings(notes: Mapping[str, str]) -> Settings:
+def read_settings(notes: Mapping[str, str]) -> EncoderSettings:
     """Return the settings from the file's metadata.
 
     Raises:
@@ -76,7 +76,7 @@ def read_settings(notes: Mapping[str, str]) -> Settings:
             name: tuple(value) if isinstance(value, list) else value
             for name, value in json.loads(notes[NOTE]).items()
         }
-        found = Settings(**given)
+        found = EncoderSettings(**given)
         if found.task in (EMBED, RERANK) and POOLING.keys() >= {*found.pooling}:
             return found
     except (AttributeError, TypeError, ValueError):
@@ -90,7 +90,7 @@ class Encoder:
     """Runs the model on tokens; used by one thread."""
 
     def __init__(
-        self, session: ModelSession, settings: Settings, gpu: GpuMemory | None = None
+        self, session: ModelSession, settings: EncoderSettings, gpu: GpuMemory | None = None
     ) -> None:
         """Check that the model takes and gives what an encoder does, and runs on ``gpu``, if that is given.
 

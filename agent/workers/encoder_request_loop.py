@@ -26,11 +26,11 @@ from agent.serving.language_model_interface import REQUEST
 from agent.serving.language_tasks import EMBED, RERANK, check_task
 from agent.serving.model_signature import Signature
 from agent.serving.request import InferRequest
-from agent.workers.encoder import Encoder, Floats, Settings, Tokens
+from agent.workers.encoder import Encoder, EncoderSettings, Floats, Tokens
 from agent.workers.encoder_schedule import RUN_TOKENS_MAX, TextSchedule
 from agent.workers.encoder_tokenizer import EncoderTokenizer
 from agent.workers.inference_exceptions import Terminated
-from agent.workers.inference_request_state import Link, Work, run_stats
+from agent.workers.inference_request_state import GatewayConnection, Work, run_stats
 from agent.workers.inference_session import run_options
 from agent.workers.inference_tensors import Array, write_answer
 from agent.workers.language_request_json import SILENCE_S, element, read_content, receive_requests
@@ -69,7 +69,7 @@ class EncoderRequests:
         self,
         encoder: Encoder,
         tokenizer: EncoderTokenizer,
-        settings: Settings,
+        settings: EncoderSettings,
         signature: Signature,
         site: str,
     ) -> None:
@@ -93,12 +93,12 @@ class EncoderRequests:
         ]
 
     # --- threads of the connections ------------------------------------------------------------------
-    def listen(self, link: Link) -> None:
+    def listen(self, link: GatewayConnection) -> None:
         """Read requests until the gateway closes its end."""
         link.on_more = partial(self._taken, link)
         receive_requests(link, self.signature, self._read, self._news.put)
 
-    def _taken(self, link: Link, number: int, deadline: float) -> None:
+    def _taken(self, link: GatewayConnection, number: int, deadline: float) -> None:
         for one in [*self._questions]:
             if one.work.link is link and one.work.ring.number == number:
                 one.work.deadline = max(one.work.deadline, deadline)

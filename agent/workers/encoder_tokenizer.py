@@ -7,7 +7,7 @@ from tokenizers import Tokenizer
 from agent.foundation.errors import UsageError
 from agent.serving.encoder_request import Text
 from agent.serving.error_responses import PromptTooLong
-from agent.workers.encoder import Settings, Tokens
+from agent.workers.encoder import EncoderSettings, Tokens
 from agent.workers.inference_exceptions import LoadRefused
 
 NOTE = "atoll.language.tokenizer"
@@ -19,7 +19,7 @@ CHARS_MAX = 1 << 18
 class EncoderTokenizer:
     """Texts become tokens as in sentence-transformers, but none is cut off."""
 
-    def __init__(self, notes: Mapping[str, str], settings: Settings) -> None:
+    def __init__(self, notes: Mapping[str, str], settings: EncoderSettings) -> None:
         """``notes``: the file's metadata.
 
         Raises:

@@ -29,10 +29,10 @@ from agent.foundation.errors import UsageError
 from agent.training.trainer_messages import (
     FROM_FORK_SERVER,
     TO_FORK_SERVER,
-    Fork,
-    Forked,
-    Reap,
-    Reaped,
+    ForkReply,
+    ForkRequest,
+    ReapReply,
+    ReapRequest,
     TrainerReady,
 )
 from agent.workers.training_request_loop import serve_requests
@@ -42,7 +42,7 @@ CHILDREN_MAX = 200
 caller."""
 
 
-Run = Callable[[BlockingChannel, Fork], None]
+Run = Callable[[BlockingChannel, ForkRequest], None]
 """Main function of a worker: confines the process and serves the channel until it closes."""
 
 
@@ -54,23 +54,23 @@ class ForkServer:
         self._channel = channel
         self._children: set[int] = set()
 
-    def answer(self, message: object, descriptors: list[int]) -> Forked | Reaped:
+    def answer(self, message: object, descriptors: list[int]) -> ForkReply | ReapReply:
         """Return the reply to ``message``.
 
         Raises:
             UsageError: too many children, an unknown pid, or a missing package.
         """
         match message, descriptors:
-            case Fork(), [channel, log]:
+            case ForkRequest(), [channel, log]:
                 return self._fork(message, channel, log)
-            case Reap(pid), []:
+            case ReapRequest(pid), []:
                 return self._reap(pid)
             case _:
                 raise AssertionError(
                     f"{type(message).__name__} with {len(descriptors)} descriptors"
                 )
 
-    def _fork(self, fork: Fork, channel: int, log: int) -> Forked:
+    def _fork(self, fork: ForkRequest, channel: int, log: int) -> ForkReply:
         if len(self._children) >= CHILDREN_MAX:
             raise UsageError(f"{CHILDREN_MAX} workers run already", mend="end one first")
         run = _imported(fork.kind)
@@ -81,9 +81,9 @@ class ForkServer:
         if not pid:
             self._become(run, fork, channel, log, parent)
         self._children.add(pid)
-        return Forked(pid)
+        return ForkReply(pid)
 
-    def _become(self, run: Run, fork: Fork, channel: int, log: int, parent: int) -> NoReturn:
+    def _become(self, run: Run, fork: ForkRequest, channel: int, log: int, parent: int) -> NoReturn:
         """Run the worker in the child; never returns."""
         status = 1
         try:
@@ -112,14 +112,14 @@ class ForkServer:
             finally:  # also if the log is full, or if a job's code has closed the output
                 os._exit(status)
 
-    def _reap(self, pid: int) -> Reaped:
+    def _reap(self, pid: int) -> ReapReply:
         if pid not in self._children:
             raise UsageError(f"process {pid} is no child of this one, or was reaped before")
         found, status = os.waitpid(pid, os.WNOHANG)
         if not found:
-            return Reaped(None)
+            return ReapReply(None)
         self._children.discard(pid)
-        return Reaped(os.waitstatus_to_exitcode(status))
+        return ReapReply(os.waitstatus_to_exitcode(status))
 
 
 def _imported(kind: str) -> Run:

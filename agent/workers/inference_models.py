@@ -26,7 +26,7 @@ from agent.workers.engine_cache import engine_options
 from agent.workers.inference_golden import check_golden
 from agent.workers.inference_providers import open_session
 from agent.workers.inference_request_state import Work
-from agent.workers.inference_scheduler import Loaded, Runner
+from agent.workers.inference_scheduler import Runner, ScheduledModel
 from agent.workers.inference_session import CPU_PROVIDER, ModelSession
 from agent.workers.onnx_extensions import (
     NeedsOwnProcess,
@@ -148,7 +148,7 @@ class _Known:
     waiting: list[Work] = field(default_factory=list)
 
 
-class Memory:
+class MemoryReader:
     """Reads the memory use of process and machine, from files opened before the sandbox closes."""
 
     def __init__(self) -> None:
@@ -168,13 +168,13 @@ class Memory:
         return found["MemAvailable"] / found["MemTotal"]
 
 
-class Models:
+class ModelLoader:
     """Loads, evicts and reloads models in a thread of its own."""
 
     def __init__(
         self,
         runner: Runner,
-        memory: Memory,
+        memory: MemoryReader,
         budget_bytes: int,
         *,
         rows_max: int = ROWS_MAX,
@@ -342,7 +342,7 @@ class Models:
 
     def _publish(self, key: bytes, known: _Known, session: ModelSession) -> None:
         sizes = BatchSizes(self._rows_max if known.may_batch else 1)
-        loaded = Loaded(session, known.source.site, sizes, time.monotonic())
+        loaded = ScheduledModel(session, known.source.site, sizes, time.monotonic())
         with self._lock:
             if self._known.get(key) is known:
                 self._runner.models[key] = loaded

@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 
 from agent.serving.batch_selection import BatchSettings, share
 from agent.serving.fair_queue import FairQueue, QueueTurn
-from agent.workers.inference_request_state import Link, Work
+from agent.workers.inference_request_state import GatewayConnection, Work
 
 JUMP_US_MAX = 10_000
 """Limit for the typical run time of requests that overtake others in a batch: too short to notice, and enough
@@ -31,7 +31,7 @@ class WorkQueue:
 
     def __init__(
         self,
-        link: Link,
+        link: GatewayConnection,
         runners: int,
         rows_max: Callable[[bytes], int],
         batching: BatchSettings = BatchSettings(),  # noqa: B008 - frozen

@@ -30,7 +30,7 @@ STATUS_CANCELLED = 499
 
 
 @dataclass(slots=True, eq=False)
-class Link:
+class GatewayConnection:
     """The connection to one gateway."""
 
     doorbell: socket.socket
@@ -131,7 +131,7 @@ class Link:
 class Work:
     """One request from arrival to answer."""
 
-    link: Link
+    link: GatewayConnection
     ring: InferRing
     deadline: float
     input_us: int = 0

@@ -33,7 +33,7 @@ from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
 from agent.workers.batch_safety import run_together
 from agent.workers.inference_exceptions import RunFailed, Terminated
 from agent.workers.inference_queue import WorkQueue
-from agent.workers.inference_request_state import Link, Run, Work
+from agent.workers.inference_request_state import GatewayConnection, Run, Work
 from agent.workers.inference_session import ModelSession, run_options
 from agent.workers.inference_tensors import Array, array_of, write_answer
 
@@ -54,7 +54,7 @@ TRIM_EVERY_S = 1.0
 
 
 @dataclass(slots=True)
-class Loaded:
+class ScheduledModel:
     """A loaded model, its batch sizes, and the site name for its answers."""
 
     session: ModelSession
@@ -95,7 +95,7 @@ class Runner:
         """Start the watchdog; at most ``threads`` requests run at once."""
         self.threads = threads
         self._batching = batching
-        self.models: dict[bytes, Loaded] = {}
+        self.models: dict[bytes, ScheduledModel] = {}
         self.on_evicted: Callable[[list[Work]], bool] = lambda _: False
         """Called with requests for a model without a session; True if it will be reloaded."""
         self._exit = exit_process
@@ -113,7 +113,7 @@ class Runner:
         """Serve a gateway until its end of the doorbell closes."""
         doorbell.setblocking(True)
         slots.runners = self.threads
-        link = Link(doorbell, slots, listeners=self.threads)
+        link = GatewayConnection(doorbell, slots, listeners=self.threads)
         queue = WorkQueue(link, self.threads, self._rows_max, self._batching)
         for number in range(self.threads):
             self._start(partial(self._serve, link, queue), f"runner-{number}")
@@ -137,7 +137,7 @@ class Runner:
         return 1 if loaded is None else loaded.sizes.most
 
     # --- running ---------------------------------------------------------------------------------
-    def _serve(self, link: Link, queue: WorkQueue) -> None:
+    def _serve(self, link: GatewayConnection, queue: WorkQueue) -> None:
         works: list[Work] = []
         while works := queue.take(works):
             self._run_works(works)
@@ -166,7 +166,7 @@ class Runner:
                     if not one.work.is_answered:
                         self._run_alone(loaded, one)
 
-    def _prepared(self, works: list[Work], loaded: Loaded | None) -> list[_Prepared]:
+    def _prepared(self, works: list[Work], loaded: ScheduledModel | None) -> list[_Prepared]:
         """Return the requests that can run; the others are answered with an error."""
         ready: list[_Prepared] = []
         for work in works:
@@ -180,7 +180,7 @@ class Runner:
                 self.fail(work, error)
         return ready
 
-    def _prepare(self, work: Work, loaded: Loaded | None) -> _Prepared:
+    def _prepare(self, work: Work, loaded: ScheduledModel | None) -> _Prepared:
         """Parse a request; its arrays are views of its slot."""
         if loaded is None:
             raise Busy("the model is not loaded", why="it has just been withdrawn")
@@ -194,7 +194,7 @@ class Runner:
             work.deadline = min(work.deadline, ring.received_at + request.timeout_us / 1e6)
         return _Prepared(work, request, [array_of(tensor, body) for tensor in request.inputs])
 
-    def _run_alone(self, loaded: Loaded, one: _Prepared) -> None:
+    def _run_alone(self, loaded: ScheduledModel, one: _Prepared) -> None:
         try:
             found, run_us = self._run(
                 loaded.session,
@@ -208,7 +208,7 @@ class Runner:
         if loaded.sizes.may_join:
             loaded.sizes.record(form_of(one.request), rows_of(one.request), run_us)
 
-    def _run_together(self, loaded: Loaded, members: Sequence[_Prepared]) -> bool:
+    def _run_together(self, loaded: ScheduledModel, members: Sequence[_Prepared]) -> bool:
         """Run requests as a batch; False if they have to run one by one.
 
         One request that the model refuses must not fail the others.
@@ -272,7 +272,7 @@ class Runner:
 
     # --- answers ---------------------------------------------------------------------------------
     def _answer(
-        self, loaded: Loaded, one: _Prepared, outputs: Sequence[Array], ran: RunStats
+        self, loaded: ScheduledModel, one: _Prepared, outputs: Sequence[Array], ran: RunStats
     ) -> None:
         slot = one.work.link.slots.slot(one.work.ring.slot)
         session = loaded.session

@@ -18,7 +18,7 @@ from agent.training.code_bundle import CodeBundle, keyword_arguments
 from agent.training.code_report_filter import NEEDS_DATA, NO_MODEL
 from agent.training.trainer_messages import AttemptFailed
 from agent.workers.bundle_module import BundleModule
-from agent.workers.data.column_table import Table
+from agent.workers.data.column_table import ColumnTable
 from agent.workers.out_of_memory import is_out_of_memory
 
 NO_DOWNLOADS = (
@@ -52,7 +52,7 @@ class JobCode:
         """``Model`` or ``model``."""
         return self.function("Model") or self.function("model")
 
-    def model(self, table: Table | None) -> nn.Module:
+    def model(self, table: ColumnTable | None) -> nn.Module:
         """Build the model; ``table`` gives it its shape if it takes an argument.
 
         Raises:

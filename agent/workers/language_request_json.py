@@ -15,7 +15,7 @@ from agent.serving.model_signature import Signature
 from agent.serving.request import InferRequest, parse_request
 from agent.serving.shared_memory_doorbell import NOT_RUN
 from agent.workers.inference_exceptions import RunFailed
-from agent.workers.inference_request_state import Link, Work
+from agent.workers.inference_request_state import GatewayConnection, Work
 from agent.workers.inference_tensors import Array, array_of
 
 SILENCE_S: Final = 20.0
@@ -52,7 +52,7 @@ def failure(error: Exception, model: str) -> AtollError | MemoryError:
 
 
 def receive_requests(
-    link: Link,
+    link: GatewayConnection,
     signature: Signature,
     read: Callable[[Work, InferRequest, Any], Question],
     put: Callable[[Question | None], None],

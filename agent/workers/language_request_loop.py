@@ -23,7 +23,7 @@ from agent.serving.token_cost import ANSWER_TOKEN_COST, PROMPT_TOKENS
 from agent.workers.completion_state import Completion
 from agent.workers.generation_schedule import TokenSequence
 from agent.workers.inference_exceptions import Terminated
-from agent.workers.inference_request_state import Link, Work, run_stats
+from agent.workers.inference_request_state import GatewayConnection, Work, run_stats
 from agent.workers.inference_tensors import Array, write_answer
 from agent.workers.language_request_json import (
     SILENCE_S,
@@ -99,13 +99,15 @@ class LanguageRequests:
         """
         self._language, self._generation, self.signature = language, generation, signature
         self._site, self._context = site, context
-        self._news: SimpleQueue[_Answer | tuple[Link, int, float] | None] = SimpleQueue()
+        self._news: SimpleQueue[_Answer | tuple[GatewayConnection, int, float] | None] = (
+            SimpleQueue()
+        )
         """New requests; pieces that a gateway has taken, with the deadline of the next; None: a gateway has gone."""
         self._waiting: deque[_Answer] = deque()
         """Bounded by the slots of the gateways."""
         self._answers: list[_Answer] = []
         """Those that have begun."""
-        self._links: list[Link] = []
+        self._links: list[GatewayConnection] = []
         self._has_room = True
         """Whether another request could begin, as the gateways were told."""
         self._telling = Lock()
@@ -127,7 +129,7 @@ class LanguageRequests:
         return [element(found)]
 
     # --- threads of the connections ------------------------------------------------------------------
-    def listen(self, link: Link) -> None:
+    def listen(self, link: GatewayConnection) -> None:
         """Read requests until the gateway closes its end."""
         link.on_more = lambda number, deadline: self._news.put((link, number, deadline))
         with self._telling:
@@ -194,7 +196,7 @@ class LanguageRequests:
         except Empty:
             pass
 
-    def _note(self, news: _Answer | tuple[Link, int, float] | None) -> None:
+    def _note(self, news: _Answer | tuple[GatewayConnection, int, float] | None) -> None:
         if isinstance(news, _Answer):
             self._waiting.append(news)
         elif news is not None:

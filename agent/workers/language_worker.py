@@ -34,10 +34,10 @@ from agent.wire.worker_messages import (
     FROM_WORKER,
     TO_WORKER,
     AttachGateway,
+    LivenessCheck,
     LoadModel,
     ModelLoaded,
     ModelRefused,
-    Ping,
     Pong,
     WorkerReady,
 )
@@ -50,7 +50,7 @@ from agent.workers.gpu_files import gpu_devices
 from agent.workers.gpu_memory import GpuMemory
 from agent.workers.inference_golden import check_golden
 from agent.workers.inference_models import Source, Weights
-from agent.workers.inference_request_state import Link
+from agent.workers.inference_request_state import GatewayConnection
 from agent.workers.inference_scheduler import end_process
 from agent.workers.inference_session import CPU_PROVIDER, RUNTIME, ModelSession
 from agent.workers.language_providers import open_decoder, open_encoder
@@ -87,7 +87,7 @@ class LanguageWorker:
         self._passed_over: tuple[str, ...] = ()
         """Why the model does not run on the GPU although it should."""
         self._loads: SimpleQueue[tuple[LoadModel, list[int]]] = SimpleQueue()
-        self._gateways: SimpleQueue[Link] = SimpleQueue()
+        self._gateways: SimpleQueue[GatewayConnection] = SimpleQueue()
         self._text_bytes: Callable[[], int] = lambda: 0
         """Returns the memory of all texts."""
 
@@ -214,7 +214,7 @@ class LanguageWorker:
 
     def _take(self, message: object, descriptors: list[int]) -> None:
         match message:
-            case Ping():
+            case LivenessCheck():
                 self._send(Pong(self._text_bytes()))
             case LoadModel():
                 self._loads.put((message, descriptors))
@@ -224,7 +224,9 @@ class LanguageWorker:
                     os.close(one)
                 slots = SharedSlots(memory)
                 slots.runners = 1
-                self._gateways.put(Link(socket.socket(fileno=doorbell), slots, listeners=1))
+                self._gateways.put(
+                    GatewayConnection(socket.socket(fileno=doorbell), slots, listeners=1)
+                )
             case _:
                 raise Malformed(f"{type(message).__name__} for a process that runs one model")
 

@@ -37,7 +37,7 @@ from agent.workers.parameter_files import (
     VALUE_MAX,
     Floats,
     Parameters,
-    Row,
+    ParameterSpan,
     Stored,
     check_like,
     head_of,
@@ -100,10 +100,10 @@ class Blocks(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class _Counted:
-    update: Row
+    update: ParameterSpan
     weight: int
-    started_from: Row | None
-    base: Row | None
+    started_from: ParameterSpan | None
+    base: ParameterSpan | None
 
     def values(self, at: slice) -> Floats:
         """Return a block; of a late update its change, added to the round's parameters."""
@@ -182,10 +182,10 @@ class Mean:
                 "part of other parameters", why=f"{len(update)} bytes of chunks {chunks}"
             )
         values = np.frombuffer(update[len(before) :], "<f4")
-        row = Row(values, update, max(0, first - len(head)) // 4)
+        row = ParameterSpan(values, update, max(0, first - len(head)) // 4)
         self._include(row, samples, started_from)
 
-    def _include(self, update: Row, samples: int, started_from: Stored | None) -> None:
+    def _include(self, update: ParameterSpan, samples: int, started_from: Stored | None) -> None:
         if started_from is not None and self._like is not None:
             _check_layout(started_from, self._like)
         if (self._weight + samples).bit_length() > SAMPLES_BITS_MAX:

@@ -30,7 +30,7 @@ class RequestOver(BaseException):
     """
 
 
-class Cancelled(RequestOver):
+class RequestCancelled(RequestOver):
     """The client no longer waits."""
 
 
@@ -74,7 +74,7 @@ class Interruption:
         if time.monotonic() >= self._deadline:
             raise RequestOver("the request's deadline has passed")
         if self._is_cancelled():
-            raise Cancelled("the client no longer waits")
+            raise RequestCancelled("the client no longer waits")
 
     def _set_timer(self) -> None:
         left = self._deadline - time.monotonic()

@@ -32,14 +32,14 @@ from agent.wire.worker_messages import (
     FROM_WORKER,
     TO_WORKER,
     AttachGateway,
+    LivenessCheck,
     LoadModel,
     ModelLoaded,
     ModelRefused,
-    Ping,
     Pong,
     WorkerReady,
 )
-from agent.workers.inference_request_state import Link
+from agent.workers.inference_request_state import GatewayConnection
 from agent.workers.model_server_requests import ServerRequests
 
 CHECK_EVERY_S: Final = 10.0
@@ -59,7 +59,7 @@ class ModelServerWorker:
         """``server``: answers all requests."""
         self._channel, self._server = channel, server
         self._requests: ServerRequests | None = None
-        self._links: list[Link] = []
+        self._links: list[GatewayConnection] = []
         """Connections to the gateway that were made before the model was known."""
         self._has_failed = threading.Event()
 
@@ -68,7 +68,7 @@ class ModelServerWorker:
         while (frame := self._channel.receive()) is not None:
             data, descriptors = frame
             match message := TO_WORKER.unpack(data):
-                case Ping():
+                case LivenessCheck():
                     self._channel.send(FROM_WORKER.pack(Pong()))
                 case LoadModel():
                     self._load(message, descriptors[0])
@@ -78,7 +78,9 @@ class ModelServerWorker:
                         os.close(one)
                     slots = SharedSlots(memory)
                     slots.runners = 1
-                    self._links.append(Link(socket.socket(fileno=doorbell), slots, listeners=1))
+                    self._links.append(
+                        GatewayConnection(socket.socket(fileno=doorbell), slots, listeners=1)
+                    )
                     self._serve_links()
                 case _:
                     raise Malformed(f"{type(message).__name__} for a process that runs one model")

@@ -23,7 +23,7 @@ from agent.serving.request import InferRequest
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
 from agent.serving.token_cost import ANSWER_TOKEN_COST
 from agent.workers.inference_exceptions import RunFailed, Terminated
-from agent.workers.inference_request_state import Link, Work, run_stats
+from agent.workers.inference_request_state import GatewayConnection, Work, run_stats
 from agent.workers.inference_tensors import write_answer
 from agent.workers.language_request_json import SILENCE_S, element, receive_requests
 
@@ -156,7 +156,7 @@ class ServerRequests:
                 self._failed()
             raise found from None
 
-    def serve(self, link: Link) -> None:
+    def serve(self, link: GatewayConnection) -> None:
         """Answer requests until the gateway closes its end."""
 
         def answer(question: tuple[Work, InferRequest, Any] | None) -> None:

@@ -74,7 +74,9 @@ class _Called:
 class Models:
     """Other models by name: ``models.det(x=array)``, or ``models["det-v2:3"](x=array)``."""
 
-    def __init__(self, calls: "ModelCalls", is_over: Callable[[], bool] = lambda: False) -> None:
+    def __init__(
+        self, calls: "ModelCallClient", is_over: Callable[[], bool] = lambda: False
+    ) -> None:
         """``is_over``: whether the request was answered that these calls belong to."""
         self._calls, self._is_over = calls, is_over
 
@@ -96,7 +98,7 @@ class Models:
         return self[name]
 
 
-class ModelCalls:
+class ModelCallClient:
     """Sends calls to the gateway and waits for their answers."""
 
     def __init__(self, check: Callable[[], None]) -> None:

@@ -29,11 +29,11 @@ from agent.wire.worker_messages import (
     FROM_WORKER,
     TO_WORKER,
     AttachGateway,
+    LivenessCheck,
     LoadModel,
     ModelLoaded,
     ModelRefused,
     ModelUnreadable,
-    Ping,
     Pong,
     UnloadModel,
     WorkerReady,
@@ -41,7 +41,7 @@ from agent.wire.worker_messages import (
 from agent.workers.gpu_files import gpu_devices
 from agent.workers.holdout_accuracy_check import check_accuracy
 from agent.workers.inference_exceptions import LoadRefused
-from agent.workers.inference_models import Memory, Models, Source, Weights
+from agent.workers.inference_models import MemoryReader, ModelLoader, Source, Weights
 from agent.workers.inference_scheduler import Runner, end_process
 from agent.workers.inference_session import RUNTIME
 from agent.workers.onnx_extensions import NeedsOwnProcess
@@ -55,7 +55,7 @@ SESSIONS_PART = 0.4
 class ModelWorker:
     """Handles the control process's messages; models load while others serve."""
 
-    def __init__(self, channel: BlockingChannel, runner: Runner, models: Models) -> None:
+    def __init__(self, channel: BlockingChannel, runner: Runner, models: ModelLoader) -> None:
         self._channel = channel
         self._runner = runner
         self._models = models
@@ -68,7 +68,9 @@ class ModelWorker:
             self._take(TO_WORKER.unpack(data), descriptors)
 
     def _take(
-        self, message: AttachGateway | LoadModel | UnloadModel | Ping, descriptors: list[int]
+        self,
+        message: AttachGateway | LoadModel | UnloadModel | LivenessCheck,
+        descriptors: list[int],
     ) -> None:
         match message:
             case AttachGateway():
@@ -84,7 +86,7 @@ class ModelWorker:
             case UnloadModel():
                 # After the loads that were requested before.
                 self._models.call_soon(partial(self._models.remove, message.key))
-            case Ping():
+            case LivenessCheck():
                 with contextlib.suppress(Unreachable):  # the next ``receive`` reports it
                     self._channel.send(FROM_WORKER.pack(Pong()))
 
@@ -171,7 +173,7 @@ def main(arguments: list[str] | None = None) -> int:
     exit_with_parent()
     threading.excepthook = end_process
     channel = BlockingChannel.from_descriptor(given.channel_fd)
-    memory = Memory()
+    memory = MemoryReader()
     # Before the first thread: Landlock confines only the calling thread and its children.
     sandbox = confine(
         read=(),
@@ -184,7 +186,7 @@ def main(arguments: list[str] | None = None) -> int:
     runner = Runner(threads, batching=batching)
     machine_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     budget_bytes = given.sessions_bytes or round(SESSIONS_PART * machine_bytes)
-    models = Models(
+    models = ModelLoader(
         runner, memory, budget_bytes // given.workers, rows_max=given.batch_rows_max,
         trusted=given.batch_models, gpu_memory_bytes=given.gpu_memory_bytes,
         threads_per_run=given.threads_per_run, has_fusion=given.fuse_operators,

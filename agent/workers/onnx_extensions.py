@@ -8,7 +8,7 @@ import importlib.util
 from pathlib import Path
 from typing import Final
 
-from agent.serving.protobuf_wire_format import Broken, Kind, fields
+from agent.serving.protobuf_wire_format import DecodeError, Kind, fields
 from agent.workers.inference_exceptions import LoadRefused
 
 _DOMAINS: Final = (b"ai.onnx.contrib", b"com.microsoft.extensions")
@@ -30,7 +30,7 @@ def uses_extensions(content: bytes) -> bool:
             if number == _OPSET and kind is Kind.BYTES
             for field, _, begin, end in fields(view, at, stop)
         )
-    except Broken:
+    except DecodeError:
         return False
 
 

@@ -19,7 +19,7 @@ import numpy as np
 
 from agent.foundation.errors import Malformed
 from agent.training.parameter_header import CONTROL
-from agent.training.trainer_messages import Outer
+from agent.training.trainer_messages import OuterOptimizerSettings
 from agent.workers.parameter_files import (
     Floats,
     Parameters,
@@ -36,7 +36,9 @@ STATISTICS = ("running_mean", "running_var", "num_batches_tracked")
 """Last parts of the names that PyTorch gives to running statistics."""
 
 
-def state_outline(outer: Outer | None, like: Parameters, *, has_controls: bool) -> Parameters:
+def state_outline(
+    outer: OuterOptimizerSettings | None, like: Parameters, *, has_controls: bool
+) -> Parameters:
     """Return names and shapes of the state for parameters such as ``like``.
 
     The tensors take no memory.
@@ -65,7 +67,9 @@ def state_outline(outer: Outer | None, like: Parameters, *, has_controls: bool) 
 class Stepper:
     """Applies one round's outer step, block by block."""
 
-    def __init__(self, outer: Outer, base: Stored, before: Stored | None, after: Stored) -> None:
+    def __init__(
+        self, outer: OuterOptimizerSettings, base: Stored, before: Stored | None, after: Stored
+    ) -> None:
         """Check the previous state.
 
         Args:

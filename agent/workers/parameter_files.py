@@ -59,7 +59,7 @@ class Parameters:
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class ParameterSpan:
     """Consecutive values of a parameter file, or of a part of it."""
 
     values: Floats
@@ -89,7 +89,7 @@ class Stored(Parameters):
 
     head: bytes
     """The file's bytes before the values."""
-    row: Row
+    row: ParameterSpan
     """All tensors' values, in file order."""
 
     @property
@@ -157,7 +157,7 @@ def parse(content: bytes | memoryview) -> Stored:
     if at != len(view) or not tensors:
         raise Malformed("parameters and their header differ", why="bytes that no tensor names")
     values = np.frombuffer(view[8 + length :], dtype="<f4")
-    return Stored(label, tensors, bytes(view[: 8 + length]), Row(values, view))
+    return Stored(label, tensors, bytes(view[: 8 + length]), ParameterSpan(values, view))
 
 
 def with_controls(like: Parameters) -> Parameters:

@@ -14,7 +14,7 @@ from agent.foundation.errors import AtollError, Busy
 from agent.serving.request import InferRequest, RequestParser
 from agent.workers.code_model import CodeModel
 from agent.workers.inference_exceptions import RunFailed, Terminated
-from agent.workers.inference_request_state import Link, Work, run_stats
+from agent.workers.inference_request_state import GatewayConnection, Work, run_stats
 from agent.workers.inference_tensors import Array, write_answer
 from agent.workers.language_request_json import SILENCE_S
 from agent.workers.model_code_cancellation import Interruption
@@ -33,7 +33,7 @@ class CodeRequests:
         self._silent_since = 0.0
         """When the request began, or the gateway was last told that the code is at work."""
 
-    def serve(self, link: Link) -> None:
+    def serve(self, link: GatewayConnection) -> None:
         """Answer requests until the gateway closes its end."""
         link.on_more = lambda _, deadline: self._interruption.extend(deadline)
         while (work := _next(link)) is not None:
@@ -122,7 +122,7 @@ class CodeRequests:
         work.answer(200, answer.json_bytes, answer.body_bytes, run_stats(work), is_last=is_last)
 
 
-def _next(link: Link) -> Work | None:
+def _next(link: GatewayConnection) -> Work | None:
     """Wait for a request; if none comes soon, return free memory to the system meanwhile."""
     if not link.has_rung(IDLE_S):
         trim_heap()

@@ -34,23 +34,23 @@ from agent.wire.worker_messages import (
     FROM_WORKER,
     TO_WORKER,
     AttachGateway,
+    LivenessCheck,
     LoadModel,
     ModelLoaded,
     ModelRefused,
-    Ping,
     Pong,
     WorkerReady,
 )
 from agent.workers.bundle_module import BundleModule
 from agent.workers.fail_safe_stdout import log_output
 from agent.workers.inference_exceptions import LoadRefused
-from agent.workers.inference_request_state import Link
+from agent.workers.inference_request_state import GatewayConnection
 from agent.workers.package_path import add_packages
 from agent.workers.sandbox import confine, confine_further
 from agent.workers.system_call_filter import DENIED, UNCOUNTED
 
 if TYPE_CHECKING:
-    from agent.workers.model_to_model_calls import ModelCalls
+    from agent.workers.model_to_model_calls import ModelCallClient
     from agent.workers.python_model_request_loop import CodeRequests
 
 PREFIX = "atoll-code-"
@@ -70,7 +70,7 @@ class CodeWorker:
     def __init__(self, channel: BlockingChannel, folder: Path) -> None:
         """``folder``: of this process, for the bundle's files."""
         self._channel, self._folder = channel, folder
-        self._gateways: SimpleQueue[Link] = SimpleQueue()
+        self._gateways: SimpleQueue[GatewayConnection] = SimpleQueue()
 
     def run(self) -> None:
         """Serve until the channel closes."""
@@ -130,12 +130,12 @@ class CodeWorker:
         from agent.workers.code_model import CodeModel  # noqa: PLC0415
         from agent.workers.inference_golden import check_golden  # noqa: PLC0415
         from agent.workers.model_code_cancellation import Interruption  # noqa: PLC0415
-        from agent.workers.model_to_model_calls import ModelCalls  # noqa: PLC0415
+        from agent.workers.model_to_model_calls import ModelCallClient  # noqa: PLC0415
         from agent.workers.python_model_request_loop import CodeRequests  # noqa: PLC0415
 
         begun = time.perf_counter()
         interruption = Interruption()
-        calls = ModelCalls(interruption.check)
+        calls = ModelCallClient(interruption.check)
         for descriptors in waiting:
             self._attach(calls, descriptors)
         threading.Thread(target=self._listen, args=(calls,), name="control", daemon=True).start()
@@ -151,7 +151,7 @@ class CodeWorker:
         self._send(loaded)
         return requests
 
-    def _listen(self, calls: "ModelCalls") -> None:
+    def _listen(self, calls: "ModelCallClient") -> None:
         """Handle messages while the main thread runs the code; end the process with the channel."""
         status = 1
         try:
@@ -168,15 +168,15 @@ class CodeWorker:
         finally:
             os._exit(status)
 
-    def _attach(self, calls: "ModelCalls", descriptors: list[int]) -> None:
+    def _attach(self, calls: "ModelCallClient", descriptors: list[int]) -> None:
         doorbell, memory, calls_doorbell, calls_memory = descriptors
         slots = SharedSlots(memory)
         slots.runners = 1
         calls.attach(socket.socket(fileno=calls_doorbell), SharedSlots(calls_memory))
-        self._gateways.put(Link(socket.socket(fileno=doorbell), slots, listeners=1))
+        self._gateways.put(GatewayConnection(socket.socket(fileno=doorbell), slots, listeners=1))
 
     def _answer(self, message: object) -> None:
-        if not isinstance(message, Ping):
+        if not isinstance(message, LivenessCheck):
             raise Malformed(f"{type(message).__name__} for a process that runs one model")
         self._send(Pong())
 

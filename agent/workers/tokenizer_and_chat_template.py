@@ -48,7 +48,7 @@ END_OF_TEXT: Final = "[[end of text]]"
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class LanguageModelLimits:
     """``atoll.language.settings`` in the file."""
 
     context: int
@@ -74,7 +74,7 @@ class Language:
         """
         try:
             settings = json.loads(notes[PREFIX + "settings"])
-            self.limits = Limits(
+            self.limits = LanguageModelLimits(
                 int(settings["context"]), int(settings["head_size"]),
                 tuple(map(int, settings["eos"])), dict(settings["special"]),
                 dict(settings.get("defaults", {})),

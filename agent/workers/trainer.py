@@ -37,29 +37,29 @@ from agent.training.data_format_detection import paths_read
 from agent.training.trainer_messages import (
     FROM_TRAINER,
     TO_TRAINER,
-    Attempted,
     AttemptFailed,
-    Evaluate,
-    Evaluated,
-    Export,
-    Fork,
-    Initialise,
-    Load,
-    Loaded,
+    EvaluateReply,
+    EvaluateRequest,
+    ExportRequest,
+    ForkRequest,
+    InitialiseRequest,
+    LoadReply,
+    LoadRequest,
     LocalData,
     Metrics,
-    Prepare,
-    Prepared,
+    PrepareReply,
+    PrepareRequest,
     Rank,
-    Train,
     TrainerReady,
-    Underway,
+    TrainProgress,
+    TrainReply,
+    TrainRequest,
     Written,
 )
 from agent.wire.catalog_documents import Job
 from agent.workers import checkpoints, recipes, scaffold
 from agent.workers.base_model import BaseModel
-from agent.workers.data.column_table import Table
+from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.local_data import read_local_data
 from agent.workers.data_parallel import Processes
 from agent.workers.dataloader_patch import load_without_workers
@@ -106,7 +106,7 @@ class Trainer:
     def __init__(
         self,
         folder: Path,
-        tell: Callable[[Underway], object] = lambda _: None,
+        tell: Callable[[TrainProgress], object] = lambda _: None,
         seal: Callable[[], object] = lambda: None,
         threads: int = 1,
         rank: Rank = ALONE,
@@ -131,7 +131,7 @@ class Trainer:
         self._personal = KeptTensors(folder, "personal")
         """Parameters that are trained here and do not travel."""
         self._data: LocalData | None = None
-        self._tables: tuple[Table, Table] | None = None
+        self._tables: tuple[ColumnTable, ColumnTable] | None = None
         """Samples to train on, and those held out."""
         self._loaded: tuple[Any, Any] = (None, None)
         """What the job's code has made of the tables."""
@@ -156,24 +156,24 @@ class Trainer:
 
     def _answer(self, message: object, descriptors: list[int]) -> object:
         match message, descriptors:
-            case Prepare(), [*files]:
+            case PrepareRequest(), [*files]:
                 return self._prepare(message, files)
-            case Load(), []:
+            case LoadRequest(), []:
                 return self._load()
-            case Initialise(file=file), []:
+            case InitialiseRequest(file=file), []:
                 return self._initialise(file)
-            case Train() as train, [base, *carried]:
+            case TrainRequest() as train, [base, *carried]:
                 return self._train(train, base, carried)
-            case Evaluate(), [parameters]:
-                return Evaluated(self._evaluate(self._model(read(parameters))))
-            case Export(file=file), [parameters]:
+            case EvaluateRequest(), [parameters]:
+                return EvaluateReply(self._evaluate(self._model(read(parameters))))
+            case ExportRequest(file=file), [parameters]:
                 return self._export(file, parameters)
             case _:
                 raise AssertionError(
                     f"{type(message).__name__} with {len(descriptors)} descriptors"
                 )
 
-    def _prepare(self, prepare: Prepare, files: list[int]) -> Prepared:
+    def _prepare(self, prepare: PrepareRequest, files: list[int]) -> PrepareReply:
         self._job = self._code = self._base = None
         self._bundle = _bundle(files[0]) if files else recipes.bundle_of(prepare.job.recipe)
         if files[1:]:
@@ -188,10 +188,10 @@ class Trainer:
             self._data = prepare.data
         self._job, self._share = prepare.job, self._bundle.share
         if self._tables is None:
-            return Prepared(0, 0)
-        return Prepared(*(one.count for one in self._tables))
+            return PrepareReply(0, 0)
+        return PrepareReply(*(one.count for one in self._tables))
 
-    def _load(self) -> Loaded:
+    def _load(self) -> LoadReply:
         job = self._prepared()
         assert self._bundle is not None, "prepared together with the job"
         if job.code:
@@ -221,8 +221,11 @@ class Trainer:
             print(f"the model lacks these tensors of the base: {', '.join(self._unused)}")  # noqa: T201 - into the job's log
         if self._tables and job.code and code.builder and not takes_table(code.builder):
             # The code has made of them what it needs.
-            self._tables = Table({}, self._tables[0].count), Table({}, self._tables[1].count)
-        return Loaded()
+            self._tables = (
+                ColumnTable({}, self._tables[0].count),
+                ColumnTable({}, self._tables[1].count),
+            )
+        return LoadReply()
 
     def _initial(self) -> tuple[nn.Module, str]:
         """Build the model with its initial parameters; return it with their label."""
@@ -245,7 +248,7 @@ class Trainer:
             fill(model, personal)
         return model
 
-    def _build(self, table: Table | None) -> nn.Module:
+    def _build(self, table: ColumnTable | None) -> nn.Module:
         seed_everything("initial", self._prepared().seed)
         model = self._ready().model(table)
         if any(map(is_lazy, (*model.parameters(), *model.buffers()))):
@@ -270,7 +273,7 @@ class Trainer:
         largest(parameters)
         return self._write(parameters, file)
 
-    def _train(self, train: Train, base: int, carried: list[int]) -> Attempted:
+    def _train(self, train: TrainRequest, base: int, carried: list[int]) -> TrainReply:
         job, code = self._prepared(), self._ready()
         if self._tables is None:
             raise UsageError("this trainer was given no data")
@@ -331,7 +334,7 @@ class Trainer:
                 scaffold.keep(self._folder, train.round, update.label, controls)
         if personal.tensors and self._is_first:
             self._personal.keep(train.round, personal)
-        return Attempted(metrics, train_s)
+        return TrainReply(metrics, train_s)
 
     def _evaluate(self, model: nn.Module) -> Metrics:
         """Evaluate the model on the hold-out, with the code's function or the default one."""
@@ -352,7 +355,7 @@ class Trainer:
     def _advanced(self, done: float) -> None:
         if self._tables and (now := time.monotonic()) - self._reported_at >= PROGRESS_EVERY_S:
             self._reported_at = now
-            self._tell(Underway(done, self._tables[0].count))
+            self._tell(TrainProgress(done, self._tables[0].count))
 
     def _export(self, file: str, descriptor: int) -> Written:
         parameters = read(descriptor)
@@ -412,7 +415,7 @@ class Trainer:
         return self._code
 
 
-def _explain_classes(table: Table, declared: Sequence[str]) -> None:
+def _explain_classes(table: ColumnTable, declared: Sequence[str]) -> None:
     """Print into the job's log what the author of a ``load`` that failed may have overlooked."""
     if missing := [name for name in declared if name not in table]:
         print(f"classes in the job file names what is no column here: {', '.join(missing)}")  # noqa: T201 - into the log
@@ -436,7 +439,7 @@ def _base(descriptor: int) -> BaseModel:
         raise AttemptFailed(what, why=str(error), summary=BASE_DIFFERS) from None
 
 
-def run(channel: BlockingChannel, wanted: Fork) -> None:
+def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     """Confine the process, then serve ``channel`` until it closes; called after the fork."""
     os.nice(NICENESS)
     folder, dataset = Path(wanted.folder), Path(wanted.dataset) if wanted.dataset else None

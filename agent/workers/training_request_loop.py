@@ -6,7 +6,7 @@ from collections.abc import Callable
 from agent.drivers.blocking_channel import BlockingChannel
 from agent.foundation.errors import AtollError
 from agent.training.error_summary import summary_of
-from agent.training.trainer_messages import Failed
+from agent.training.trainer_messages import RequestFailed
 from agent.wire.messagepack_codec import Tagged
 
 REASON_CHARS_MAX = 1000
@@ -21,7 +21,7 @@ def serve_requests(
 ) -> None:
     """Reply to each request with the result of ``answer``.
 
-    Invalid input and a full disk or memory are answered with ``Failed``. Any other exception ends the process,
+    Invalid input and a full disk or memory are answered with ``RequestFailed``. Any other exception ends the process,
     and its owner sees the channel close.
     """
     while (frame := channel.receive()) is not None:
@@ -32,7 +32,7 @@ def serve_requests(
             text = (
                 str(error) if isinstance(error, AtollError) else f"{type(error).__name__}: {error}"
             )
-            reply = Failed(
+            reply = RequestFailed(
                 text[:REASON_CHARS_MAX], summary_of(error), isinstance(error, MemoryError),
                 getattr(error, "fault", None),
             )  # fmt: skip

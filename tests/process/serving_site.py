@@ -60,10 +60,10 @@ from agent.wire.worker_messages import (
     FROM_WORKER,
     TO_WORKER,
     AttachGateway,
+    LivenessCheck,
     LoadModel,
     ModelLoaded,
     ModelRefused,
-    Ping,
     Pong,
     UnloadModel,
     WorkerReady,
@@ -259,7 +259,7 @@ class ServingSite:
 
     def _settle(self) -> None:
         """Wait until the gateway has taken all that it was sent."""
-        self.send(Ping())
+        self.send(LivenessCheck())
         self.gateway.next(Pong)
 
     def start_worker(self, slot_bytes: int = 16 << 20) -> WorkerReady:

@@ -13,7 +13,7 @@ from simulated_views import SimulatedViews
 
 from agent.drivers import keystore
 from agent.identity.certificates import key_id
-from agent.page.access import Access
+from agent.page.access import PageAuthentication
 from agent.page.server import PageServer
 from agent.page.sites import SiteReports
 
@@ -36,7 +36,7 @@ class SimulatedPage:
         self._servers: list[PageServer] = []
         self.may_fail = False
         """Whether requests of the browser are meant to fail."""
-        self.access: Access
+        self.access: PageAuthentication
         self.server: PageServer
         self.url: str
 
@@ -45,7 +45,7 @@ class SimulatedPage:
         """Serve the page with the reports of all sites, which would otherwise arrive within ten seconds."""
         self = cls(browser, folder, site_count)
         await asyncio.gather(*(self._reports.fetch(one["name"]) for one in self.sites.rows))
-        await self.serve(Access(os.urandom, lambda: self.sites.admins))
+        await self.serve(PageAuthentication(os.urandom, lambda: self.sites.admins))
         now = asyncio.get_running_loop().time()
         address = f"127.0.0.1 user {os.geteuid()}"
         secret = self.access.open_link(self.access.make_link(now), address, now)
@@ -59,7 +59,7 @@ class SimulatedPage:
         await self._servers.pop().close()
 
     async def serve(
-        self, access: Access, port: int = 0, context: ssl.SSLContext | None = None
+        self, access: PageAuthentication, port: int = 0, context: ssl.SSLContext | None = None
     ) -> None:
         """Listen; ``server`` and ``url`` are those of the latest call."""
         routes = [*self.sites.routes(self._reports, self.folder / "none.key"), *self.views.routes()]

@@ -30,10 +30,10 @@ from agent.wire.worker_messages import (
     FROM_WORKER,
     TO_WORKER,
     AttachGateway,
+    LivenessCheck,
     LoadModel,
     ModelLoaded,
     ModelRefused,
-    Ping,
     Pong,
     WorkerReady,
 )
@@ -230,7 +230,7 @@ def test_streams_go_on_beside_one_that_nobody_reads_and_one_that_is_cancelled(
     assert cancelled.answer()[0].status == 499
     for _ in range(3):
         assert quick.whole(prompt="c", max_tokens=5)[0][-1]["usage"]["completion_tokens"] <= 5
-    worker.channel.send(TO_WORKER.pack(Ping()))
+    worker.channel.send(TO_WORKER.pack(LivenessCheck()))
     assert isinstance(worker.told(), Pong)
     late = connections[1]
     late.ask(prompt="d" * 900, left_s=0.0)

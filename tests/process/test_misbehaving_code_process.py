@@ -15,7 +15,7 @@ from test_training_process import JOB
 
 from agent.drivers.code_resource_monitor import CodeLimits
 from agent.drivers.trainer_client import JobFiles
-from agent.drivers.training_processes import Trained, Trainers
+from agent.drivers.training_processes import Trainers, TrainingResult
 from agent.foundation.ids import JobId
 from agent.training.code_bundle import CodeBundle, SourceFile
 from agent.training.code_report_filter import EXCEEDED, NO_METRICS
@@ -238,7 +238,9 @@ class Site:
         self.open: list[Trainers] = []
         self.progress: dict[str, list[float]] = {}
 
-    async def attempt(self, name: str, case: Case) -> tuple[Trainers, Trained | AttemptFailed]:
+    async def attempt(
+        self, name: str, case: Case
+    ) -> tuple[Trainers, TrainingResult | AttemptFailed]:
         number = len(self.open)
         trainers = next((one for one in self.open if one._code_limits == case.limits), None)
         if trainers is None:
@@ -285,7 +287,7 @@ async def outcomes(tmp_path_factory: pytest.TempPathFactory):
     site.port = server.sockets[0].getsockname()[1]
     gate = asyncio.Semaphore(AT_ONCE)
 
-    async def outcome(name: str, case: Case) -> Trained | AttemptFailed:
+    async def outcome(name: str, case: Case) -> TrainingResult | AttemptFailed:
         async with gate:
             return (await site.attempt(name, case))[1]
 
@@ -317,7 +319,7 @@ async def outcomes(tmp_path_factory: pytest.TempPathFactory):
 
 async def test_code_that_behaves_succeeds_and_goes_on_after_its_process_ended(outcomes) -> None:
     found = outcomes["behaves"]
-    assert isinstance(found, Trained), found
+    assert isinstance(found, TrainingResult), found
     assert found.samples == 36
     assert [name for name, _ in found.metrics] == ["mae", "holdout", "train_s"]
 

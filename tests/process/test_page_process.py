@@ -23,7 +23,7 @@ from simulated_views import MARKUP
 
 from agent.cli.ui import write_redirect
 from agent.drivers import keystore, tls_handshake_limits
-from agent.page.access import Access
+from agent.page.access import PageAuthentication
 from agent.wire.catalog_documents import Deployment, Job, Rollout
 
 pytestmark = [
@@ -336,7 +336,10 @@ async def test_a_restart_of_the_site_costs_neither_the_session_nor_what_was_ente
     await browser.run("document.querySelector('#trial-label').value = 'FR'")
     await page.stop()
     await browser.until(f"{told}.innerText.includes('has not answered since')")
-    again, now = Access(os.urandom, lambda: page.sites.admins), asyncio.get_running_loop().time()
+    again, now = (
+        PageAuthentication(os.urandom, lambda: page.sites.admins),
+        asyncio.get_running_loop().time(),
+    )
     again.resume(page.access.kept(now, 0.0), now, 0.0)
     await page.serve(again, port)
     await browser.until(f"!{told}.innerText")
@@ -504,7 +507,7 @@ async def test_an_admin_signs_in_with_the_key_file(
     tls.load_cert_chain(*certificate(page.folder))
     keystore.make_admin(page.folder / "other.key")
     page.sites.release = replace(page.sites.release, rollout=Rollout(is_paused=True))
-    await page.serve(Access(os.urandom, lambda: page.sites.admins), context=tls)
+    await page.serve(PageAuthentication(os.urandom, lambda: page.sites.admins), context=tls)
     await page.open("upgrades")
     await browser.choose_file("#key", page.folder / "other.key")
     await browser.until("document.querySelector('.problem').innerText.includes('is not an admin')")

@@ -34,10 +34,10 @@ from agent.wire.worker_messages import (
     FROM_WORKER,
     TO_WORKER,
     AttachGateway,
+    LivenessCheck,
     LoadModel,
     ModelLoaded,
     ModelRefused,
-    Ping,
     Pong,
     WorkerReady,
 )
@@ -288,7 +288,7 @@ def test_an_endless_loop_ends_at_the_deadline_or_with_its_client(reader: Process
     number = reader.send(("image", png(1)), ("order", b"loop"))
     while not reader.slots.running():
         time.sleep(0.005)
-    reader.channel.send(TO_WORKER.pack(Ping()))
+    reader.channel.send(TO_WORKER.pack(LivenessCheck()))
     assert reader.told() == Pong()
     reader.slots.cancel(0, number)
     assert reader.answer()[0].status == 499

@@ -20,7 +20,7 @@ from agent.gateway.inference import InferenceHandler
 from agent.gateway.inference_dataclasses import InferenceRequest
 from agent.gateway.peer_calls import MemberAnswer
 from agent.gateway.request_headers import read_routing
-from agent.gateway.shared_state import Limits, SiteState
+from agent.gateway.shared_state import GatewayLimits, SiteState
 from agent.wire.catalog_documents import Policy
 from agent.wire.gateway_control_messages import KnownModel, RemoteSite, View, model_key
 from agent.wire.membership_records import Served
@@ -147,7 +147,7 @@ class World:
         return MemberAnswer(self.rng.choice((200, 403, 404, 429, 500, 503)), {}, b"{}")
 
     async def ask(self) -> None:
-        state = SiteState(Limits())
+        state = SiteState(GatewayLimits())
         state.replace_view(self.view())
         audit = Audit()
         inference = InferenceHandler(state, self, audit, Keys())  # type: ignore[arg-type]

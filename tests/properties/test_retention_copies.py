@@ -21,7 +21,7 @@ from agent.distribution.retention import (
     Retention,
     RetentionEffect,
     StorageFull,
-    Withdraw,
+    WithdrawBlob,
 )
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import Woke
@@ -64,7 +64,7 @@ class World:
                 case ListBlobs():
                     blobs = {d: Blob(BlobUse.NAMED) for d in sorted(self.files[site])}
                     self.carry_out(site, machine.step(BlobsListed(blobs), self.now))
-                case Withdraw(digest):
+                case WithdrawBlob(digest):
                     if self.leaves_first:
                         self.told[site].discard(digest)
                     others = [n for n in range(len(self.ids)) if n != site]

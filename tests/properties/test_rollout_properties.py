@@ -7,11 +7,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.catalog.rollout import GONE_BACK, GONE_ON, LocalVersion, Part, RolloutPeer, waves
-from agent.catalog.rollout_gates import BOUNDS_S, P99_OF_MIN, Counts
+from agent.catalog.rollout import GONE_BACK, GONE_ON, LocalVersion, RolloutPeer, SiteRollout, waves
+from agent.catalog.rollout_gates import BOUNDS_S, P99_OF_MIN, RequestCounts
 from agent.foundation.ids import SiteId
 from agent.wire.catalog_documents import Rollout
-from agent.wire.membership_records import Stage, Trial
+from agent.wire.membership_records import RolloutProgress, Stage
 
 VERSION, ID = "m:2", b"rollout8"
 SITES = [SiteId(bytes([number]) * 32) for number in range(9)]
@@ -32,7 +32,7 @@ peers = st.fixed_dictionaries(
             name=st.just(str(site[0])),
             presence=st.sampled_from(["alive", "suspect", "away"]),
             trial=st.none() | st.builds(
-                Trial, st.just(ID), st.sampled_from(Stage), st.sampled_from([0, 64, 128])
+                RolloutProgress, st.just(ID), st.sampled_from(Stage), st.sampled_from([0, 64, 128])
             ),
         )
         for site in SITES[1:]
@@ -42,7 +42,7 @@ states = st.sampled_from(["absent", "loading", "ready", "ready", "refused", "cra
 here = st.builds(
     LocalVersion,
     state=states,
-    tried=st.builds(Counts, requests=st.integers(0, 50), errors=st.integers(0, 3)),
+    tried=st.builds(RequestCounts, requests=st.integers(0, 50), errors=st.integers(0, 3)),
 )
 life = st.lists(st.tuples(peers, here, st.floats(0, 30)), min_size=1, max_size=12)
 
@@ -66,7 +66,7 @@ def test_waves_partition_the_sites_alike_for_all(
 def test_no_site_begins_without_evidence_and_none_comes_back_from_back(
     rollout: Rollout, looks: list[tuple[dict[SiteId, RolloutPeer], LocalVersion, float]]
 ) -> None:
-    part, now = Part(ME, ID, VERSION), 0.0
+    part, now = SiteRollout(ME, ID, VERSION), 0.0
     for others, seen, passed_s in looks:
         now += passed_s
         before = part.state.stage
@@ -104,7 +104,7 @@ def is_justified(rollout: Rollout, others: Mapping[SiteId, RolloutPeer]) -> bool
 def test_nobody_passes_before_the_time_of_observation(
     rollout: Rollout, looks: list[tuple[dict[SiteId, RolloutPeer], LocalVersion, float]]
 ) -> None:
-    part, now, ready_since = Part(ME, ID, VERSION), 0.0, None
+    part, now, ready_since = SiteRollout(ME, ID, VERSION), 0.0, None
     for others, seen, passed_s in looks:
         now += passed_s
         before = part.state.stage
@@ -122,7 +122,7 @@ def test_the_p99_of_a_histogram_is_near_that_of_the_times(times_s: list[float]) 
     counts = [0] * (len(BOUNDS_S) + 1)
     for one in times_s:
         counts[next(n for n, bound in enumerate(BOUNDS_S) if one <= bound)] += 1
-    found = Counts(len(times_s), 0, tuple(counts)).p99_ms / 1000
+    found = RequestCounts(len(times_s), 0, tuple(counts)).p99_ms / 1000
     true = sorted(times_s)[-(-99 * len(times_s) // 100) - 1]
     assert found <= max(1.25 * true, BOUNDS_S[0]) * 1.001
     assert found >= true / 1.2501 or true <= BOUNDS_S[0]

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from agent.foundation.errors import UsageError
 from agent.serving.error_responses import ScopeLacking, Unauthenticated
-from agent.serving.token_authentication import Access, check_scopes, infer, mint
+from agent.serving.token_authentication import TokenAuthenticator, check_scopes, infer, mint
 from agent.wire.gateway_control_messages import ApplicationToken
 
 MODELS = st.text("ab*", min_size=1, max_size=2)
@@ -35,7 +35,7 @@ def test_a_request_passes_if_and_only_if_its_own_token_covers_it(
         for number, scopes in enumerate(held)
     ]
     for is_required in (True, False):
-        judge = Access(is_required=is_required, tokens=tokens)
+        judge = TokenAuthenticator(is_required=is_required, tokens=tokens)
         if which >= len(held):
             with pytest.raises(Unauthenticated):
                 judge.authenticate([f"Bearer {secrets[which][0]}"], 1.0)
@@ -54,7 +54,7 @@ def test_no_header_but_a_token_lets_anybody_in(headers: list[str]) -> None:
     _, known = mint(b"k" * 32)
     token = ApplicationToken("shop", known, ("infer:*",), 0.0)
     with pytest.raises(Unauthenticated):
-        Access(is_required=True, tokens=[token]).authenticate(headers, 1.0)
+        TokenAuthenticator(is_required=True, tokens=[token]).authenticate(headers, 1.0)
 
 
 @given(st.lists(st.text(max_size=80), max_size=4))

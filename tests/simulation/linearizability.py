@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from math import inf
 
-from agent.simulation.register_checker import History, Operation
+from agent.simulation.register_checker import ClientOperation, OperationHistory
 
 STATES_MAX = 200_000
 """A search that needs more is not answered: it counts as neither."""
@@ -31,7 +31,7 @@ class _Step:
 
     began_at: float
     ended_at: float
-    effect: Operation | None
+    effect: ClientOperation | None
     seen: State | None
     after: int | None = None
     """The step that must come before: nobody sees its own effect before it happens."""
@@ -49,7 +49,7 @@ class _Step:
         return (epoch, holder, round_ + 1) if self.effect.epoch == epoch else None
 
 
-def is_linearizable(history: History) -> bool:
+def is_linearizable(history: OperationHistory) -> bool:
     """Whether one order of all effects explains everything that was seen.
 
     Raises:
@@ -60,7 +60,7 @@ def is_linearizable(history: History) -> bool:
     return search.run()
 
 
-def _steps(operations: Iterable[Operation]) -> Iterable[_Step]:
+def _steps(operations: Iterable[ClientOperation]) -> Iterable[_Step]:
     for operation in operations:
         began, ended, outcome = operation.began_at, operation.ended_at, operation.outcome
         ledger = operation.observed

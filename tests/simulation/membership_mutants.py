@@ -1,6 +1,6 @@
 """Mutants of membership machines, envelopes, notaries and disks, each without one safeguard.
 
-Each mutant is the ``Parts`` of a simulated cluster in which every site has the same fault.
+Each mutant is the ``MembershipUnderTest`` of a simulated cluster in which every site has the same fault.
 """
 
 from collections.abc import Callable
@@ -14,9 +14,9 @@ from agent.membership.rumors import Key, Rumors
 from agent.membership.settings import Settings
 from agent.membership.swim import Swim
 from agent.membership.sync_schedule import SyncPlan
-from agent.simulation.membership_chaos import Parts
+from agent.simulation.membership_chaos import MembershipUnderTest
 from agent.simulation.membership_encrypted_world import LinkedSealer, RevokingNotary, SealedWorld
-from agent.simulation.membership_world import FakeNotary, Site
+from agent.simulation.membership_world import FakeNotary, MembershipSite
 from agent.wire.membership_records import Accusation, Signed, SiteRecord
 
 
@@ -59,7 +59,9 @@ class ReplayBlind(LinkedSealer):
 class AddressBeliever(SealedWorld):
     """Takes a packet for a message of whoever has the address that it came from."""
 
-    def open(self, site: Site, source: SiteId, packet: bytes) -> tuple[SiteId, bytes] | None:
+    def open(
+        self, site: MembershipSite, source: SiteId, packet: bytes
+    ) -> tuple[SiteId, bytes] | None:
         opened = super().open(site, source, packet)
         return None if opened is None else (source, opened[1])
 
@@ -92,7 +94,7 @@ class Forgiving(RevokingNotary):
 class ForgivingWorld(SealedWorld):
     """Opens packets of revoked keys too."""
 
-    def _public_of(self, site: Site, other: SiteId) -> bytes | None:
+    def _public_of(self, site: MembershipSite, other: SiteId) -> bytes | None:
         revoked, self.revoked[site.id] = self.revoked[site.id], set()
         try:
             return super()._public_of(site, other)
@@ -195,27 +197,31 @@ class JoinOnly(SyncPlan):
         return not self.has_joined and super().start(site, reason, now, spacing_s)
 
 
-MUTANTS: dict[str, Parts] = {
-    "replay window off": Parts(sealer=ReplayBlind),
-    "boot epoch not synced to disk": Parts(is_epoch_synced=False),
-    "sender by address": Parts(world=AddressBeliever),
-    "signature unchecked": Parts(signer=Credulous),
-    "one member may speak for another": Parts(signer=AnyMember),
-    "revoked key accepted": Parts(signer=Forgiving, world=ForgivingWorld),
-    "refutation off": Parts(machine=with_part("_accusations", Mute)),
-    "incarnation taken from others": Parts(machine=with_part("_roster", Follower)),
-    "accusation not bound to an incarnation": Parts(machine=with_part("_roster", Grudge)),
-    "left overwritten by an old record": Parts(machine=with_part("_roster", Resurrector)),
-    "sequence not kept over restarts": Parts(machine=Forgetful),
-    "one accuser suffices": Parts(machine=with_settings(accusers_needed=1)),
-    "suspicion too short": Parts(machine=with_settings(suspicion_min_s=0.5)),
-    "own stall ignored": Parts(machine=LagBlind),
-    "dead never retried": Parts(
+MUTANTS: dict[str, MembershipUnderTest] = {
+    "replay window off": MembershipUnderTest(sealer=ReplayBlind),
+    "boot epoch not synced to disk": MembershipUnderTest(is_epoch_synced=False),
+    "sender by address": MembershipUnderTest(world=AddressBeliever),
+    "signature unchecked": MembershipUnderTest(signer=Credulous),
+    "one member may speak for another": MembershipUnderTest(signer=AnyMember),
+    "revoked key accepted": MembershipUnderTest(signer=Forgiving, world=ForgivingWorld),
+    "refutation off": MembershipUnderTest(machine=with_part("_accusations", Mute)),
+    "incarnation taken from others": MembershipUnderTest(machine=with_part("_roster", Follower)),
+    "accusation not bound to an incarnation": MembershipUnderTest(
+        machine=with_part("_roster", Grudge)
+    ),
+    "left overwritten by an old record": MembershipUnderTest(
+        machine=with_part("_roster", Resurrector)
+    ),
+    "sequence not kept over restarts": MembershipUnderTest(machine=Forgetful),
+    "one accuser suffices": MembershipUnderTest(machine=with_settings(accusers_needed=1)),
+    "suspicion too short": MembershipUnderTest(machine=with_settings(suspicion_min_s=0.5)),
+    "own stall ignored": MembershipUnderTest(machine=LagBlind),
+    "dead never retried": MembershipUnderTest(
         machine=with_settings(recovery_interval_s=1e9, recovery_fast_s=1e9)
     ),
-    "rumors not passed on": Parts(machine=altered(selfish)),
-    "rumors kept for ever": Parts(machine=with_part("_rumors", Hoarder)),
-    "no sync after the first": Parts(machine=with_part("_syncs", JoinOnly)),
+    "rumors not passed on": MembershipUnderTest(machine=altered(selfish)),
+    "rumors kept for ever": MembershipUnderTest(machine=with_part("_rumors", Hoarder)),
+    "no sync after the first": MembershipUnderTest(machine=with_part("_syncs", JoinOnly)),
 }
 """Mutants, by the safeguard that they lack."""
 

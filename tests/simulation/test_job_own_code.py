@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from agent.simulation.job_fleet import Scenario
+from agent.simulation.job_fleet import JobScenario
 from agent.simulation.job_world import simulate
 
-OWN = Scenario(has_code=True, gone=0, sites=8, rounds=4, seconds=40.0)
+OWN = JobScenario(has_code=True, gone=0, sites=8, rounds=4, seconds=40.0)
 
 
 @pytest.mark.parametrize("seed", range(6))

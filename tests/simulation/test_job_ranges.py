@@ -4,16 +4,16 @@ from dataclasses import replace
 
 import pytest
 
-from agent.federation.aggregator import Aggregation
+from agent.federation.aggregator import Aggregator
 from agent.federation.sharded_averaging_coordinator import RangeCoordinator, RangesEnded
 from agent.simulation.job_checks import contents
-from agent.simulation.job_fleet import Scenario
+from agent.simulation.job_fleet import JobScenario
 from agent.simulation.job_world import simulate
 from agent.wire.mesh_calls import RangeNotSummed, SumRange
 from tests.effort import portion
 
-BAD = Scenario(fault_every_s=1.5, kills=6, seconds=40.0, ranges=4)
-CALM = Scenario(
+BAD = JobScenario(fault_every_s=1.5, kills=6, seconds=40.0, ranges=4)
+CALM = JobScenario(
     fault_every_s=1e9, kills=0, gone=0, loss=0, duplicate=0, fetch_failure=0, attempt_failure=0,
     poison=0, work_failure=0, ranges=3,
 )  # fmt: skip
@@ -22,7 +22,7 @@ REGIONS = replace(BAD, sites=13, regions=3, gone=0, staleness_max=2, local_round
 
 
 @pytest.mark.parametrize("scenario", [BAD, LATE, REGIONS], ids=["bad", "late", "regions"])
-def test_every_rule_holds_under_faults(scenario: Scenario) -> None:
+def test_every_rule_holds_under_faults(scenario: JobScenario) -> None:
     for seed in range(1, 1 + portion(8, 8)):
         report = simulate(seed, scenario)
         assert report.violations == [], f"seed {seed}"
@@ -40,7 +40,7 @@ def test_a_calm_job_makes_the_same_rounds_as_one_aggregator_and_leaves_nothing_b
             assert all(len(content.entries) >= 2 for content in counted)
 
 
-def first_violations(saying: str, scenario: Scenario = BAD) -> list[str]:
+def first_violations(saying: str, scenario: JobScenario = BAD) -> list[str]:
     for seed in range(1, 1001):
         found = [one for one in simulate(seed, scenario).violations if saying in one]
         if found:
@@ -79,12 +79,12 @@ def test_a_list_that_changes_while_it_is_summed_is_caught(monkeypatch: pytest.Mo
 def test_a_round_that_says_it_counted_what_no_range_had_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    original = Aggregation._ranges_ended
+    original = Aggregator._ranges_ended
 
-    def shared(self: Aggregation, ended: RangesEnded, now: float) -> None:
+    def shared(self: Aggregator, ended: RangesEnded, now: float) -> None:
         if ended.ranges and len(self._counted) > 1:
             self._counted = self._counted[1:]
         original(self, ended, now)
 
-    monkeypatch.setattr(Aggregation, "_ranges_ended", shared)
+    monkeypatch.setattr(Aggregator, "_ranges_ended", shared)
     assert first_violations("are not the mean of what it counts")

@@ -14,12 +14,12 @@ from agent.federation import job_register as register_module
 from agent.federation import job_register_transitions as value_module
 from agent.federation import update_collection as cohort_module
 from agent.federation import update_weighting as counting_module
-from agent.federation.aggregator import Aggregation
+from agent.federation.aggregator import Aggregator
 from agent.federation.aggregator_takeover import AggregatorClaim
 from agent.federation.aggregator_watch import AggregatorWatch
 from agent.federation.committee_repair import CommitteeChange
 from agent.federation.effect_queue import Outbox
-from agent.federation.history import History
+from agent.federation.history import RoundHistory
 from agent.federation.job_register_transitions import Change, JobValue, State, decode
 from agent.federation.job_state_machine import JobMachine
 from agent.federation.participant import Participant, Update
@@ -31,19 +31,19 @@ from agent.foundation.ids import Digest, SiteId
 from agent.simulation import job_site as job_site_module
 from agent.simulation.job_chaos import scenario_of
 from agent.simulation.job_checks import contents
-from agent.simulation.job_fleet import Parts, Scenario
+from agent.simulation.job_fleet import JobScenario, JobsUnderTest
 from agent.simulation.job_world import add_arguments, run, simulate
 from agent.wire.mesh_calls import Done
 from agent.wire.messagepack_codec import pack
 from tests.effort import portion
 
-BAD = Scenario(fault_every_s=1.5, kills=6, seconds=40.0)
+BAD = JobScenario(fault_every_s=1.5, kills=6, seconds=40.0)
 LATE = replace(BAD, staleness_max=2, outer="momentum", rounds=6, sites_min=3, train_mean_s=4.0)
 SEEDS = range(1, 41)
 
 
 def first_violations(
-    scenario: Scenario = BAD, saying: str = "", seeds: Iterable[int] = SEEDS, first: int = 1
+    scenario: JobScenario = BAD, saying: str = "", seeds: Iterable[int] = SEEDS, first: int = 1
 ) -> list[str]:
     """Violations of the first seed that has any; ``first`` is known to have some, so it is tried before the others."""
     for seed in dict.fromkeys((first, *seeds)):
@@ -68,7 +68,7 @@ def first_violations(
     ],
     ids=["bad", "lossy", "large", "one-vote", "alone", "slow-disk", "cancelled", "no-model"],
 )
-def test_every_rule_holds_under_faults(scenario: Scenario) -> None:
+def test_every_rule_holds_under_faults(scenario: JobScenario) -> None:
     for seed in range(1, 1 + portion(5)):
         report = simulate(seed, scenario)
         assert report.violations == [], f"seed {seed}"
@@ -77,7 +77,7 @@ def test_every_rule_holds_under_faults(scenario: Scenario) -> None:
 
 
 def test_a_calm_job_needs_one_epoch_and_leaves_nothing_behind() -> None:
-    calm = Scenario(
+    calm = JobScenario(
         fault_every_s=1e9, kills=0, gone=0, loss=0, duplicate=0, fetch_failure=0,
         attempt_failure=0, poison=0, work_failure=0,
     )  # fmt: skip
@@ -93,12 +93,14 @@ def test_a_calm_job_needs_one_epoch_and_leaves_nothing_behind() -> None:
 
 
 def test_many_sites_finish_a_job() -> None:
-    report = simulate(1, replace(Scenario(), sites=portion(100, 4), committee=5, gone=2, rounds=2))
+    report = simulate(
+        1, replace(JobScenario(), sites=portion(100, 4), committee=5, gone=2, rounds=2)
+    )
     assert report.violations == []
     assert report.rounds == 2
 
 
-STAR = Scenario(
+STAR = JobScenario(
     sites=5, rounds=3, sites_min=4, hub="committee", seconds=1.0, patience_s=120.0, idle_sites=0,
     fault_every_s=1e9, kills=0, gone=0, late=0, loss=0, duplicate=0, fetch_failure=0,
     attempt_failure=0, poison=0, work_failure=0,
@@ -121,7 +123,7 @@ def test_sites_that_do_not_ask_who_reaches_both_never_finish(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(AggregatorClaim, "_ask_others", AggregatorClaim._claim)
-    monkeypatch.setattr(Aggregation, "resigned_because", lambda *_: "")
+    monkeypatch.setattr(Aggregator, "resigned_because", lambda *_: "")
     monkeypatch.setattr(AggregatorClaim, "_is_cut_off", lambda *_: False)
     assert first_violations(STAR, saying="not over", seeds=range(1, 6))
 
@@ -342,15 +344,15 @@ def test_an_offer_counted_without_its_blob_is_caught(monkeypatch: pytest.MonkeyP
 def test_counting_who_arrived_while_the_mean_was_made_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    original = Aggregation._secure_round
+    original = Aggregator._secure_round
 
-    def secure_round(self: Aggregation, *arguments) -> None:  # type: ignore[no-untyped-def]
+    def secure_round(self: Aggregator, *arguments) -> None:  # type: ignore[no-untyped-def]
         self._counted = self._cohort.counted(
             place for place, entry in sorted(self.entries.items()) if entry.state == "fetched"
         )
         original(self, *arguments)
 
-    monkeypatch.setattr(Aggregation, "_secure_round", secure_round)
+    monkeypatch.setattr(Aggregator, "_secure_round", secure_round)
     busy = replace(BAD, sites=14, fetch_failure=0.4)
     assert first_violations(busy, saying="not the mean", first=26)
 
@@ -396,16 +398,16 @@ def test_a_late_update_that_counts_in_full_is_caught(monkeypatch: pytest.MonkeyP
 def test_an_optimizer_that_begins_anew_with_each_aggregator_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    original = Aggregation._average
+    original = Aggregator._average
 
-    def average(self: Aggregation, sites: tuple[SiteId, ...], now: float) -> None:
+    def average(self: Aggregator, sites: tuple[SiteId, ...], now: float) -> None:
         kept = self._value
         if self.epoch != 1:
             self._value = replace(kept, carried=None)
         original(self, sites, now)
         self._value = kept
 
-    monkeypatch.setattr(Aggregation, "_average", average)
+    monkeypatch.setattr(Aggregator, "_average", average)
     assert first_violations(LATE, saying="not the mean")
 
 
@@ -451,7 +453,9 @@ def test_jobs_that_are_buried_at_once_end_everywhere_alike() -> None:
 
 def test_a_site_that_forgets_its_tombstones_is_caught() -> None:
     """It votes in a register that it has given up, as if it had never held it."""
-    found = (simulate(seed, BURIED, Parts(tombstones=lambda _: {})) for seed in range(1, 1001))
+    found = (
+        simulate(seed, BURIED, JobsUnderTest(tombstones=lambda _: {})) for seed in range(1, 1001)
+    )
     assert any("went back" in one for report in found for one in report.violations)
 
 
@@ -548,11 +552,11 @@ def test_a_region_that_goes_on_without_writing_down_what_was_told_is_caught(
 
 # --- mutants: liveness and silence ---------------------------------------------------------------
 def test_a_history_that_stops_at_what_it_knows_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    def seek_gap(self: History) -> None:
+    def seek_gap(self: RoundHistory) -> None:
         if self._seeking is None and self._head is not None and self._head[0] not in self._rounds:
             self._seek(self._head[1])
 
-    monkeypatch.setattr(History, "_seek_gap", seek_gap)
+    monkeypatch.setattr(RoundHistory, "_seek_gap", seek_gap)
     assert first_violations(saying="long after the last fault", first=4)
 
 

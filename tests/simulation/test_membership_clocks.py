@@ -19,7 +19,7 @@ from agent.membership.events import LocalChanged
 from agent.membership.settings import Settings
 from agent.simulation.membership_chaos import LAN
 from agent.simulation.membership_encrypted_world import SealedWorld, gossip_public
-from agent.simulation.membership_world import Site
+from agent.simulation.membership_world import MembershipSite
 from agent.simulation.network import Faults
 from agent.wire.membership_records import Endpoint, Passport
 
@@ -56,7 +56,7 @@ class Known(set[SiteId]):
 class LedgerNotary(SiteSigner):
     """The real notary; the world keeps what was really signed."""
 
-    def __init__(self, world: "DatedWorld", site: Site) -> None:
+    def __init__(self, world: "DatedWorld", site: MembershipSite) -> None:
         super().__init__(world.keys[site.id], world.rolls[site.id])
         self._world, self._site = world, site.id
 
@@ -97,14 +97,14 @@ class DatedWorld(SealedWorld):
         trust: Any = NobodyRevoked()
         self.rolls[me] = KnownIdentities(self.root.certificate, trust)
         known = Known(self, me)
-        self.sites[me] = Site(me, Endpoint(host, 7411, 7412), known)
+        self.sites[me] = MembershipSite(me, Endpoint(host, 7411, 7412), known)
         self._shorts[me[:SHORT_ID_BYTES]] = me
         self.revoked[me] = set()
         self.hosts[host] = me
         self.start(me, seeds)
         return me
 
-    def _public_of(self, site: Site, other: SiteId) -> bytes | None:
+    def _public_of(self, site: MembershipSite, other: SiteId) -> bytes | None:
         return self.rolls[site.id].gossip_key(other)
 
 

@@ -7,7 +7,7 @@ from agent.membership.events import LocalChanged
 from agent.membership.settings import Settings
 from agent.simulation.membership_chaos import LAN
 from agent.simulation.membership_encrypted_world import SealedWorld
-from agent.simulation.membership_encrypted_world_checks import Broken
+from agent.simulation.membership_encrypted_world_checks import RuleBroken
 from agent.simulation.membership_world import site_id
 from agent.simulation.network import Faults
 from agent.wire.membership_records import STATEMENTS, Accusation
@@ -150,9 +150,9 @@ def test_a_revocation_crosses_a_cut_as_soon_as_it_heals() -> None:
 
 def test_the_rules_are_not_asleep() -> None:
     world, ids = calm(4, 9)
-    with pytest.raises(Broken, match="boot epoch"):
+    with pytest.raises(RuleBroken, match="boot epoch"):
         world.checks.booted(ids[0], 1)
-    with pytest.raises(Broken, match="accuses"):
+    with pytest.raises(RuleBroken, match="accuses"):
         world.checks.signed(ids[1], accusation(ids[1], ids[2]), world.now + 60.0)
 
 

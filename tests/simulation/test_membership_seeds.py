@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from membership_mutants import MUTANTS, SHOWN_BY
 
-from agent.simulation.membership_chaos import Ending, live
+from agent.simulation.membership_chaos import MembershipSeedResult, live
 from tests.effort import portion
 
 ROOT = Path(__file__).parents[2]
@@ -26,7 +26,7 @@ print([live(seed).trace for seed in range(1, 5)])
 
 
 @cache
-def unchanged(seed: int) -> Ending:
+def unchanged(seed: int) -> MembershipSeedResult:
     """The life of a cluster without a mutant, which several tests need."""
     return live(seed)
 

@@ -13,7 +13,7 @@ from agent.membership.own_record import OwnRecord
 from agent.membership.settings import Settings
 from agent.membership.swim import Swim
 from agent.simulation.membership_encrypted_world import LinkedSealer, SealedWorld
-from agent.simulation.membership_world import Site, site_id
+from agent.simulation.membership_world import MembershipSite, site_id
 from agent.wire.gossip import GOSSIP, GossipMessage
 from agent.wire.limits import PROTOCOL_VERSION
 from agent.wire.membership_records import STATEMENTS, Signed, SiteRecord
@@ -84,7 +84,7 @@ class MixedWorld(SealedWorld):
         kind: Callable[..., LinkedSealer] = NewerSealer if me in self.newer else LinkedSealer
         return kind(me, *parts)
 
-    def pack(self, site: Site, message: GossipMessage) -> bytes:
+    def pack(self, site: MembershipSite, message: GossipMessage) -> bytes:
         if site.id not in self.newer:
             return super().pack(site, message)
         tag, plain = lengthened(GOSSIP, message)
@@ -99,10 +99,12 @@ class MixedWorld(SealedWorld):
             return super().pack(site, message)
         return body
 
-    def notary_of(self, site: Site) -> "Anything":
+    def notary_of(self, site: MembershipSite) -> "Anything":
         return Anything(site.id)
 
-    def _seal_and_post(self, site: Site, target: SiteId, endpoint: Any, body: bytes) -> None:
+    def _seal_and_post(
+        self, site: MembershipSite, target: SiteId, endpoint: Any, body: bytes
+    ) -> None:
         super()._seal_and_post(site, target, endpoint, body)
         self._turn += 1
         if site.id not in self.newer or self._turn % 4:

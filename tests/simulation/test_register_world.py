@@ -14,10 +14,10 @@ from agent.election.committee_reconfiguration import Parts as Sets
 from agent.election.proposer import Decided, NoQuorum, OutcomeUnknown, Proposer, Refusal
 from agent.election.reader import Reader
 from agent.election.unique_ballots import PROPOSER_BYTES
-from agent.simulation.register_checker import Ledger, Operation, read, written
+from agent.simulation.register_checker import ClientOperation, Ledger, read, written
 from agent.simulation.register_world import (
-    Parts,
-    Scenario,
+    RegisterScenario,
+    RegisterUnderTest,
     add_arguments,
     change_of,
     run,
@@ -26,20 +26,20 @@ from agent.simulation.register_world import (
 from agent.wire.mesh_calls import Accepted, Ballot, Conflict, Promise, ReadReply
 from tests.effort import portion
 
-BAD = Scenario(seconds=20.0, operations=200, fault_every_s=0.5)
+BAD = RegisterScenario(seconds=20.0, operations=200, fault_every_s=0.5)
 """Busier and worse than the default, so that few seeds are needed."""
 SEEDS = (22, *range(1, 41))
 """The first shows most mutants."""
 
 
-def first_violations(parts: Parts, scenario: Scenario = BAD) -> list[str]:
+def first_violations(parts: RegisterUnderTest, scenario: RegisterScenario = BAD) -> list[str]:
     for seed in SEEDS:
         if found := simulate(seed, scenario, parts).violations:
             return found
     return []
 
 
-def is_caught_by_search(parts: Parts, scenario: Scenario = BAD) -> bool:
+def is_caught_by_search(parts: RegisterUnderTest, scenario: RegisterScenario = BAD) -> bool:
     """The second judge, which sees no ledger."""
     return any(not is_linearizable(simulate(seed, scenario, parts).history) for seed in SEEDS)
 
@@ -88,11 +88,11 @@ class ReadsFromOne(Reader):
 
 
 def test_a_quorum_of_one_in_three_is_caught() -> None:
-    assert first_violations(Parts(proposer=OneIsEnough))
+    assert first_violations(RegisterUnderTest(proposer=OneIsEnough))
 
 
 def test_a_read_from_one_member_is_caught() -> None:
-    assert first_violations(Parts(reader=ReadsFromOne))
+    assert first_violations(RegisterUnderTest(reader=ReadsFromOne))
 
 
 # --- mutants: durability -------------------------------------------------------------------------
@@ -100,7 +100,7 @@ SLOW_DISK = replace(BAD, commit_mean_s=0.1, wipes=0, fault_every_s=0.3)
 
 
 def test_a_reply_before_its_row_is_durable_is_caught() -> None:
-    assert first_violations(Parts(is_durable_before_reply=False), SLOW_DISK)
+    assert first_violations(RegisterUnderTest(is_durable_before_reply=False), SLOW_DISK)
 
 
 class ForgetsToCarryTheRow(Acceptor):
@@ -113,11 +113,11 @@ class ForgetsToCarryTheRow(Acceptor):
 
 
 def test_a_read_of_what_is_not_yet_durable_is_caught() -> None:
-    assert first_violations(Parts(acceptor=ForgetsToCarryTheRow), SLOW_DISK)
+    assert first_violations(RegisterUnderTest(acceptor=ForgetsToCarryTheRow), SLOW_DISK)
 
 
 def test_a_wiped_site_that_votes_again_is_caught() -> None:
-    assert first_violations(Parts(is_wiped_site_barred=False), replace(BAD, wipes=2))
+    assert first_violations(RegisterUnderTest(is_wiped_site_barred=False), replace(BAD, wipes=2))
 
 
 # --- mutants: ballots ----------------------------------------------------------------------------
@@ -158,22 +158,22 @@ class SameName(Proposer):
 
 
 def test_accepting_a_lower_ballot_is_caught() -> None:
-    assert first_violations(Parts(acceptor=AcceptsLower))
+    assert first_violations(RegisterUnderTest(acceptor=AcceptsLower))
 
 
 def test_promising_a_lower_ballot_is_caught() -> None:
     # No crashes here: on restart the check of the stored row may find it first.
     calm = replace(BAD, fault_every_s=1e9, wipes=0, loss=0.1)
-    assert first_violations(Parts(acceptor=PromisesLower), calm)
+    assert first_violations(RegisterUnderTest(acceptor=PromisesLower), calm)
 
 
 def test_a_reused_proposer_id_is_caught() -> None:
-    found = first_violations(Parts(proposer=SameName))
+    found = first_violations(RegisterUnderTest(proposer=SameName))
     assert any("was used by 2 proposers" in violation for violation in found)
 
 
 def test_a_reused_proposer_id_and_equal_ballots_break_the_history() -> None:
-    parts = Parts(acceptor=AcceptsEqual, proposer=SameName)
+    parts = RegisterUnderTest(acceptor=AcceptsEqual, proposer=SameName)
     histories = (simulate(seed, BAD, parts).violations for seed in SEEDS)
     assert any("operation" in violation for found in histories for violation in found)
 
@@ -203,7 +203,7 @@ class ReadsTheNewest(Reader):
         return self._end(Decided(newest.value, newest.accepted))
 
 
-def without_operation_ids(operation: Operation):  # type: ignore[no-untyped-def]
+def without_operation_ids(operation: ClientOperation):  # type: ignore[no-untyped-def]
     def change(value: bytes | None) -> bytes | Refusal:
         ledger = Ledger(0, 0, 0, ()) if value is None else read(value)
         operations = (*ledger.operations, operation.id)
@@ -216,7 +216,7 @@ def without_operation_ids(operation: Operation):  # type: ignore[no-untyped-def]
     return change
 
 
-def without_fence(operation: Operation):  # type: ignore[no-untyped-def]
+def without_fence(operation: ClientOperation):  # type: ignore[no-untyped-def]
     def change(value: bytes | None) -> bytes | Refusal:
         ledger = Ledger(0, 0, 0, ()) if value is None else read(value)
         if operation.id in ledger.operations:
@@ -231,35 +231,35 @@ def without_fence(operation: Operation):  # type: ignore[no-untyped-def]
 
 
 def test_calling_an_unknown_outcome_failed_is_caught() -> None:
-    found = first_violations(Parts(proposer=SaysItFailed))
+    found = first_violations(RegisterUnderTest(proposer=SaysItFailed))
     assert any("was failed and took effect" in violation for violation in found)
 
 
 def test_refusing_on_an_uncommitted_value_is_caught() -> None:
-    assert first_violations(Parts(proposer=BelievesTheNewest))
+    assert first_violations(RegisterUnderTest(proposer=BelievesTheNewest))
 
 
 def test_reading_an_uncommitted_value_is_caught() -> None:
-    assert first_violations(Parts(reader=ReadsTheNewest))
+    assert first_violations(RegisterUnderTest(reader=ReadsTheNewest))
 
 
 def test_a_change_without_operation_ids_is_caught() -> None:
-    found = first_violations(Parts(change_of=without_operation_ids))
+    found = first_violations(RegisterUnderTest(change_of=without_operation_ids))
     assert any("twice" in violation for violation in found)
 
 
 def test_a_commit_without_the_fencing_token_is_caught() -> None:
-    found = first_violations(Parts(change_of=without_fence))
+    found = first_violations(RegisterUnderTest(change_of=without_fence))
     assert any("committed for epoch" in violation for violation in found)
 
 
-def with_ids_of_a_counter_that_starts_anew(operation: Operation):  # type: ignore[no-untyped-def]
+def with_ids_of_a_counter_that_starts_anew(operation: ClientOperation):  # type: ignore[no-untyped-def]
     """Reuses the id of a former operation, as a restart without a boot epoch would."""
     return change_of(replace(operation, id=operation.id % 16 + 1))
 
 
 def test_a_reused_operation_id_is_caught() -> None:
-    found = first_violations(Parts(change_of=with_ids_of_a_counter_that_starts_anew))
+    found = first_violations(RegisterUnderTest(change_of=with_ids_of_a_counter_that_starts_anew))
     assert any("decided without its effect" in violation for violation in found)
 
 
@@ -290,28 +290,30 @@ def test_a_change_of_holders_that_carries_nothing_over_is_caught(
     monkeypatch.setattr(CommitteeRoster, "parts", one_set_alone)
     monkeypatch.setattr(proposer_module, "is_behind", lambda *_: False)
     monkeypatch.setattr(reader_module, "is_behind", lambda *_: False)
-    assert first_violations(Parts(), TURNOVER)
-    assert is_caught_by_search(Parts(), TURNOVER)
+    assert first_violations(RegisterUnderTest(), TURNOVER)
+    assert is_caught_by_search(RegisterUnderTest(), TURNOVER)
 
 
 # --- the second judge ----------------------------------------------------------------------------
 @pytest.mark.parametrize(
     ("parts", "scenario"),
     [
-        (Parts(proposer=OneIsEnough), BAD),
-        (Parts(reader=ReadsFromOne), BAD),
-        (Parts(is_durable_before_reply=False), SLOW_DISK),
-        (Parts(is_wiped_site_barred=False), replace(BAD, wipes=2)),
-        (Parts(acceptor=AcceptsEqual, proposer=SameName), BAD),
-        (Parts(change_of=without_operation_ids), BAD),
-        (Parts(change_of=without_fence), BAD),
-        (Parts(change_of=with_ids_of_a_counter_that_starts_anew), BAD),
-        (Parts(proposer=SaysItFailed), BAD),
+        (RegisterUnderTest(proposer=OneIsEnough), BAD),
+        (RegisterUnderTest(reader=ReadsFromOne), BAD),
+        (RegisterUnderTest(is_durable_before_reply=False), SLOW_DISK),
+        (RegisterUnderTest(is_wiped_site_barred=False), replace(BAD, wipes=2)),
+        (RegisterUnderTest(acceptor=AcceptsEqual, proposer=SameName), BAD),
+        (RegisterUnderTest(change_of=without_operation_ids), BAD),
+        (RegisterUnderTest(change_of=without_fence), BAD),
+        (RegisterUnderTest(change_of=with_ids_of_a_counter_that_starts_anew), BAD),
+        (RegisterUnderTest(proposer=SaysItFailed), BAD),
     ],
     ids=[
         "quorum-of-one", "read-of-one", "reply-before-fsync", "wiped-votes", "proposer-id-reused",
         "no-operation-ids", "no-fence", "operation-id-reused", "unknown-called-failed",
     ],
 )  # fmt: skip
-def test_a_search_that_sees_no_ledger_catches_it_too(parts: Parts, scenario: Scenario) -> None:
+def test_a_search_that_sees_no_ledger_catches_it_too(
+    parts: RegisterUnderTest, scenario: RegisterScenario
+) -> None:
     assert is_caught_by_search(parts, scenario)

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from agent.catalog.rollout import LocalVersion, Part, RolloutPeer
+from agent.catalog.rollout import LocalVersion, RolloutPeer, SiteRollout
 from agent.foundation.ids import SiteId
-from agent.simulation.rollout_world import Scenario, Version, World, calm
+from agent.simulation.rollout_world import RolloutScenario, RolloutWorld, Version, calm
 from agent.wire.catalog_documents import Rollout
 from agent.wire.membership_records import Gate, Stage
 from tests.effort import portion
@@ -22,14 +22,14 @@ VERSIONS: tuple[Version, ...] = ("good", "refused", "failing", "slow", "odd")
 @pytest.mark.parametrize("version", VERSIONS)
 def test_every_rule_holds_through_crashes_cuts_and_loss(version: Version) -> None:
     for seed in range(portion(SEEDS, 6)):
-        world = World(seed, Scenario(version)).run()
+        world = RolloutWorld(seed, RolloutScenario(version)).run()
         assert world.broken == [], (
             f"python -m agent.simulation rollout --version {version} --seed {seed}"
         )
 
 
 def test_in_calm_a_good_version_takes_the_waves_one_after_the_other() -> None:
-    world = World(1, calm("good")).run()
+    world = RolloutWorld(1, calm("good")).run()
     assert [len(wave) for wave in world.waves] == [1, 7, 12]
     begun = [sorted(world.began_at[site] for site in wave) for wave in world.waves]
     assert begun[1][0] - begun[0][0] > 10.0
@@ -41,14 +41,14 @@ def test_in_calm_a_bad_version_meets_the_first_wave_only_and_is_gone_within_seco
     version: Version,
 ) -> None:
     for seed in range(portion(5, 2)):
-        world = World(seed, calm(version)).run()
+        world = RolloutWorld(seed, calm(version)).run()
         assert world.exposed <= set(world.waves[0])
         assert world.failed_at is not None
         assert world.back_at - world.failed_at < 3.0
 
 
 def test_a_site_that_fails_in_the_second_wave_takes_all_back() -> None:
-    world = World(1, calm("odd")).run()
+    world = RolloutWorld(1, calm("odd")).run()
     stages = world.stages()
     assert world.odd is not None
     assert stages.pop(world.odd) is Stage.FAILED
@@ -56,7 +56,7 @@ def test_a_site_that_fails_in_the_second_wave_takes_all_back() -> None:
     assert world.exposed <= {*world.waves[0], *world.waves[1]}
 
 
-class Deaf(Part):
+class Deaf(SiteRollout):
     """Does not go back for others."""
 
     def step(
@@ -67,21 +67,21 @@ class Deaf(Part):
         return super().step(terms, heard, here, now)
 
 
-class Hasty(Part):
+class Hasty(SiteRollout):
     """Begins whatever the others tell."""
 
     def _why_not_yet(self, *_: object) -> str:
         return ""
 
 
-class Blind(Part):
+class Blind(SiteRollout):
     """Judges no gate."""
 
     def _gate(self, *_: object) -> tuple[Gate, str]:
         return Gate.NONE, ""
 
 
-class Forgetful(Part):
+class Forgetful(SiteRollout):
     """Knows nothing of its outcome after a restart."""
 
     def __init__(self, *arguments: Any) -> None:
@@ -98,6 +98,6 @@ class Forgetful(Part):
         (Forgetful, "failing", "had gone back and is TRYING"),
     ],
 )
-def test_a_mutant_breaks_its_rule(mutant: type[Part], version: Version, told: str) -> None:
-    runs = (World(seed, Scenario(version), mutant).run() for seed in range(SEEDS))
+def test_a_mutant_breaks_its_rule(mutant: type[SiteRollout], version: Version, told: str) -> None:
+    runs = (RolloutWorld(seed, RolloutScenario(version), mutant).run() for seed in range(SEEDS))
     assert any(told in rule for world in runs for rule in world.broken)

@@ -5,13 +5,13 @@ from unittest.mock import patch
 import pytest
 
 from agent.routing.site_selection import SiteLatency
-from agent.simulation.routing_world import Plan, p99_s, run_world
+from agent.simulation.routing_world import RoutingScenario, p99_s, run_world
 from tests.effort import portion
 
 
 @pytest.mark.parametrize("seed", range(1, 1 + portion(3, 3)))
 def test_a_skewed_load_spreads_to_sites_with_room(seed: int) -> None:
-    plan = Plan(seed, sites=40, requests=4000)
+    plan = RoutingScenario(seed, sites=40, requests=4000)
     oracle_s = p99_s(run_world(plan, is_oracle=True))
     ours_s = p99_s(run_world(plan, is_oracle=False))
     with patch.object(SiteLatency, "is_better_away", return_value=False):

@@ -8,7 +8,7 @@ import pytest
 from agent.foundation.errors import Refused
 from agent.identity.claims import Claims
 from agent.identity.join_tokens import JoinRequest, TokenRow, redeem
-from agent.simulation.join_token_world import Parts, tell
+from agent.simulation.join_token_world import IssuerUnderTest, tell
 
 SEEDS = 1000
 
@@ -45,11 +45,11 @@ def burns_for_its_owner(
 
 
 MUTANTS = {
-    "row not synced to disk": (Parts(is_synced=False), "single use"),
-    "answer before the row": (Parts(answers_first=True), "single use"),
-    "token not burned when spent": (Parts(judge=keeps_its_row), "single use"),
-    "wrong tries not counted": (Parts(judge=counts_no_tries), "burning"),
-    "an admitted key may not ask again": (Parts(judge=burns_for_its_owner), "repeat"),
+    "row not synced to disk": (IssuerUnderTest(is_synced=False), "single use"),
+    "answer before the row": (IssuerUnderTest(answers_first=True), "single use"),
+    "token not burned when spent": (IssuerUnderTest(judge=keeps_its_row), "single use"),
+    "wrong tries not counted": (IssuerUnderTest(judge=counts_no_tries), "burning"),
+    "an admitted key may not ask again": (IssuerUnderTest(judge=burns_for_its_owner), "repeat"),
 }
 
 

@@ -68,7 +68,7 @@ MACHINES = {
     "workers/checkpoints.py": {"Checkpoints._write"},
     "workers/recipes/__init__.py": {"bundle_of"},
     "workers/bundle_module.py": {"BundleModule.run"},  # Python decodes its source itself
-    "workers/inference_models.py": {"Memory.__init__"},  # of its own process
+    "workers/inference_models.py": {"MemoryReader.__init__"},  # of its own process
     "cli/encoder_conversion.py": {"_embedding"},
     "serving/non_onnx_file_detection.py": {"_of_transformers"},
     "cli/language_conversion.py": {
@@ -89,7 +89,7 @@ MACHINES = {
     # wheels, and what pip writes
     "cli/wheel_locking.py": {"_append", "_downloaded", "_installed", "_pip", "_resolved"},
     "daemon/effect_runner.py": {"_start_of"},  # a blob
-    "cli/job_try_runner.py": {"Trial.printed"},  # a trainer's log
+    "cli/job_try_runner.py": {"JobTrial.printed"},  # a trainer's log
     "workers/holdout_accuracy_check.py": {"_read"},
     "workers/idx_dataset.py": {"_read"},
     "workers/data/sqlite_query.py": {"_address"},

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from agent.cli.demo.story import Failed, Story
+from agent.cli.demo.story import DemoFailed, Story
 from agent.foundation.errors import AtollError
 
 INTERRUPTED = 130
@@ -37,7 +37,7 @@ def main(arguments: Sequence[str]) -> int:
     story = Story(args.folder, args.data, args.rounds, keep=args.keep)
     try:
         story.tell()
-    except Failed as failure:
+    except DemoFailed as failure:
         story.screen.failed(str(failure), story.cluster.folder if story.cluster else None)
         return 1
     except AtollError as error:

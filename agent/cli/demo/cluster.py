@@ -28,12 +28,12 @@ COMMAND_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 6.0
 
 
-class Failed(Exception):
+class DemoFailed(Exception):
     """Something the demo claims did not happen; the text says what."""
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class DemoSiteProperties:
     """What a site's certificate will say."""
 
     name: str
@@ -43,18 +43,18 @@ class Place:
 
 
 PLACES = (
-    Place("hamburg", "core", "north", "DE"),
-    Place("munich", "edge", "south", "DE"),
-    Place("lyon", "edge", "west", "FR"),
-    Place("milan", "regional", "south", "IT"),
-    Place("utrecht", "edge", "north", "NL"),
+    DemoSiteProperties("hamburg", "core", "north", "DE"),
+    DemoSiteProperties("munich", "edge", "south", "DE"),
+    DemoSiteProperties("lyon", "edge", "west", "FR"),
+    DemoSiteProperties("milan", "regional", "south", "IT"),
+    DemoSiteProperties("utrecht", "edge", "north", "NL"),
 )
 
 
 class DemoSite:
     """One site: its folder, its daemon while it runs, its admin socket."""
 
-    def __init__(self, place: Place, folder: Path, host: str) -> None:
+    def __init__(self, place: DemoSiteProperties, folder: Path, host: str) -> None:
         """Nothing is written or started yet."""
         self.place, self.name, self.host = place, place.name, host
         self.folder = folder / place.name
@@ -116,7 +116,9 @@ class DemoSite:
             stdin=subprocess.DEVNULL, env=without_python_settings(),
         )  # fmt: skip
         if done.returncode != 0:
-            raise Failed(f"atoll {' '.join(arguments[:2])} at {self.name}: {done.stderr.strip()}")
+            raise DemoFailed(
+                f"atoll {' '.join(arguments[:2])} at {self.name}: {done.stderr.strip()}"
+            )
         return done.stdout.strip()
 
     def tail(self) -> str:
@@ -184,7 +186,7 @@ class Cluster:
             shutil.rmtree(self.folder, ignore_errors=True)
 
 
-def _place(place: Place) -> Sequence[str]:
+def _place(place: DemoSiteProperties) -> Sequence[str]:
     return (
         "--name", place.name, "--region", place.region, "--tier", place.tier,
         "--jurisdiction", place.jurisdiction,
@@ -209,7 +211,7 @@ def until(
         except AtollError as error:
             trouble = f" ({error})"
         time.sleep(every_s)
-    raise Failed(f"{what}: not within {timeout_s:.0f} s{trouble}")
+    raise DemoFailed(f"{what}: not within {timeout_s:.0f} s{trouble}")
 
 
 def free_network() -> int:
@@ -226,7 +228,7 @@ def free_network() -> int:
             for port in ports
         ):
             return network
-    raise Failed(
+    raise DemoFailed(
         f"ports 8000, {MESH_PORT} and {DATA_PORT} are taken on 127.0.77.x to 127.0.96.x; stop old demos"
     )
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from random import Random
 
 import agent
-from agent.cli.demo.cluster import Failed
+from agent.cli.demo.cluster import DemoFailed
 
 ALPHA = 0.3
 SAMPLES_MIN = 200
@@ -54,7 +54,7 @@ def find(given: Path | None) -> Path:
         if all((place / name).is_file() for name in FILES):
             return place
     where = " or ".join(str(place) for place in places)
-    raise Failed(
+    raise DemoFailed(
         f"no MNIST in {where}; fetch it with `python packaging/fetch_mnist.py` (make demo does), or "
         "name a folder with the four IDX files: --data FOLDER"
     )
@@ -77,7 +77,7 @@ def read(folder: Path, prefix: str) -> Images:
         and len(images) == 16 + count * rows * columns
     )
     if not is_sound:
-        raise Failed(f"the {prefix} files in {folder} are damaged: fetch them again")
+        raise DemoFailed(f"the {prefix} files in {folder} are damaged: fetch them again")
     return Images(rows, images[16:], labels[8:])
 
 
@@ -101,7 +101,7 @@ def split(images: Images, sites: int, seed: int) -> list[list[int]]:
             for share in shares:
                 rng.shuffle(share)
             return shares
-    raise Failed("the data set is too small for five sites")
+    raise DemoFailed("the data set is too small for five sites")
 
 
 def write(folder: Path, images: Images, indices: Sequence[int]) -> None:

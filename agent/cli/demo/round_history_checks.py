@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
-from agent.cli.demo.cluster import Failed
+from agent.cli.demo.cluster import DemoFailed
 
 Json = dict[str, Any]
 
@@ -23,16 +23,16 @@ def check_history(rounds: Sequence[Json]) -> None:
     epoch = 0
     for number, done in enumerate(rounds, start=1):
         if done["round"] != number:
-            raise Failed(f"round {number} is missing; the database has {done['round']} instead")
+            raise DemoFailed(f"round {number} is missing; the database has {done['round']} instead")
         if done["epoch"] < epoch:
-            raise Failed(f"round {number} was committed in epoch {done['epoch']} after {epoch}")
+            raise DemoFailed(f"round {number} was committed in epoch {done['epoch']} after {epoch}")
         epoch = done["epoch"]
         sites = [one["site"] for one in done["counted"]]
         if len(set(sites)) != len(sites):
-            raise Failed(f"round {number} counts a site twice")
+            raise DemoFailed(f"round {number} counts a site twice")
         for one in done["counted"]:
             if (first := seen.setdefault(one["update"], number)) != number:
-                raise Failed(f"an update of round {first} is counted again in round {number}")
+                raise DemoFailed(f"an update of round {first} is counted again in round {number}")
 
 
 def compare(one: Sequence[Json], two: Sequence[Json]) -> None:
@@ -44,7 +44,7 @@ def compare(one: Sequence[Json], two: Sequence[Json]) -> None:
     for mine, theirs in zip(one, two, strict=True):
         for key in ("round", "epoch", "parameters", "contributions"):
             if mine[key] != theirs[key]:
-                raise Failed(f"round {mine['round']}: the databases differ in {key}")
+                raise DemoFailed(f"round {mine['round']}: the databases differ in {key}")
         updates = [{c["update"] for c in done["counted"]} for done in (mine, theirs)]
         if updates[0] != updates[1]:
-            raise Failed(f"round {mine['round']}: the databases differ in the updates counted")
+            raise DemoFailed(f"round {mine['round']}: the databases differ in the updates counted")

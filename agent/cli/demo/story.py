@@ -9,12 +9,12 @@ from typing import Any
 
 import agent
 from agent.cli.demo import mnist_partitioning
-from agent.cli.demo.cluster import Cluster, DemoSite, Failed, memory_bytes, until
+from agent.cli.demo.cluster import Cluster, DemoFailed, DemoSite, memory_bytes, until
 from agent.cli.demo.round_history_checks import check_history, compare, counted_names
 from agent.cli.demo.screen import Screen
 from agent.drivers.landlock_version import landlock_abi
 
-__all__ = ["Failed", "Story"]
+__all__ = ["DemoFailed", "Story"]
 
 Json = dict[str, Any]
 SEED = 1
@@ -64,11 +64,11 @@ class Story:
             self._finish()
             self._return()
             self._measure("memory_mib")
-        except Failed as failure:
+        except DemoFailed as failure:
             tails = "\n".join(
                 f"--- {s.name}\n{s.tail()}" for s in self.cluster.sites if s.log.exists()
             )
-            raise Failed(f"{failure}\n{tails}") from None
+            raise DemoFailed(f"{failure}\n{tails}") from None
         self._summary()
         self._is_over = True
 
@@ -128,7 +128,7 @@ class Story:
             if peer["outcome"] == "connected"
         }
         if "mdns" not in mechanisms:
-            raise Failed(f"no site was found by mDNS, only by {', '.join(sorted(mechanisms))}")
+            raise DemoFailed(f"no site was found by mDNS, only by {', '.join(sorted(mechanisms))}")
         self._prove(
             f"each of five sites sees five, {took_s:.1f} s after four processes were started at once "
             "(mDNS, gossip and the join token's address; no seeds configured)"
@@ -184,7 +184,7 @@ class Story:
 
         (_, answer), _ = until("the nearest site answers", PATIENCE_S, agreed, every_s=0.5)
         if answer.served_by not in holders:
-            raise Failed(
+            raise DemoFailed(
                 f"the answer came from {answer.served_by!r}, which should not serve magika"
             )
         screen.say(
@@ -192,7 +192,7 @@ class Story:
             f"served by {answer.served_by} in {answer.took_ms:.1f} ms"
         )
         if answer.label != "python":
-            raise Failed(f"magika takes this Python file for {answer.label}")
+            raise DemoFailed(f"magika takes this Python file for {answer.label}")
         self._prove(
             f"a site without the model had it answered by the nearest that has it ({answer.served_by})"
         )
@@ -269,7 +269,9 @@ class Story:
         committed = job["rounds_done"][target - 1]
         lost = delivered - {victim.name} - counted_names(committed)
         if lost:
-            raise Failed(f"round {target} was committed without the updates of {', '.join(lost)}")
+            raise DemoFailed(
+                f"round {target} was committed without the updates of {', '.join(lost)}"
+            )
         self._prove(
             f"{committed['aggregator']} took over in epoch {committed['epoch']} and committed round "
             f"{target}, {self.figures['kill_to_commit_s']:.1f} s after the kill"
@@ -292,7 +294,7 @@ class Story:
             job = site.admin.get(f"/1/jobs/{self._job}")
             show(job)
             if job["state"] == "failed":
-                raise Failed(f"the job failed: {job['reason']}")
+                raise DemoFailed(f"the job failed: {job['reason']}")
             if is_next := job["round"] != last:
                 now = time.monotonic()
                 if last >= 1:
@@ -314,7 +316,9 @@ class Story:
             aggregator = self._cluster.named(name)
             job = aggregator.admin.get(f"/1/jobs/{self._job}")
             if job["round"] >= self._rounds:
-                raise Failed("all rounds were over before one could be disturbed; try --rounds 20")
+                raise DemoFailed(
+                    "all rounds were over before one could be disturbed; try --rounds 20"
+                )
             states = {p["name"]: p["state"] for p in job["participants"]}
             has = {n for n, state in states.items() if state == "fetched"}
             is_waiting = any(
@@ -340,7 +344,7 @@ class Story:
         digests, _ = until("every living site serves the new model", 90, served)
         self.figures["submit_to_served_s"] = time.monotonic() - self._submitted
         if len(set(digests.values())) != 1:
-            raise Failed(f"the sites serve different bytes: {digests}")
+            raise DemoFailed(f"the sites serve different bytes: {digests}")
         self._digest = next(iter(digests.values()))
         job = survivors[0].admin.get(f"/1/jobs/{self._job}")
         screen.say(
@@ -368,9 +372,9 @@ class Story:
         score = triton_client.classify(site.http, "digits", self._images)
         least = ACCURACY_MIN if len(self._train) > DIGITS_MAX else ACCURACY_MIN_DIGITS
         if score.accuracy < least:
-            raise Failed(f"{site.name} is right in {score.accuracy:.1%} of cases only")
+            raise DemoFailed(f"{site.name} is right in {score.accuracy:.1%} of cases only")
         if score.served_by != {site.name}:
-            raise Failed(f"{site.name} let {', '.join(score.served_by)} answer")
+            raise DemoFailed(f"{site.name} let {', '.join(score.served_by)} answer")
         self.figures["accuracy"] = score.accuracy
         return (
             site.name, ", ".join(score.served_by), score.total, f"{score.accuracy:.4f}",
@@ -415,7 +419,7 @@ class Story:
         until(f"{victim.name} serves the new model", PATIENCE_S, lambda: _digest(victim) or None)
         self.figures["return_s"] = time.monotonic() - began
         if _digest(victim) != self._digest:
-            raise Failed(
+            raise DemoFailed(
                 f"{victim.name} serves {_digest(victim)[:12]}, the others {self._digest[:12]}"
             )
         row = self._score(triton_client, victim)
@@ -490,7 +494,7 @@ class Story:
 def _ready(site: DemoSite) -> None:
     def look() -> bool | None:
         if site.process is not None and site.process.poll() is not None:
-            raise Failed(f"the daemon of {site.name} ended:\n{site.tail()}")
+            raise DemoFailed(f"the daemon of {site.name} ended:\n{site.tail()}")
         status = site.admin.get("/1/status")
         return None if status["state"] == "starting" else True
 

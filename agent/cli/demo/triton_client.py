@@ -12,7 +12,7 @@ import numpy as np
 import tritonclient.http as triton
 from tritonclient.utils import InferenceServerException
 
-from agent.cli.demo.cluster import Failed
+from agent.cli.demo.cluster import DemoFailed
 from agent.cli.demo.mnist_partitioning import Images
 from agent.foundation.errors import Unreachable
 
@@ -40,7 +40,7 @@ class FileTypes:
             path for folder in folders for path in Path(folder).glob("models/*/model.onnx")
         )
         if not models:
-            raise Failed(
+            raise DemoFailed(
                 "no ONNX model at hand: install one with `pip install --no-deps magika` (make demo "
                 "does)"
             )

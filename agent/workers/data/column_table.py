@@ -37,7 +37,7 @@ class ColumnName(str):
     __hash__ = str.__hash__
 
 
-class Table(Mapping[str, Column]):
+class ColumnTable(Mapping[str, Column]):
     """Columns of one length, by name; the letter case of names does not matter.
 
     Iteration gives lower-case names in alphabetical order, so that the order in a file has no effect. Lower case is

@@ -17,7 +17,7 @@ from numpy.typing import NDArray
 
 from agent.workers.data.column_buffer import END, MISSING, Cells, Part, written
 from agent.workers.data.column_table import Column, ColumnUnclear
-from agent.workers.data.label_encoding import Classes
+from agent.workers.data.label_encoding import LabelEncoder
 from agent.workers.data.number_and_date_parsing import (
     READINGS,
     REMEDIES,
@@ -67,7 +67,7 @@ def columns_of(
                 f"{cells.source} has two columns {name!r}", mend="rename or delete one of them"
             )
         elif name in declared:
-            columns[name] = _classes(cells, parts, Classes(name, declared[name]))
+            columns[name] = _classes(cells, parts, LabelEncoder(name, declared[name]))
         else:
             known = [one for one in readings if one in settled]
             try:
@@ -186,7 +186,7 @@ def _text(part: Part) -> str:
     return part if part.isascii() else unicodedata.normalize("NFC", part).replace("\xa0", " ")
 
 
-def _classes(cells: Cells, parts: Sequence[Part], classes: Classes) -> torch.Tensor:
+def _classes(cells: Cells, parts: Sequence[Part], classes: LabelEncoder) -> torch.Tensor:
     numbers, row = np.empty(cells.count, np.int64), 0
     for part in parts:
         texts = list(map(str.strip, _text(part).split(END)))

@@ -16,7 +16,7 @@ from agent.foundation.errors import AtollError
 from agent.training.data_format_detection import LABEL, files_in, paths_read
 from agent.training.trainer_messages import LocalData
 from agent.workers.data.column_buffer import MISSING
-from agent.workers.data.column_table import ColumnUnclear, Table
+from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 from agent.workers.data.local_data import read_local_data
 from agent.workers.sandbox import confine
 
@@ -57,7 +57,7 @@ def check(data: LocalData) -> dict[str, object]:
     }  # fmt: skip
 
 
-def _is_sorted(table: Table, name: str) -> bool:
+def _is_sorted(table: ColumnTable, name: str) -> bool:
     """Whether the rows are in the order of this column, as those of a time series are."""
     if _unclear(table, name) or not isinstance(column := table[name], Tensor) or column.dim() > 1:
         return False
@@ -65,7 +65,7 @@ def _is_sorted(table: Table, name: str) -> bool:
     return bool(steps.any() and ((steps >= 0).all() or (steps <= 0).all()))
 
 
-def _classes(trained: Table, held: Table, name: str) -> list[str]:
+def _classes(trained: ColumnTable, held: ColumnTable, name: str) -> list[str]:
     """The values of a column of text, if there are so few that they are classes."""
     if _unclear(trained, name) or not isinstance(trained[name], list):
         return []
@@ -75,7 +75,7 @@ def _classes(trained: Table, held: Table, name: str) -> list[str]:
     return values if len(values) <= min(CLASSES_MAX, len(cells) // ROWS_OF_A_CLASS) else []
 
 
-def _unclear(table: Table, name: str) -> str:
+def _unclear(table: ColumnTable, name: str) -> str:
     try:
         table[name]
     except ColumnUnclear as error:

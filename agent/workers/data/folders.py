@@ -11,8 +11,8 @@ from PIL import Image, ImageOps
 
 from agent.foundation.text_file_encoding import decode_text
 from agent.training.data_format_detection import LABEL, Format, files_in
-from agent.workers.data.column_table import Column, Table
-from agent.workers.data.label_encoding import Classes
+from agent.workers.data.column_table import Column, ColumnTable
+from agent.workers.data.label_encoding import LabelEncoder
 from agent.workers.idx_dataset import DatasetUnreadable, ImagesUnsuitable
 
 ORIENTATION = 0x0112
@@ -42,7 +42,7 @@ class Folder:
         ):
             self._files = labelled
             declared = {name.casefold(): names for name, names in classes.items()}
-            self._labels = _labels(folder, labelled, Classes(LABEL, declared.get(LABEL, ())))
+            self._labels = _labels(folder, labelled, LabelEncoder(LABEL, declared.get(LABEL, ())))
         if form is Format.IMAGES:
             found = [self._size_and_mode(file) for file in self._files]
             self._mode = COLOUR if any(mode == COLOUR for _, mode in found) else GREY
@@ -54,7 +54,7 @@ class Folder:
         """Paths of the files within the folder."""
         return [file.as_posix() for file in self._files]
 
-    def table(self, rows: torch.Tensor) -> Table:
+    def table(self, rows: torch.Tensor) -> ColumnTable:
         """Read the files with these numbers."""
         files = [self._files[row] for row in rows.tolist()]
         columns: dict[str, Column] = {}
@@ -67,7 +67,7 @@ class Folder:
                 columns["text"] = [self._text(file) for file in files]
             case _:
                 columns["path"] = [str(self._folder / file) for file in files]
-        return Table(columns, len(files))
+        return ColumnTable(columns, len(files))
 
     def _text(self, file: Path) -> str:
         return decode_text((self._folder / file).read_bytes(), file, DatasetUnreadable)
@@ -115,7 +115,7 @@ class Folder:
             ) from None
 
 
-def _labels(folder: Path, files: Sequence[Path], classes: Classes) -> torch.Tensor:
+def _labels(folder: Path, files: Sequence[Path], classes: LabelEncoder) -> torch.Tensor:
     numbers = {
         name: classes.number(name) for name in dict.fromkeys(file.parts[0] for file in files)
     }

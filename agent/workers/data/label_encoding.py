@@ -20,7 +20,7 @@ class ClassUndeclared(ConfigError):
         self.summary = f"column {column!r} has cells that are none of the job's classes"
 
 
-class Classes:
+class LabelEncoder:
     """The declared classes of one column."""
 
     def __init__(self, column: str, names: Sequence[str]) -> None:

@@ -12,7 +12,7 @@ from agent.training.data_format_detection import Format, format_of
 from agent.training.trainer_messages import LocalData
 from agent.workers import idx_dataset
 from agent.workers.data.column_buffer import Cells
-from agent.workers.data.column_table import Column, ColumnUnclear, Table
+from agent.workers.data.column_table import Column, ColumnTable, ColumnUnclear
 from agent.workers.data.column_type_inference import columns_of
 from agent.workers.data.delimited_text import read_delimited
 from agent.workers.data.json_lines import read_json
@@ -48,7 +48,7 @@ def read_local_data(
     time_column: str = "",
     *,
     is_for_recipe: bool = False,
-) -> tuple[Table, Table]:
+) -> tuple[ColumnTable, ColumnTable]:
     """Return the rows to train on and those held out, the same at each start and from each format.
 
     Args:
@@ -85,7 +85,7 @@ def read_local_data(
 
 def _read(
     path: Path, data: LocalData, classes: Mapping[str, Sequence[str]], time_column: str, idx_classes: int
-) -> tuple[Table, Table]:  # fmt: skip
+) -> tuple[ColumnTable, ColumnTable]:  # fmt: skip
     form = format_of(path)
     if time_column and path.is_dir():
         raise TimeColumnUnsuitable(time_column, path, "a folder has no such column")
@@ -115,7 +115,7 @@ def _read(
         name, column = columns.popitem()
         for part, chosen in zip(parts, rows, strict=True):
             part[name] = _rows(column, chosen)
-    return Table(parts[0], len(rows[0])), Table(parts[1], len(rows[1]))
+    return ColumnTable(parts[0], len(rows[0])), ColumnTable(parts[1], len(rows[1]))
 
 
 def _cells(path: Path, form: Format, query: str) -> Cells:
@@ -210,7 +210,7 @@ def _own_rows(data: LocalData) -> slice:
     return slice(data.part, None, data.parts)
 
 
-def _idx_images(data: LocalData, classes: int) -> tuple[Table, Table]:
+def _idx_images(data: LocalData, classes: int) -> tuple[ColumnTable, ColumnTable]:
     """Return the tables of a folder of IDX files.
 
     Raises:
@@ -229,6 +229,6 @@ def _idx_images(data: LocalData, classes: int) -> tuple[Table, Table]:
     )
 
 
-def _image_table(images: idx_dataset.Bytes, labels: idx_dataset.Bytes, side: int) -> Table:
+def _image_table(images: idx_dataset.Bytes, labels: idx_dataset.Bytes, side: int) -> ColumnTable:
     pixels = torch.from_numpy(images).view(-1, side, side)
-    return Table({"image": pixels, "label": torch.from_numpy(labels).long()}, len(labels))
+    return ColumnTable({"image": pixels, "label": torch.from_numpy(labels).long()}, len(labels))

@@ -10,7 +10,7 @@ import torch
 
 from agent.foundation.errors import Malformed, UsageError
 from agent.training.code_bundle import CodeBundle, SourceFile
-from agent.workers.data.column_table import Table
+from agent.workers.data.column_table import ColumnTable
 from agent.workers.idx_dataset import SIDE_MAX, ImagesUnsuitable
 
 RECIPES = ("mnist-2nn", "mnist-cnn")
@@ -37,12 +37,12 @@ def bundle_of(recipe: str) -> CodeBundle:
     return CodeBundle(name, (SourceFile(name, Path(__file__).with_name(name).read_bytes()),))
 
 
-def label_of(recipe: str, table: Table | None) -> str:
+def label_of(recipe: str, table: ColumnTable | None) -> str:
     """Return the label of this recipe's parameters for such images; None: those of MNIST."""
     return f"{recipe}/{DEFAULT_SIDE if table is None else _side(table)}"
 
 
-def table_for(label: str, recipe: str, table: Table | None) -> Table:
+def table_for(label: str, recipe: str, table: ColumnTable | None) -> ColumnTable:
     """Return the table that gives the model its shape: the site's, or one without rows.
 
     Raises:
@@ -59,7 +59,9 @@ def table_for(label: str, recipe: str, table: Table | None) -> Table:
         )
     if table is None:
         shape = 0, int(side), int(side)
-        return Table({"image": torch.zeros(shape, dtype=torch.uint8), "label": torch.zeros(0)}, 0)
+        return ColumnTable(
+            {"image": torch.zeros(shape, dtype=torch.uint8), "label": torch.zeros(0)}, 0
+        )
     if _side(table) != int(side):
         raise ImagesUnsuitable(
             f"this site's images are of side {_side(table)}",
@@ -69,7 +71,7 @@ def table_for(label: str, recipe: str, table: Table | None) -> Table:
     return table
 
 
-def _side(table: Table) -> int:
+def _side(table: ColumnTable) -> int:
     images = table["image"]
     if not isinstance(images, torch.Tensor) or images.ndim != IDX_DIMENSIONS:
         raise ImagesUnsuitable(

@@ -10,7 +10,7 @@ from agent.audit import data_flows
 from agent.audit.data_flows import BINS, DataFlows, Selection
 from agent.audit.egress_report import Receiver
 from agent.audit.hash_chain import AuditEntry, Decision
-from agent.audit.refusals import Refusal, decision_about
+from agent.audit.refusals import RefusedRequests, decision_about
 from agent.foundation.ids import SiteId
 
 PARIS, ROME = SiteId(b"\1" * 32), SiteId(b"\2" * 32)
@@ -64,9 +64,9 @@ def test_requests_and_their_answers_are_one_flow() -> None:
 def test_refusals_are_apart_from_what_left() -> None:
     found = shown(
         DAY,
-        (3600, decision_about(Refusal("digits:1", "shop", "only in DE", 4), PARIS)),
-        (7200, decision_about(Refusal("digits:1", "shop", "only in DE", 2), PARIS)),
-        (7200, decision_about(Refusal("scans:1", "site rome", "only in DE", 1), PARIS)),
+        (3600, decision_about(RefusedRequests("digits:1", "shop", "only in DE", 4), PARIS)),
+        (7200, decision_about(RefusedRequests("digits:1", "shop", "only in DE", 2), PARIS)),
+        (7200, decision_about(RefusedRequests("scans:1", "site rome", "only in DE", 1), PARIS)),
     )
     assert found["flows"] == []
     assert [(row["what"], row["who"], row["count"]) for row in found["refused"]] == [

@@ -3,7 +3,7 @@ from dataclasses import replace
 import pytest
 
 from agent.audit import egress_report as report_module
-from agent.audit.egress_report import Line, Receiver, Report, describe
+from agent.audit.egress_report import EgressReport, Line, Receiver, describe
 from agent.audit.hash_chain import AuditEntry, Decision
 from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId
@@ -18,7 +18,7 @@ FORWARD = Decision("forward", "r-1", PARIS, ("EU",), 100, "m:1")
 def lines(
     *decisions: Decision, now: Receiver | None = None, groups: tuple[Group, ...] = ()
 ) -> list[Line]:
-    report = Report()
+    report = EgressReport()
     for number, decision in enumerate(decisions, 1):
         report.add(AuditEntry(number, bytes(32), number, decision))
     return report.lines(lambda _: now, groups)

@@ -1,12 +1,12 @@
 """Refusals in the audit log: equal ones share an entry, and the report of what left is not about them."""
 
-from agent.audit.egress_report import Report
+from agent.audit.egress_report import EgressReport
 from agent.audit.hash_chain import AuditEntry
 from agent.audit.refusals import (
     AGAIN_S,
     REFUSALS_MAX,
-    Refusal,
     Refusals,
+    RefusedRequests,
     decision_about,
     refusal_in,
 )
@@ -21,12 +21,14 @@ def test_equal_refusals_share_an_entry() -> None:
         refusals.note("digits:1", "shop", "only in DE")
     refusals.note("digits:1", "camera", "only in DE")
     assert list(refusals.take(5.0)) == [
-        Refusal("digits:1", "shop", "only in DE", 3),
-        Refusal("digits:1", "camera", "only in DE", 1),
+        RefusedRequests("digits:1", "shop", "only in DE", 3),
+        RefusedRequests("digits:1", "camera", "only in DE", 1),
     ]
     refusals.note("digits:1", "shop", "only in DE")
     assert not list(refusals.take(6.0))
-    assert list(refusals.take(5.0 + AGAIN_S)) == [Refusal("digits:1", "shop", "only in DE", 1)]
+    assert list(refusals.take(5.0 + AGAIN_S)) == [
+        RefusedRequests("digits:1", "shop", "only in DE", 1)
+    ]
 
 
 def test_different_refusals_are_limited_and_forgotten_when_they_are_over() -> None:
@@ -42,17 +44,17 @@ def test_different_refusals_are_limited_and_forgotten_when_they_are_over() -> No
 
 
 def test_an_entry_says_what_was_refused_and_is_not_reported_as_data_that_left() -> None:
-    refusal = Refusal("digits:1", "site a: b", "only in DE, FR; the site is in US: no", 12)
+    refusal = RefusedRequests("digits:1", "site a: b", "only in DE, FR; the site is in US: no", 12)
     decision = decision_about(refusal, HERE)
-    assert refusal_in(decision) == Refusal(
+    assert refusal_in(decision) == RefusedRequests(
         "digits:1", "site a b", "only in DE, FR; the site is in US: no", 12
     )
-    report = Report()
+    report = EgressReport()
     report.add(AuditEntry(1, bytes(32), 0, decision))
     assert report.lines(lambda _: None, ()) == []
 
 
 def test_long_reasons_are_cut_to_what_an_entry_holds() -> None:
-    decision = decision_about(Refusal("m" * 300, "w" * 300, "y" * 999), HERE)
+    decision = decision_about(RefusedRequests("m" * 300, "w" * 300, "y" * 999), HERE)
     assert len(decision.subject) == len(decision.detail) == 200
     assert refusal_in(decision) is not None

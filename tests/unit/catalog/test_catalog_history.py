@@ -1,7 +1,7 @@
 """Former versions of catalog documents."""
 
 from agent.catalog.catalog import Catalog, CatalogEntry
-from agent.catalog.history import FORMER_MAX, History
+from agent.catalog.history import FORMER_MAX, DocumentHistory
 from agent.wire.catalog_documents import BODIES, Deployment, Document, Key, Stamp, key_of
 from agent.wire.messagepack_codec import unpack
 
@@ -15,7 +15,7 @@ def entry(at: int, model: str = "m") -> CatalogEntry:
 
 
 def test_each_former_document_has_a_row_of_its_own() -> None:
-    history = History()
+    history = DocumentHistory()
     rows = [history.note(entry(at)).row for at in range(3)]
     assert [row["slot"] for row in rows] == [0, 1, 2]
     assert unpack(Document, rows[2]["document"]) == entry(2).document  # type: ignore[arg-type]
@@ -23,7 +23,7 @@ def test_each_former_document_has_a_row_of_its_own() -> None:
 
 
 def test_when_all_slots_are_taken_the_oldest_goes() -> None:
-    history = History()
+    history = DocumentHistory()
     slots = [history.note(entry(at)).row["slot"] for at in range(3 * FORMER_MAX)]
     assert slots == [*range(FORMER_MAX)] * 3
 
@@ -31,5 +31,5 @@ def test_when_all_slots_are_taken_the_oldest_goes() -> None:
 def test_after_a_restart_it_goes_on_where_it_was() -> None:
     key = Key("deployment", "m")
     stored = [(key, slot, Stamp((slot + 5) % FORMER_MAX, 0)) for slot in range(FORMER_MAX)]
-    assert History(stored).note(entry(99)).row["slot"] == 5
-    assert History(stored[:3]).note(entry(99)).row["slot"] == 3
+    assert DocumentHistory(stored).note(entry(99)).row["slot"] == 5
+    assert DocumentHistory(stored[:3]).note(entry(99)).row["slot"] == 3

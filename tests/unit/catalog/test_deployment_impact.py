@@ -1,7 +1,7 @@
 """``agent.catalog.deployment_impact``: the sites that would lose a model by a change of its deployment."""
 
 from agent.catalog.deployment_impact import Holder, lose
-from agent.catalog.deployment_site_matching import Place
+from agent.catalog.deployment_site_matching import SiteProperties
 from agent.foundation.ids import Digest, SiteId
 from agent.wire.catalog_documents import Deployment, ModelVersion
 
@@ -11,7 +11,7 @@ def version(number="1", residency=()):
 
 
 def site(name, *, serves=True, refuses=False, law="DE", tier="edge"):
-    place = Place(name, "r", tier, law)
+    place = SiteProperties(name, "r", tier, law)
     return Holder(SiteId(name.encode().ljust(32)), place, 1.0, True, serves, refuses)
 
 

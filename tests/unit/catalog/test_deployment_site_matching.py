@@ -4,23 +4,33 @@ from typing import Any
 import pytest
 
 from agent.catalog.catalog import Catalog
-from agent.catalog.deployment_site_matching import Abilities, Member, Place, placements, unable
+from agent.catalog.deployment_site_matching import (
+    Abilities,
+    PlacementCandidate,
+    SiteProperties,
+    placements,
+    unable,
+)
 from agent.foundation.ids import Digest, SiteId
 from agent.wire.catalog_documents import BODIES, Body, Deployment, Document, ModelVersion, Stamp
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.residency_matching import Group
 
-HERE = Place(name="berlin-1", region="eu-central", tier="edge", jurisdiction="DE")
-ME = Member(SiteId(b"m" * 32), HERE, 1.0, is_taking=True)
+HERE = SiteProperties(name="berlin-1", region="eu-central", tier="edge", jurisdiction="DE")
+ME = PlacementCandidate(SiteId(b"m" * 32), HERE, 1.0, is_taking=True)
 KEY = model_key("m", "1")
 
 
-def member(number: int, jurisdiction: str = "DE", **known: Any) -> Member:
-    place = Place(f"site-{number}", "eu-central", "edge", jurisdiction)
-    return Member(SiteId(bytes([number]) * 32), place, 1.0, **{"is_taking": True, **known})
+def member(number: int, jurisdiction: str = "DE", **known: Any) -> PlacementCandidate:
+    place = SiteProperties(f"site-{number}", "eu-central", "edge", jurisdiction)
+    return PlacementCandidate(
+        SiteId(bytes([number]) * 32), place, 1.0, **{"is_taking": True, **known}
+    )
 
 
-def wanted(known: Catalog, me: Member = ME, *others: Member, **can: Any) -> list[ModelVersion]:
+def wanted(
+    known: Catalog, me: PlacementCandidate = ME, *others: PlacementCandidate, **can: Any
+) -> list[ModelVersion]:
     found = placements(known, me, others, Abilities(**can))
     return [one.model for one in found if one.model is not None]
 

@@ -12,7 +12,7 @@ from agent.catalog.release_rollout import (
     release_id,
     why_needed,
 )
-from agent.catalog.rollout_gates import BOUNDS_S, Counts, evaluate_gates
+from agent.catalog.rollout_gates import BOUNDS_S, RequestCounts, evaluate_gates
 from agent.wire.catalog_documents import Build, Release, Rollout
 from agent.wire.membership_records import Gate
 
@@ -41,10 +41,10 @@ def test_a_site_restarts_while_others_serve_its_models(others: list[Neighbour], 
     assert why_needed(A, others) == why
 
 
-def counts(requests: int, errors: int, slot: int) -> Counts:
+def counts(requests: int, errors: int, slot: int) -> RequestCounts:
     times = [0] * (len(BOUNDS_S) + 1)
     times[slot] = requests
-    return Counts(requests, errors, tuple(times))
+    return RequestCounts(requests, errors, tuple(times))
 
 
 @pytest.mark.parametrize(
@@ -54,10 +54,12 @@ def counts(requests: int, errors: int, slot: int) -> Counts:
         (counts(200, 12, 5), counts(1000, 0, 5), Gate.ERRORS),
         (counts(200, 0, 15), counts(1000, 0, 5), Gate.NONE),  # slower, but still quick
         (counts(200, 0, 30), counts(1000, 0, 25), Gate.LATENCY),
-        (counts(200, 0, 30), Counts(), Gate.NONE),
+        (counts(200, 0, 30), RequestCounts(), Gate.NONE),
     ],
 )
-def test_it_is_compared_with_the_version_before(tried: Counts, former: Counts, gate: Gate) -> None:
+def test_it_is_compared_with_the_version_before(
+    tried: RequestCounts, former: RequestCounts, gate: Gate
+) -> None:
     terms = Rollout(p99_ratio_max=2.0)
     assert evaluate_gates(limits(terms, tried, former), tried, former)[0] is gate
 

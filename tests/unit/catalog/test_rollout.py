@@ -8,9 +8,9 @@ import pytest
 
 from agent.catalog.rollout import (
     LocalVersion,
-    Part,
     RolloutPeer,
     RolloutState,
+    SiteRollout,
     has_ended_elsewhere,
     in_order,
     is_rollout,
@@ -18,11 +18,11 @@ from agent.catalog.rollout import (
     rollout_id,
     waves,
 )
-from agent.catalog.rollout_gates import Counts
+from agent.catalog.rollout_gates import RequestCounts
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.wire.catalog_documents import Deployment, Rollout
-from agent.wire.membership_records import Gate, Stage, Trial
+from agent.wire.membership_records import Gate, RolloutProgress, Stage
 
 VERSION = "m:2"
 ID = b"rollout8"
@@ -40,7 +40,7 @@ def peers(
     found = {}
     for number, site in enumerate(SITES):
         stage = (stages or {}).get(site)
-        trial = None if stage is None else Trial(ID, stage)
+        trial = None if stage is None else RolloutProgress(ID, stage)
         if site != me:
             found[site] = RolloutPeer(
                 site, f"s{number}", (presence or {}).get(site, "alive"), trial
@@ -48,12 +48,12 @@ def peers(
     return found
 
 
-def stage_of(one: Part) -> Stage:
+def stage_of(one: SiteRollout) -> Stage:
     return one.state.stage
 
 
-def part(me: SiteId, stage: Stage = Stage.WAITING) -> Part:
-    return Part(me, ID, VERSION, RolloutState(stage))
+def part(me: SiteId, stage: Stage = Stage.WAITING) -> SiteRollout:
+    return SiteRollout(me, ID, VERSION, RolloutState(stage))
 
 
 def test_the_waves_are_shares_of_all_sites_and_the_first_has_one_at_least() -> None:
@@ -137,18 +137,18 @@ def test_a_version_that_is_refused_or_crashes_fails_at_once_and_for_good() -> No
         one = part(FIRST, Stage.TRYING)
         one.step(TERMS, peers(FIRST), LocalVersion(state, "golden: no"), 0.0)  # type: ignore[arg-type]
         assert one.state == RolloutState(Stage.FAILED, gate, "golden: no")
-        assert one.trial == Trial(ID, Stage.FAILED, gate=gate)
+        assert one.trial == RolloutProgress(ID, Stage.FAILED, gate=gate)
         assert not one.step(TERMS, peers(FIRST), READY, 1.0)
         assert not one.serves_new
 
 
 def test_only_what_the_new_version_did_since_it_began_is_judged() -> None:
     one = part(FIRST, Stage.TRYING)
-    one.step(TERMS, peers(FIRST), LocalVersion("ready", tried=Counts(500, 400)), 0.0)
-    one.step(TERMS, peers(FIRST), LocalVersion("ready", tried=Counts(600, 400)), 1.0)
+    one.step(TERMS, peers(FIRST), LocalVersion("ready", tried=RequestCounts(500, 400)), 0.0)
+    one.step(TERMS, peers(FIRST), LocalVersion("ready", tried=RequestCounts(600, 400)), 1.0)
     assert stage_of(one) is Stage.TRYING
-    assert one.trial == Trial(ID, Stage.TRYING, 64)
-    one.step(TERMS, peers(FIRST), LocalVersion("ready", tried=Counts(700, 410)), 2.0)
+    assert one.trial == RolloutProgress(ID, Stage.TRYING, 64)
+    one.step(TERMS, peers(FIRST), LocalVersion("ready", tried=RequestCounts(700, 410)), 2.0)
     assert stage_of(one) is Stage.FAILED
     assert one.state.gate is Gate.ERRORS
 
@@ -156,7 +156,7 @@ def test_only_what_the_new_version_did_since_it_began_is_judged() -> None:
 def test_a_site_that_has_passed_is_still_judged_until_the_rollout_has_ended() -> None:
     one = part(FIRST, Stage.PASSED)
     one.step(TERMS, peers(FIRST), READY, 0.0)
-    one.step(TERMS, peers(FIRST), LocalVersion("ready", tried=Counts(10, 10)), 1.0)
+    one.step(TERMS, peers(FIRST), LocalVersion("ready", tried=RequestCounts(10, 10)), 1.0)
     assert stage_of(one) is Stage.FAILED
 
 
@@ -217,10 +217,10 @@ def test_too_few_requests_in_a_wave_keep_the_next_one_waiting() -> None:
     terms = replace(TERMS, requests_min=100)
     one = part(SECOND)
     others = peers(SECOND)
-    others[FIRST] = replace(others[FIRST], trial=Trial(ID, Stage.PASSED, 64))
+    others[FIRST] = replace(others[FIRST], trial=RolloutProgress(ID, Stage.PASSED, 64))
     one.step(terms, others, READY, 0.0)
     assert one.why_waiting == "wave 1 has answered 64 requests of 100"
-    others[FIRST] = replace(others[FIRST], trial=Trial(ID, Stage.PASSED, 128))
+    others[FIRST] = replace(others[FIRST], trial=RolloutProgress(ID, Stage.PASSED, 128))
     one.step(terms, others, READY, 1.0)
     assert stage_of(one) is Stage.TRYING
 
@@ -232,7 +232,7 @@ def test_a_restart_keeps_an_outcome_and_begins_an_observation_anew() -> None:
         assert (found.stage is stage) == (is_kept or stage is Stage.WAITING)
     assert restored(b"another8", {ID: RolloutState(Stage.FAILED)}) == RolloutState()
     one = part(FIRST, Stage.PASSED)
-    one.step(TERMS, peers(FIRST), LocalVersion("loading", tried=Counts(0)), math.pi)
+    one.step(TERMS, peers(FIRST), LocalVersion("loading", tried=RequestCounts(0)), math.pi)
     assert stage_of(one) is Stage.PASSED
 
 
@@ -255,7 +255,7 @@ def test_without_a_previous_version_there_is_nothing_to_roll_out() -> None:
 
 def test_a_site_outside_takes_the_new_version_for_granted_when_it_has_ended() -> None:
     passed, ended, failed = (
-        Trial(ID, stage) for stage in (Stage.PASSED, Stage.ENDED, Stage.FAILED)
+        RolloutProgress(ID, stage) for stage in (Stage.PASSED, Stage.ENDED, Stage.FAILED)
     )
     assert has_ended_elsewhere([passed, ended])
     assert not has_ended_elsewhere([passed])

@@ -8,26 +8,26 @@ import pytest
 from agent.catalog.rollout_gates import (
     BOUNDS_S,
     ERRORS_OF_MIN,
-    Counts,
     Meter,
+    RequestCounts,
     evaluate_gates,
     rounded,
 )
 from agent.wire.catalog_documents import Rollout
 from agent.wire.membership_records import Gate
 
-NOTHING = Counts()
+NOTHING = RequestCounts()
 
 
-def counts(requests: int, errors: int = 0, **milliseconds: int) -> Counts:
+def counts(requests: int, errors: int = 0, **milliseconds: int) -> RequestCounts:
     """Requests and errors; ``ms20=5``: five took 20 ms."""
     times = [0] * (len(BOUNDS_S) + 1)
     for name, number in milliseconds.items():
         times[bisect_left(BOUNDS_S, int(name[2:]) / 1000)] += number
-    return Counts(requests, errors, tuple(times))
+    return RequestCounts(requests, errors, tuple(times))
 
 
-def gate(terms: Rollout, tried: Counts, former: Counts = NOTHING) -> Gate:
+def gate(terms: Rollout, tried: RequestCounts, former: RequestCounts = NOTHING) -> Gate:
     return evaluate_gates(terms, tried, former)[0]
 
 
@@ -77,7 +77,7 @@ def test_a_version_slower_than_the_previous_one_fails_the_relative_gate() -> Non
 
 
 def test_requests_that_do_not_fit_count_only_beyond_those_of_the_previous_version() -> None:
-    def some(requests: int, invalid: int) -> Counts:
+    def some(requests: int, invalid: int) -> RequestCounts:
         return replace(counts(requests), invalid=invalid)
 
     terms = Rollout("1")

@@ -15,7 +15,7 @@ from agent.daemon.admin_http_server import AdminServer
 from agent.drivers.clock import wall_s
 from agent.foundation.errors import NotFound, UsageError
 from agent.serving.cluster_wide_application_tokens import valid_here
-from agent.serving.token_authentication import Access
+from agent.serving.token_authentication import TokenAuthenticator
 from agent.wire.catalog_documents import Scope
 
 if TYPE_CHECKING:
@@ -157,7 +157,7 @@ def test_a_token_of_the_fleet_is_signed_and_its_secret_goes_nowhere(
     assert (body.name, body.scopes, body.jurisdictions) == ("shop", ("infer:m", "read"), ("DE",))
     assert abs(body.expires_at_s - wall_s() - 86_400) < 60
     tokens = valid_here([body], "DE", ())
-    judge = Access(is_required=True, tokens=tokens)
+    judge = TokenAuthenticator(is_required=True, tokens=tokens)
     assert judge.authenticate([f"Bearer {found.out.strip()}"], 0.0).name == "shop"
     assert found.out.strip() not in repr(canned.bodies)
     canned.known = [body]

@@ -12,7 +12,7 @@ from agent.cli.encoder_conversion import converted_encoder, encoder_task, golden
 from agent.foundation.errors import UsageError
 from agent.serving.language_model_interface import language_signature
 from agent.serving.onnx_metadata_props import read_notes
-from agent.workers.encoder import Encoder, Settings, read_settings
+from agent.workers.encoder import Encoder, EncoderSettings, read_settings
 from agent.workers.encoder_request_loop import EncoderRequests
 from agent.workers.encoder_tokenizer import EncoderTokenizer
 from agent.workers.inference_golden import check_golden
@@ -25,7 +25,7 @@ def change(file: Path, **values: Any) -> None:
     file.write_text(json.dumps({**content, **values}))
 
 
-def settings(folder: Path) -> Settings:
+def settings(folder: Path) -> EncoderSettings:
     with converted_encoder(folder, encoder_task(folder)) as (graph,):
         return read_settings(read_notes(graph.content.read()))
 
@@ -73,13 +73,13 @@ def test_a_cross_encoder_rates_documents(tmp_path: Path) -> None:
 
 def test_what_the_files_of_a_folder_mean(tmp_path: Path) -> None:
     folder = encoder_folder(tmp_path / "small")
-    assert settings(folder) == Settings("embedding", CONTEXT, 0, is_normalized=True)
+    assert settings(folder) == EncoderSettings("embedding", CONTEXT, 0, is_normalized=True)
     change(folder / "sentence_bert_config.json", max_seq_length=9, do_lower_case=True)
     change(folder / "1_Pooling/config.json", pooling_mode_cls_token=True)
     change(folder / "config.json", is_matryoshka=True)
     prompts = {"prompts": {"query": "query: "}, "default_prompt_name": "query"}
     change(folder / "config_sentence_transformers.json", **prompts)
-    assert settings(folder) == Settings(
+    assert settings(folder) == EncoderSettings(
         "embedding", 9, 0, True, "query: ", ("cls", "mean"), True, dimensions=None
     )
     (folder / "modules.json").unlink()

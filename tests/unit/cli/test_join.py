@@ -361,7 +361,7 @@ Places = tuple[tuple[str, int], ...]
 
 def admitted(
     issuer: Issuer, folder: Path, seeds: Places, found: Places
-) -> tuple[joining.Admission | Exception, int]:
+) -> tuple[joining.IssuedCredentials | Exception, int]:
     """The result of joining, and how often this network was searched."""
     token = decode_token(issuer.token(seeds=seeds))
     looks = 0
@@ -383,10 +383,10 @@ def test_the_network_is_asked_only_when_the_tokens_addresses_are_dead(
 ) -> None:
     here, dead = ("127.0.0.1", listening.port), ("127.0.0.1", free_port())
     admission, looks = admitted(listening, tmp_path / "one", (here,), (dead,))
-    assert isinstance(admission, joining.Admission)
+    assert isinstance(admission, joining.IssuedCredentials)
     assert looks == 0
     admission, looks = admitted(listening, tmp_path / "two", (dead,), (dead, here))
-    assert isinstance(admission, joining.Admission)
+    assert isinstance(admission, joining.IssuedCredentials)
     assert looks == 1
 
 
@@ -404,7 +404,7 @@ def test_false_announcements_cost_a_little_time_and_nothing_else(
     found = (("127.0.0.1", liar.port), dead, here)
     admission, _ = admitted(listening, tmp_path, (dead,), found)
     loop_thread.run(server.stop())
-    assert isinstance(admission, joining.Admission)
+    assert isinstance(admission, joining.IssuedCredentials)
     assert liar.requests == 0
 
 

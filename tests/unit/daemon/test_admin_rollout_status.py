@@ -4,12 +4,12 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any, cast
 
-from agent.catalog.rollout import Part, RolloutPeer, RolloutState, rollout_id
+from agent.catalog.rollout import RolloutPeer, RolloutState, SiteRollout, rollout_id
 from agent.daemon.admin_rollout_status import AdminRollouts
 from agent.foundation.ids import SiteId
 from agent.site.site import Site
 from agent.wire.catalog_documents import Deployment, Rollout
-from agent.wire.membership_records import Gate, Stage, Trial
+from agent.wire.membership_records import Gate, RolloutProgress, Stage
 
 ME, OTHER = SiteId(b"m" * 32), SiteId(b"o" * 32)
 WANTED = Deployment("m", "2", (), rollout=Rollout("1", 1, (50.0,), observe_s=5.0))
@@ -20,7 +20,7 @@ ID = rollout_id(WANTED)
 class Known:
     """Stands in for the site's rollouts."""
 
-    parts: dict[str, Part] = field(default_factory=dict)
+    parts: dict[str, SiteRollout] = field(default_factory=dict)
     others: dict[SiteId, RolloutPeer] = field(default_factory=dict)
 
     def running(self) -> list[Deployment]:
@@ -33,10 +33,10 @@ class Known:
         return [[OTHER], [ME]] if self.parts else [[OTHER]]
 
 
-def admin(stage: Stage | None, told: Trial | None, reason: str = "") -> AdminRollouts:
+def admin(stage: Stage | None, told: RolloutProgress | None, reason: str = "") -> AdminRollouts:
     known = Known(others={OTHER: RolloutPeer(OTHER, "paris", "alive", told)})
     if stage is not None:
-        known.parts["m"] = Part(ME, ID, "m:2", RolloutState(stage, reason=reason))
+        known.parts["m"] = SiteRollout(ME, ID, "m:2", RolloutState(stage, reason=reason))
     claims = SimpleNamespace(claims=SimpleNamespace(name="berlin"))
     site = SimpleNamespace(site_blobs=SimpleNamespace(rollouts=known), identity=claims)
     return AdminRollouts(cast("Site", site))
@@ -48,7 +48,7 @@ def row(of: AdminRollouts) -> dict[str, Any]:
 
 
 def test_each_wave_shows_what_its_sites_tell() -> None:
-    found = row(admin(Stage.WAITING, Trial(ID, Stage.TRYING, 64, 2, 16)))
+    found = row(admin(Stage.WAITING, RolloutProgress(ID, Stage.TRYING, 64, 2, 16)))
     assert found["waves"] == [
         [
             {
@@ -69,12 +69,14 @@ def test_each_wave_shows_what_its_sites_tell() -> None:
 
 def test_a_version_is_established_once_its_rollout_has_ended() -> None:
     assert row(admin(Stage.ENDED, None))["established"] == "2"
-    assert row(admin(None, Trial(ID, Stage.ENDED)))["established"] == "2"
-    assert row(admin(Stage.ENDED, Trial(ID, Stage.FAILED)))["established"] == "1"
+    assert row(admin(None, RolloutProgress(ID, Stage.ENDED)))["established"] == "2"
+    assert row(admin(Stage.ENDED, RolloutProgress(ID, Stage.FAILED)))["established"] == "1"
 
 
 def test_a_failure_is_told_with_its_gate_and_reason() -> None:
-    found = row(admin(Stage.STOPPED, Trial(ID, Stage.FAILED, gate=Gate.ERRORS), "at paris ..."))
+    found = row(
+        admin(Stage.STOPPED, RolloutProgress(ID, Stage.FAILED, gate=Gate.ERRORS), "at paris ...")
+    )
     assert found["is_stopped"]
     assert found["waves"][0][0]["gate"] == "errors"
     assert found["here"] == {

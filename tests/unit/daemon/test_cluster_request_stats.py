@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from agent.catalog.rollout_gates import BOUNDS_S, Counts
+from agent.catalog.rollout_gates import BOUNDS_S, RequestCounts
 from agent.daemon import cluster_request_stats
 from agent.daemon.cluster_request_stats import QUESTION, ClusterModelRequests, checked
 from agent.daemon.recent_model_requests import SAMPLES, RecentModelRequests
@@ -35,10 +35,10 @@ class Questions:
         return self.told[name]
 
 
-def counts(requests: int) -> Counts:
+def counts(requests: int) -> RequestCounts:
     times = [0] * (len(BOUNDS_S) + 1)
     times[10] = requests
-    return Counts(requests, 0, tuple(times))
+    return RequestCounts(requests, 0, tuple(times))
 
 
 def made(told: dict[str, Any], *names: str) -> tuple[ClusterModelRequests, Questions]:

@@ -13,7 +13,7 @@ from agent.config.settings import ListenPart
 from agent.daemon.admin_application_tokens import AdminApplications
 from agent.drivers.store import Store
 from agent.foundation.errors import StoreFault, UsageError
-from agent.serving.token_authentication import Access, mint
+from agent.serving.token_authentication import TokenAuthenticator, mint
 from agent.site.site import Site
 from agent.wire.catalog_documents import BODIES, Document, Scope, Stamp
 
@@ -43,7 +43,7 @@ async def test_a_token_works_at_once_and_after_a_restart_until_it_is_revoked(sto
     token = made.pop("token")
     assert (made["state"], made["is_in_force"], made["expires_at"]) == ("valid", True, None)
     for one in (admin, await admin_of(store)):
-        judge = Access(is_required=True, tokens=one.valid())
+        judge = TokenAuthenticator(is_required=True, tokens=one.valid())
         assert judge.authenticate([f"Bearer {token}"], 0.0).scopes == frozenset({"infer:m", "read"})
     gone = await admin.revoke("shop")
     assert gone["state"] == "revoked"
@@ -118,7 +118,7 @@ async def test_tokens_of_the_fleet_hold_as_the_catalog_says(store: Store) -> Non
     assert say(scope, 1000) == ["valid"]
     (row,) = admin.tokens()
     assert (row["name"], row["created_at"], row["revoked_at"]) == ("till", 1.0, None)
-    judge = Access(is_required=True, tokens=admin.valid())
+    judge = TokenAuthenticator(is_required=True, tokens=admin.valid())
     assert judge.authenticate([f"Bearer {token}"], 0.0).name == "till"
     assert say(replace(scope, expires_at_s=5), 2000) == ["ended"]
     assert say(replace(scope, jurisdictions=("FR",)), 3000) == ["elsewhere"]

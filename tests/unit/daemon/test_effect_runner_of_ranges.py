@@ -10,7 +10,7 @@ from typing import Any
 from sites_for_outside import JOB
 from test_effect_runner import Rig, rig  # noqa: F401 - a fixture
 
-from agent.drivers.training_processes import Trained
+from agent.drivers.training_processes import TrainingResult
 from agent.federation import events as job
 from agent.foundation.errors import StoreFault
 from agent.foundation.ids import Digest, SiteId
@@ -30,8 +30,8 @@ async def test_an_update_whose_file_is_gone_ends_the_attempt_all_the_same(
 ) -> None:
     """Every effect that promises an event gives exactly one, whatever goes wrong."""
 
-    async def train(*_: object) -> Trained:
-        return Trained(tmp_path / "released meanwhile", 5, ())
+    async def train(*_: object) -> TrainingResult:
+        return TrainingResult(tmp_path / "released meanwhile", 5, ())
 
     rig.trainers.train = train  # type: ignore[method-assign,assignment]
     base = await base_of(rig)
@@ -53,8 +53,8 @@ async def test_parts_of_an_update_that_could_not_be_stored_whole_go(
         bytes(CHUNK_BYTES) + b"\1" * CHUNK_BYTES + b"\2" * CHUNK_BYTES + b"\3" * CHUNK_BYTES
     )
 
-    async def train(*_: object) -> Trained:
-        return Trained(path, 5, ())
+    async def train(*_: object) -> TrainingResult:
+        return TrainingResult(path, 5, ())
 
     rig.trainers.train = train  # type: ignore[method-assign,assignment]
     base = await base_of(rig)

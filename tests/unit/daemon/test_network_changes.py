@@ -11,7 +11,7 @@ from agent.config.read import parse
 from agent.daemon import network_changes as links_module
 from agent.daemon.network_changes import NetworkChanges
 from agent.drivers.mdns import Mdns
-from agent.drivers.network_interfaces import Address, Choice, Interface, Watch
+from agent.drivers.network_interfaces import Address, Choice, Interface, InterfaceWatcher
 from agent.site.site import Site
 from agent.site.site_events_and_effects import NetworkChanged
 from agent.wire.membership_records import Endpoint
@@ -64,7 +64,7 @@ class Machine:
 
 def follow(machine: Machine, monkeypatch: pytest.MonkeyPatch, text: str = "") -> NetworkChanges:
     monkeypatch.setattr(links_module, "read_interfaces", lambda: machine.found)
-    monkeypatch.setattr(Watch, "start", lambda _: None)
+    monkeypatch.setattr(InterfaceWatcher, "start", lambda _: None)
     links = NetworkChanges(
         parse(text), cast("Site", machine), cast("Mdns", machine), machine.feed,
         lambda endpoint: machine.said.append(("moved", endpoint.host)), machine.spawn,

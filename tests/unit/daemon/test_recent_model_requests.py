@@ -1,13 +1,13 @@
 """Requests of models in the last minutes."""
 
-from agent.catalog.rollout_gates import BOUNDS_S, NO_COUNTS, Counts
+from agent.catalog.rollout_gates import BOUNDS_S, NO_COUNTS, RequestCounts
 from agent.daemon.recent_model_requests import MODELS_MAX, SAMPLE_S, SAMPLES, RecentModelRequests
 
 
-def answered(requests: int, errors: int = 0) -> Counts:
+def answered(requests: int, errors: int = 0) -> RequestCounts:
     times = [0] * (len(BOUNDS_S) + 1)
     times[3] = requests - errors
-    return Counts(requests, errors, tuple(times))
+    return RequestCounts(requests, errors, tuple(times))
 
 
 def test_requests_are_summed_until_they_are_too_old() -> None:

@@ -16,10 +16,10 @@ from agent.distribution.fetch_schedule import (
     ChunkFailed,
     Complete,
     Drop,
-    Failed,
     Fetch,
     FetchEffect,
     FetchEvent,
+    FetchFailed,
     RequestAvailability,
     RequestChunk,
     SourceAdded,
@@ -131,7 +131,7 @@ def test_only_liars_fail_at_once_with_the_reason() -> None:
     fetch = make(2)
     ((_, index),) = requests(fetch.step(SourceAdded("liar"), 0.0))
     failed = fetch.step(ChunkFailed("liar", index, "bad"), 0.1)[-1]
-    assert isinstance(failed, Failed)
+    assert isinstance(failed, FetchFailed)
     assert f"liar: sent a wrong chunk {index}" in failed.reason
 
 
@@ -145,7 +145,7 @@ def test_a_silent_source_is_asked_later_and_then_given_up() -> None:
         assert fetch.wake_at() > now
         now, effects = woken(fetch)
     failed = fetch.step(ChunkFailed("a", 0, "failed", "no answer"), now)[-1]
-    assert isinstance(failed, Failed)
+    assert isinstance(failed, FetchFailed)
     assert "no answer" in failed.reason
 
 
@@ -157,7 +157,7 @@ def test_a_source_that_does_not_tell_what_it_has_is_given_up_the_same() -> None:
         assert fetch.step(AvailabilityFailed("a", "no answer"), now) == []
         now, effects = woken(fetch)
         assert looks(effects) == ["a"]
-    assert isinstance(fetch.step(AvailabilityFailed("a", "no answer"), now)[-1], Failed)
+    assert isinstance(fetch.step(AvailabilityFailed("a", "no answer"), now)[-1], FetchFailed)
 
 
 def test_a_source_that_is_fetching_too_is_looked_at_again_and_asked_for_what_it_has() -> None:
@@ -227,12 +227,12 @@ def test_no_progress_ends_the_fetch() -> None:
     fetch = make(3)
     assert fetch.step(Woke(), 29.0) == []
     assert fetch.wake_at() == 30.0
-    assert isinstance(fetch.step(Woke(), 30.0)[0], Failed)
+    assert isinstance(fetch.step(Woke(), 30.0)[0], FetchFailed)
     fetch = make(3)
     first = requests(fetch.step(SourceAdded("a"), 0.0))
     fetch.step(ChunkArrived(*first[0]), 25.0)
-    assert not any(isinstance(e, Failed) for e in fetch.step(Woke(), 54.0))
-    assert isinstance(fetch.step(Woke(), 55.0)[0], Failed)
+    assert not any(isinstance(e, FetchFailed) for e in fetch.step(Woke(), 54.0))
+    assert isinstance(fetch.step(Woke(), 55.0)[0], FetchFailed)
 
 
 def test_the_number_of_sources_is_bounded() -> None:

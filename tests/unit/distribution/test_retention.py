@@ -17,7 +17,7 @@ from agent.distribution.retention import (
     Retention,
     RetentionEffect,
     StorageFull,
-    Withdraw,
+    WithdrawBlob,
 )
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
@@ -90,7 +90,7 @@ def test_under_pressure_the_longest_unwanted_is_left_if_two_others_hold_it() -> 
     look(machine, {A: WANTED, B: NAMED, C: WANTED}, 0.0)
     look(machine, {A: NAMED, B: NAMED, C: WANTED}, LOOK_S)
     blobs = {A: NAMED, B: NAMED, C: WANTED}
-    assert pressed(machine, blobs, 100.0) == [Withdraw(B)]
+    assert pressed(machine, blobs, 100.0) == [WithdrawBlob(B)]
     assert leaving(machine) == B
     assert machine.step(StorageFull(), 100.0) == []  # one at a time
     assert machine.step(HoldersAsked(B, frozenset((X, Y, Z))), 100.0) == []
@@ -100,29 +100,29 @@ def test_under_pressure_the_longest_unwanted_is_left_if_two_others_hold_it() -> 
     assert removed(machine.step(HolderAnswered(B, Z, is_held=True), 100.3)) == [B]
     assert leaving(machine) is None
     assert machine.step(Woke(), 100.4) == []  # no more than was asked for
-    assert pressed(machine, {A: NAMED, C: WANTED}, 101.0) == [Withdraw(A)]
+    assert pressed(machine, {A: NAMED, C: WANTED}, 101.0) == [WithdrawBlob(A)]
 
 
 def test_a_blob_that_too_few_others_hold_stays_and_the_next_one_is_tried() -> None:
     machine = Retention(now=0.0)
     blobs = {A: NAMED, B: NAMED}
     look(machine, blobs, 0.0)
-    assert pressed(machine, blobs, 1.0) == [Withdraw(A)]
+    assert pressed(machine, blobs, 1.0) == [WithdrawBlob(A)]
     machine.step(HoldersAsked(A, frozenset((X, Y))), 1.0)
     machine.step(HolderAnswered(A, X, is_held=True), 1.1)
     machine.step(HolderAnswered(B, Y, is_held=True), 1.2)  # of another blob
     machine.step(HolderAnswered(A, Z, is_held=True), 1.2)  # was not asked
     assert machine.step(HolderAnswered(A, Y, is_held=False), 1.3) == [KeepBlob(A)]
-    assert look(machine, blobs, 1.3) == [Withdraw(B)]
+    assert look(machine, blobs, 1.3) == [WithdrawBlob(B)]
     assert machine.step(HoldersAsked(B, frozenset()), 1.4) == [KeepBlob(B)]
     assert look(machine, blobs, 1.5) == []
     assert pressed(machine, blobs, 2.0) == []
-    assert pressed(machine, blobs, 2.0 + REST_S) == [Withdraw(A)]
+    assert pressed(machine, blobs, 2.0 + REST_S) == [WithdrawBlob(A)]
 
 
 def test_the_one_being_left_is_not_removed_by_a_look() -> None:
     machine = Retention(unnamed_s=1.0, now=0.0)
     look(machine, {A: NAMED}, 0.0)
-    assert pressed(machine, {A: NAMED}, 1.0) == [Withdraw(A)]
+    assert pressed(machine, {A: NAMED}, 1.0) == [WithdrawBlob(A)]
     look(machine, {A: UNNAMED}, 100.0)
     assert look(machine, {A: UNNAMED}, 200.0) == []

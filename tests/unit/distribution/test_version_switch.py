@@ -12,11 +12,11 @@ from agent.distribution.version_switch import (
     STARTS_MAX,
     BackOrdered,
     KeepOnly,
-    Link,
     Observed,
     Restart,
+    SetSymlink,
     Started,
-    Store,
+    StoreJournal,
     SwitchEvent,
     Unpacked,
     VersionSwitch,
@@ -63,9 +63,9 @@ class Machine:
                 return False
             left -= 1
             match effect:
-                case Store(journal):
+                case StoreJournal(journal):
                     self.journal = journal
-                case Link(name, version):
+                case SetSymlink(name, version):
                     self.links[name] = version
                 case Restart():
                     self.runs = self.links["current"]
@@ -101,15 +101,15 @@ def test_a_site_that_does_not_get_well_or_restarts_the_machine_gets_its_former_v
     switch.step(NEW, 10.0)
     assert switch.wake_at() == 10.0 + HEALTHY_S_MAX
     assert switch.step(Observed("lonely", CRASHES_MAX - 1, 0), 10.0 + HEALTHY_S_MAX - 1) == []
-    assert Link("current", "1") in switch.step(Observed("lonely", 0, 0), 10.0 + HEALTHY_S_MAX)
+    assert SetSymlink("current", "1") in switch.step(Observed("lonely", 0, 0), 10.0 + HEALTHY_S_MAX)
     assert switch.journal.reason == "the site was not healthy after 300 s: lonely"
 
     journal = Journal(NEW.attempt, Phase.TRYING, "2", "1", starts=STARTS_MAX - 1)
-    assert VersionSwitch(journal).step(Started(), 0.0)[-1] == Store(
+    assert VersionSwitch(journal).step(Started(), 0.0)[-1] == StoreJournal(
         Journal(NEW.attempt, Phase.TRYING, "2", "1", starts=STARTS_MAX)
     )
     switch = VersionSwitch(Journal(NEW.attempt, Phase.TRYING, "2", "1", starts=STARTS_MAX))
-    assert Link("current", "1") in switch.step(Started(), 0.0)
+    assert SetSymlink("current", "1") in switch.step(Started(), 0.0)
 
 
 def test_the_agent_may_give_a_version_up_while_it_observes_it() -> None:
@@ -136,7 +136,7 @@ def test_a_version_that_keeps_crashing_after_it_was_healthy_is_taken_back() -> N
     for crashes in range(1, CRASHES_MAX):  # together for longer than one observation
         assert switch.step(Observed("", crashes, 5000), 50.0 * crashes) == []
         assert switch.step(Observed("", crashes, 5000), 50.0 * crashes + 49) == []
-    assert Link("current", "1") in switch.step(Observed("", CRASHES_MAX, 5000), 150.0)
+    assert SetSymlink("current", "1") in switch.step(Observed("", CRASHES_MAX, 5000), 150.0)
     assert switch.journal.reason == "it crashed 3 times after it had been healthy"
     assert not switch.is_observing
 

@@ -8,8 +8,8 @@ from agent.drivers.mdns_packet_filter import (
     SENDERS_MAX,
     TOTAL_BURST,
     TOTAL_RATE,
-    Gate,
     Gated,
+    PacketFilter,
 )
 
 RESPONSE = b"\0\0\x84\0" + bytes(8)
@@ -18,7 +18,7 @@ OURS = RESPONSE + b"\x06_atoll\x04_udp\x05local\0"
 
 
 def test_what_is_not_about_us_is_not_read() -> None:
-    gate = Gate()
+    gate = PacketFilter()
     assert not gate.admits(RESPONSE + b"\x08_airplay", "a", 0)
     assert not gate.admits(QUERY + b"\x08_airplay", "a", 0)
     assert not gate.admits(b"atoll", "a", 0), "shorter than a header"
@@ -30,7 +30,7 @@ def test_what_is_not_about_us_is_not_read() -> None:
 
 
 def test_one_sender_cannot_use_up_what_the_others_may_send() -> None:
-    gate = Gate()
+    gate = PacketFilter()
     flood = sum(gate.admits(OURS, "flooder", 0.0) for _ in range(10_000))
     assert flood == SENDER_BURST
     assert gate.admits(OURS, "honest", 0.0)
@@ -40,7 +40,7 @@ def test_one_sender_cannot_use_up_what_the_others_may_send() -> None:
 
 
 def test_many_senders_together_are_bounded_too_in_time_and_memory() -> None:
-    gate = Gate()
+    gate = PacketFilter()
     passed = sum(gate.admits(OURS, f"10.0.{n % 250}.{n // 250}", 0.0) for n in range(20_000))
     assert passed == TOTAL_BURST
     assert len(gate._senders) <= SENDERS_MAX
@@ -64,7 +64,7 @@ async def test_the_library_gets_what_passes_and_the_senders_address_without_a_pr
         def connection_lost(self, exc: Exception | None) -> None:
             self.is_lost = exc is None
 
-    inner, gate = Inner(), Gate()
+    inner, gate = Inner(), PacketFilter()
     gated = Gated(inner, gate)
     gated.datagram_received(OURS, ("::ffff:10.0.0.9", 5353, 0, 0))
     gated.datagram_received(b"noise", ("10.0.0.8", 5353))

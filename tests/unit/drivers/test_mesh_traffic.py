@@ -6,7 +6,7 @@ import threading
 import time
 
 from agent.drivers import mesh_traffic
-from agent.drivers.mesh_traffic import NOTHING, MeshTraffic, Traffic
+from agent.drivers.mesh_traffic import NOTHING, MeshTraffic, TrafficBytes
 
 BODY = b"x" * 200_000
 
@@ -29,7 +29,7 @@ def exchange(here, there):
 def test_open_and_ended_connections_count_with_their_headers():
     client, accepted = exchange("127.0.7.1", "127.0.7.2")
     port = accepted.getsockname()[1]
-    traffic = MeshTraffic(frozenset({port}), lambda: Traffic(5, 7))
+    traffic = MeshTraffic(frozenset({port}), lambda: TrafficBytes(5, 7))
     # Both ends are on this machine, so each byte is sent and received.
     while_open = traffic.read()
     assert len(BODY) < while_open.sent < 1.1 * len(BODY)
@@ -61,8 +61,8 @@ def test_connections_that_nobody_asked_about_while_they_were_open_count_when_the
 def test_other_ports_and_this_machine_itself_do_not_count():
     client, accepted = exchange("127.0.7.1", "127.0.7.1")
     other, other_end = exchange("127.0.7.1", "127.0.7.2")
-    traffic = MeshTraffic(frozenset({accepted.getsockname()[1]}), lambda: Traffic(5, 7))
-    assert traffic.read() == Traffic(5, 7)
+    traffic = MeshTraffic(frozenset({accepted.getsockname()[1]}), lambda: TrafficBytes(5, 7))
+    assert traffic.read() == TrafficBytes(5, 7)
     for end in (client, accepted, other, other_end):
         end.close()
     asyncio.run(traffic.close())

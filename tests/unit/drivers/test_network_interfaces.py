@@ -11,7 +11,7 @@ from agent.drivers.network_interfaces import (
     SPACING_S,
     Address,
     Interface,
-    Watch,
+    InterfaceWatcher,
     _ipv6_flags,
     choose_interfaces,
     read_interfaces,
@@ -107,7 +107,7 @@ class Kernel:
 async def test_many_messages_of_the_kernel_are_one_call_and_no_two_calls_follow_closely() -> None:
     told: asyncio.Queue[float] = asyncio.Queue()
     loop = asyncio.get_running_loop()
-    watch, kernel = Watch(lambda: told.put_nowait(loop.time())), Kernel()
+    watch, kernel = InterfaceWatcher(lambda: told.put_nowait(loop.time())), Kernel()
     watch._socket = kernel.ours
     loop.add_reader(kernel.ours.fileno(), watch._readable)
     try:
@@ -128,13 +128,13 @@ async def test_many_messages_of_the_kernel_are_one_call_and_no_two_calls_follow_
 async def test_the_kernel_is_asked_to_tell_and_without_it_one_looks_now_and_then(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    watch = Watch(lambda: None)
+    watch = InterfaceWatcher(lambda: None)
     watch.start()
     assert not watch.is_polling
     watch.close()
     monkeypatch.delattr(socket, "AF_NETLINK")
     looks: list[int] = []
-    poller = Watch(lambda: looks.append(1))
+    poller = InterfaceWatcher(lambda: looks.append(1))
     poller.start()
     assert poller.is_polling
     assert looks == [], "what is there at the start is known"

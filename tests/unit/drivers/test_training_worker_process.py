@@ -12,9 +12,9 @@ from agent.training.trainer_messages import (
     FROM_TRAINER,
     TO_TRAINER,
     AttemptFailed,
-    Initialise,
+    InitialiseRequest,
     TrainerReady,
-    Underway,
+    TrainProgress,
     Written,
 )
 
@@ -55,7 +55,7 @@ async def started(folder: Path, *answers: str, ready: bytes = READY) -> WorkerPr
 
 
 async def ask(worker: WorkerProcess) -> Written:
-    return await worker.ask(Initialise("file"), expect=Written, timeout_s=20.0)
+    return await worker.ask(InitialiseRequest("file"), expect=Written, timeout_s=20.0)
 
 
 async def test_an_answer_is_returned_and_the_child_stays(tmp_path: Path) -> None:
@@ -115,7 +115,7 @@ async def test_the_environment_and_descriptors_of_this_process_do_not_reach_the_
 async def test_a_child_that_says_how_far_it_is_may_take_longer_than_it_may_be_silent(
     tmp_path: Path,
 ) -> None:
-    said = [Underway(part / 8, 600) for part in range(8)]
+    said = [TrainProgress(part / 8, 600) for part in range(8)]
     advance = "; ".join(
         f"time.sleep(0.5); channel.send({FROM_TRAINER.pack(one)!r})" for one in said
     )
@@ -124,14 +124,14 @@ async def test_a_child_that_says_how_far_it_is_may_take_longer_than_it_may_be_si
         f"import time; {advance}; channel.send({WRITTEN!r})",
         "import time; time.sleep(60)",
     )
-    heard: list[Underway] = []
+    heard: list[TrainProgress] = []
     reply = await worker.ask(
-        Initialise("file"), expect=Written, timeout_s=3.0, advanced=heard.append
+        InitialiseRequest("file"), expect=Written, timeout_s=3.0, advanced=heard.append
     )
     assert reply == Written(0.5)
     assert heard == said
     with pytest.raises(AttemptFailed, match="no answer within 1 s"):
-        await worker.ask(Initialise("file"), expect=Written, timeout_s=1.0)
+        await worker.ask(InitialiseRequest("file"), expect=Written, timeout_s=1.0)
 
 
 async def test_a_child_that_hangs_is_ended_long_before_its_time_is_over(

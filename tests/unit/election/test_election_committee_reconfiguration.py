@@ -2,7 +2,7 @@
 
 from agent.election.committee_reconfiguration import (
     CommitteeRoster,
-    Known,
+    KnownCommittee,
     Voters,
     is_behind,
     newer_in,
@@ -27,14 +27,14 @@ def roster_of(value: bytes) -> CommitteeRoster | None:
     return {b"joint": JOINT, b"in place": IN_PLACE}.get(value)
 
 
-def reader(known: Known) -> Reader:
+def reader(known: KnownCommittee) -> Reader:
     return Reader(
         job=JOB, committee=(A, B, C), me=A, boot_epoch=1, rng=Rng(1), now=0.0, known=known,
         roster_of=roster_of,
     )  # fmt: skip
 
 
-def proposer(known: Known) -> Proposer:
+def proposer(known: KnownCommittee) -> Proposer:
     return Proposer(
         job=JOB, committee=(A, B, C), me=A, boot_epoch=1, rng=Rng(1), now=0.0, known=known,
         roster_of=roster_of, change=lambda value: (value or b"") + b"!",
@@ -52,10 +52,14 @@ def test_a_member_is_replaced_in_two_changes() -> None:
 
 def test_both_sets_count_from_the_first_change_until_the_second_is_known_to_be_committed() -> None:
     both = {(A, B, C), (A, B, D)}
-    assert Known(AT_REST).parts == ((A, B, C),)
-    assert set(Known(JOINT).parts) == set(Known(JOINT, is_committed=False).parts) == both
-    assert set(Known(IN_PLACE, is_committed=False).parts) == both
-    assert Known(IN_PLACE).parts == ((A, B, D),)
+    assert KnownCommittee(AT_REST).parts == ((A, B, C),)
+    assert (
+        set(KnownCommittee(JOINT).parts)
+        == set(KnownCommittee(JOINT, is_committed=False).parts)
+        == both
+    )
+    assert set(KnownCommittee(IN_PLACE, is_committed=False).parts) == both
+    assert KnownCommittee(IN_PLACE).parts == ((A, B, D),)
 
 
 def test_a_majority_of_each_set_is_needed() -> None:
@@ -70,16 +74,16 @@ def test_a_majority_of_each_set_is_needed() -> None:
 
 def test_newer_holders_are_followed_and_older_ones_are_not() -> None:
     assert newer_in(b"joint", pinned((A, B, C)), roster_of) == JOINT
-    assert newer_in(b"joint", Known(IN_PLACE), roster_of) is None
+    assert newer_in(b"joint", KnownCommittee(IN_PLACE), roster_of) is None
     assert newer_in(b"plain", pinned((A, B, C)), roster_of) is None
     assert newer_in(None, pinned((A, B, C)), roster_of) is None
 
 
 def test_holders_who_stand_alone_hold_at_least_what_put_them_in_place() -> None:
-    assert is_behind(None, Known(IN_PLACE), roster_of)
-    assert is_behind(b"joint", Known(IN_PLACE), roster_of)
-    assert not is_behind(b"in place", Known(IN_PLACE), roster_of)
-    assert not is_behind(None, Known(JOINT), roster_of)
+    assert is_behind(None, KnownCommittee(IN_PLACE), roster_of)
+    assert is_behind(b"joint", KnownCommittee(IN_PLACE), roster_of)
+    assert not is_behind(b"in place", KnownCommittee(IN_PLACE), roster_of)
+    assert not is_behind(None, KnownCommittee(JOINT), roster_of)
     assert not is_behind(None, pinned((A, B, C)), roster_of)
 
 
@@ -95,7 +99,7 @@ def test_a_reader_asks_the_sites_that_an_answer_names() -> None:
 
 
 def test_a_reader_is_not_told_nothing_by_holders_that_were_never_given_the_register() -> None:
-    machine = reader(Known(IN_PLACE))
+    machine = reader(KnownCommittee(IN_PLACE))
     machine.start()
     machine.step(Replied(B, ReadReply(None, None)), 0.1)
     (outcome,) = machine.step(Replied(D, ReadReply(None, None)), 0.1)

@@ -6,8 +6,8 @@ from agent.election.acceptor import Acceptor, AcceptorState
 from agent.election.proposer import (
     TRIES_MAX,
     Ask,
+    ChangeDeclined,
     Decided,
-    Declined,
     NoQuorum,
     OutcomeUnknown,
     Proposer,
@@ -273,13 +273,13 @@ def test_a_retry_is_never_said_to_have_failed() -> None:
 def test_a_refusal_of_a_committed_value_is_immediate_and_writes_nothing() -> None:
     machine = proposer(refuse, after=3)
     acceptors = committee_with(*[accepted(3, b"v")] * 3)
-    assert round_trip(machine, machine.start(), acceptors) == [Declined(Refusal("no", b"v"))]
+    assert round_trip(machine, machine.start(), acceptors) == [ChangeDeclined(Refusal("no", b"v"))]
     assert all(acceptor.state.accepted == Ballot(3, OTHER) for acceptor in acceptors.values())
 
 
 def test_a_refusal_of_an_empty_register_is_immediate() -> None:
     machine, acceptors = proposer(refuse), committee_with(None, None, None)
-    assert round_trip(machine, machine.start(), acceptors) == [Declined(Refusal("no", None))]
+    assert round_trip(machine, machine.start(), acceptors) == [ChangeDeclined(Refusal("no", None))]
 
 
 def test_a_refused_value_that_may_be_uncommitted_is_written_back_first() -> None:
@@ -289,7 +289,7 @@ def test_a_refused_value_that_may_be_uncommitted_is_written_back_first() -> None
     assert {e.call.value for e in accepts if isinstance(e, Ask) and isinstance(e.call, Accept)} == {
         b"new"
     }
-    assert round_trip(machine, accepts, acceptors) == [Declined(Refusal("no", b"new"))]
+    assert round_trip(machine, accepts, acceptors) == [ChangeDeclined(Refusal("no", b"new"))]
 
 
 def test_a_write_back_without_answer_changed_nothing_of_ours() -> None:
@@ -306,7 +306,7 @@ def test_a_retry_supersedes_what_it_left_behind_before_it_reports_a_refusal() ->
     reachable = {A: acceptors[A], B: acceptors[B]}
     accepts = round_trip(machine, machine.start(), reachable)
     assert asked(accepts), "a bare refusal would leave v+ to be revived through C"
-    assert round_trip(machine, accepts, reachable) == [Declined(Refusal("no", b"v"))]
+    assert round_trip(machine, accepts, reachable) == [ChangeDeclined(Refusal("no", b"v"))]
     newest = max(acceptors.values(), key=lambda acceptor: acceptor.state.promised)
     assert newest.state.value == b"v"
 
@@ -322,7 +322,7 @@ def test_an_own_earlier_try_is_superseded_before_a_refusal_is_reported() -> None
     prepares = machine.step(Woke(), machine.wake_at())
     write_back = round_trip(machine, prepares, reachable)
     assert asked(write_back)
-    assert round_trip(machine, write_back, reachable) == [Declined(Refusal("no", b"v"))]
+    assert round_trip(machine, write_back, reachable) == [ChangeDeclined(Refusal("no", b"v"))]
 
 
 def test_an_absence_cannot_supersede_an_own_earlier_try() -> None:
@@ -346,7 +346,7 @@ def test_a_value_over_the_bound_is_declined_before_it_is_sent() -> None:
     machine = proposer(lambda _: bytes(REGISTER_VALUE_BYTES_MAX + 1), after=3)
     acceptors = committee_with(*[accepted(3, b"v")] * 3)
     outcome = round_trip(machine, machine.start(), acceptors)
-    assert isinstance(outcome[0], Declined)
+    assert isinstance(outcome[0], ChangeDeclined)
     assert "4096" in outcome[0].refusal.reason
 
 

@@ -24,13 +24,13 @@ from agent.federation.aggregator import (
     FAILURES_MAX,
     RESIGNED_S,
     STUCK_S,
-    Aggregation,
+    Aggregator,
     not_published,
 )
 from agent.federation.blob_pins import BlobPins
 from agent.federation.evaluation import Evaluator
 from agent.federation.events import Aggregate, Export, FetchBlob, Initialise
-from agent.federation.history import History
+from agent.federation.history import RoundHistory
 from agent.federation.job_register import Register
 from agent.federation.job_register_transitions import Contribution, Contributions, JobValue
 from agent.federation.round_deadline import SLACK_S
@@ -72,10 +72,10 @@ class Bench:
         self.replies: dict[SiteId, NoticeReply] = {}
         """Answers of these sites when they are asked for their progress."""
         blob_pins = BlobPins(self.job, ME, self.outbox, self.around, lambda: self.value)
-        self.history = History(
+        self.history = RoundHistory(
             self.job, self.outbox, self.around, lambda: (ANNA,), self.recorded.append
         )
-        self.aggregation = Aggregation(
+        self.aggregation = Aggregator(
             self.job, ME, self.outbox, self.around, self.register, blob_pins,
             lambda v, _: self.adopted.append(v), self.history, self.value,
             self._range_worker(), Evaluator(self.job, self.outbox, self.around, lambda: (ANNA,)),

@@ -9,7 +9,7 @@ from agent.federation.history import (
     ROW_KEYS,
     TRIES_CANCELLED_MAX,
     CommittedRound,
-    History,
+    RoundHistory,
     RoundSummary,
 )
 from agent.federation.job_register_transitions import Contribution, Contributions
@@ -29,7 +29,7 @@ class Bench:
     def __init__(self, *known: tuple[Digest, bytes, Contributions], **terms: Any) -> None:
         self.outbox, self.around = new_outbox(), Around(ANNA)
         self.settled: list[int] = []
-        self.history = History(
+        self.history = RoundHistory(
             job(**terms),
             self.outbox,
             self.around,

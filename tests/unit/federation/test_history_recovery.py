@@ -19,7 +19,7 @@ from federated_site import (
 
 from agent.election.committee_reconfiguration import CommitteeRoster
 from agent.federation.events import FetchBlob
-from agent.federation.history import CommittedRound, History
+from agent.federation.history import CommittedRound, RoundHistory
 from agent.federation.job_register import Register
 from agent.federation.job_register_transitions import Contribution
 from agent.federation.update_weighting import late_by
@@ -34,7 +34,7 @@ def test_a_round_that_was_lost_is_not_taken_for_the_one_made_anew() -> None:
     lost, _, content = contributions(1, None, of_bert)
     anew, _, _ = contributions(1, None, of_anna, of_bert)
     out, around = new_outbox(), Around(ANNA)
-    history = History(job(), out, around, lambda: (ANNA,), lambda _: None)
+    history = RoundHistory(job(), out, around, lambda: (ANNA,), lambda _: None)
     history.restore(CommittedRound(lost, content))
     history.follow(value(round=1, contributions=lost))
     history.follow(value(round=1, epoch=2**20, recoveries=1, contributions=anew))

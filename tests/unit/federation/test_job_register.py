@@ -20,7 +20,13 @@ from agent.election.committee_reconfiguration import CommitteeRoster
 from agent.election.proposer import Refusal
 from agent.federation.effect_queue import Outbox
 from agent.federation.events import JobEffect, Persist
-from agent.federation.job_register import CONVERSATIONS_MAX, Committed, Outcome, Register, Unknown
+from agent.federation.job_register import (
+    CONVERSATIONS_MAX,
+    Committed,
+    NoMajority,
+    Outcome,
+    Register,
+)
 from agent.federation.job_register_transitions import JobValue, claim, encode_value, initialise
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
@@ -76,7 +82,7 @@ def test_rows_that_never_became_durable_end_in_an_unknown_outcome() -> None:
             break
         now = bench.register.wake_at()
         bench.register.woke(now)
-    assert isinstance(bench.outcomes[0], Unknown)
+    assert isinstance(bench.outcomes[0], NoMajority)
     assert bench.register.wake_at() == NEVER
 
 
@@ -108,7 +114,7 @@ def test_a_value_of_another_version_is_unknown_not_an_error() -> None:
     strange = ReadReply(Ballot(1, b"x" * 48), b"\x01")
     for ask in asked(bench.save(), Read):
         bench.outbox.replied(ask.call, strange, 0.1)
-    assert isinstance(bench.outcomes[0], Unknown)
+    assert isinstance(bench.outcomes[0], NoMajority)
 
 
 def test_more_conversations_than_any_job_needs_are_refused() -> None:
@@ -116,7 +122,7 @@ def test_more_conversations_than_any_job_needs_are_refused() -> None:
     for _ in range(CONVERSATIONS_MAX + 1):
         bench.register.read(0.0, bench.then)
     assert len(bench.outcomes) == 1
-    assert isinstance(bench.outcomes[0], Unknown)
+    assert isinstance(bench.outcomes[0], NoMajority)
 
 
 def test_a_hushed_register_starts_nothing_and_still_votes() -> None:
@@ -148,7 +154,7 @@ def test_a_site_that_finds_itself_doubled_stops_voting_and_proposing_at_once() -
     assert bench.register.called(ANNA, Read(job().id)) == Declined("duplicate identity")
     bench.save()
     bench.register.change(claim(job(), ME, 0, OPERATION), 0.0, bench.then)
-    assert bench.outcomes == [Unknown("duplicate identity")]
+    assert bench.outcomes == [NoMajority("duplicate identity")]
     assert bench.outbox.take() == []
 
 

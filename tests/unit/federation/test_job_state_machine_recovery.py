@@ -36,7 +36,7 @@ from agent.federation.events import (
     Replied,
     Trained,
 )
-from agent.federation.history import History
+from agent.federation.history import RoundHistory
 from agent.federation.inclusion_audit import verify, verify_region
 from agent.federation.job_register_transitions import Above, Contribution, encode_value
 from agent.federation.region import regional
@@ -52,7 +52,7 @@ from agent.wire.mesh_calls import CALLS, Ballot, Buried, Keep, Notice, Read, Rea
 
 
 # --- recovery ------------------------------------------------------------------------------------
-def recovered_history() -> tuple[History, Contribution]:
+def recovered_history() -> tuple[RoundHistory, Contribution]:
     """This site has read round 1; it was lost, and made anew with ANNA's update in it."""
     of_anna, of_bert = Contribution(ANNA, digest("a1"), 5), Contribution(BERT, digest("b1"), 5)
     lost, data, _ = contributions(1, None, of_bert)
@@ -60,7 +60,7 @@ def recovered_history() -> tuple[History, Contribution]:
     second, third, _ = contributions(2, anew)
     bytes_of = {lost: data, anew: more, second: third}
     out, around = new_outbox(), Around(ANNA)
-    history = History(job(), out, around, lambda: (ANNA,), lambda _: None)
+    history = RoundHistory(job(), out, around, lambda: (ANNA,), lambda _: None)
 
     def serve() -> None:
         while effects := out.take():

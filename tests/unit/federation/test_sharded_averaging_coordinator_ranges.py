@@ -32,7 +32,6 @@ from agent.federation.update_weighting import CountedUpdate
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.wire.mesh_calls import (
-    Cut,
     Declined,
     Offer,
     RangeNotSummed,
@@ -40,6 +39,7 @@ from agent.wire.mesh_calls import (
     Reply,
     Summand,
     SumRange,
+    UpdateParts,
 )
 from agent.wire.messagepack_codec import pack
 
@@ -52,7 +52,7 @@ def parts_of(name: str, count: int = PARTS) -> tuple[Digest, ...]:
 
 def offer(name: str, count: int = PARTS) -> Offer:
     parts = parts_of(name, count)
-    return Offer(JOB, 1, 1, digest("p0"), blob_digest(pack(Cut(parts))), 5, (), parts=parts)
+    return Offer(JOB, 1, 1, digest("p0"), blob_digest(pack(UpdateParts(parts))), 5, (), parts=parts)
 
 
 def wanted(part: int = 0, *names: str, **changes: object) -> SumRange:
@@ -269,7 +269,9 @@ def test_each_range_is_made_by_another_site_and_all_come_here() -> None:
     assert bench.begin() == {0: first, 1: second}, "the third is this site's own"
     for message in bench.messages():
         assert {one.site for one in message.summands} == {ANNA, BERT, ME}
-        updates = [blob_digest(pack(Cut(parts_of(name)))) for name in ("anna", "bert", "me")]
+        updates = [
+            blob_digest(pack(UpdateParts(parts_of(name)))) for name in ("anna", "bert", "me")
+        ]
         sites = dict(zip(updates, (ANNA, BERT, ME), strict=True))
         assert [one.site for one in message.summands] == [sites[one] for one in sorted(updates)]
     bench.answer(0, RangeSummed(digest("r0")))

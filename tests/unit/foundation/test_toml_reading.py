@@ -8,10 +8,10 @@ import pytest
 
 from agent.foundation.errors import ConfigError
 from agent.foundation.toml_reading import (
-    AtMost,
     Between,
     Each,
     Keys,
+    LengthLimit,
     Matches,
     Problem,
     keys_of,
@@ -24,18 +24,18 @@ WORD = Matches(re.compile("[a-z]+"), "it must be lower-case letters")
 @dataclass(frozen=True, slots=True)
 class Inner:
     count: Annotated[int, Between(1, 9)]
-    words: Annotated[tuple[str, ...], AtMost(2), Each(WORD)] = ()
+    words: Annotated[tuple[str, ...], LengthLimit(2), Each(WORD)] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class Outer:
-    title: Annotated[str, AtMost(20)] = ""
+    title: Annotated[str, LengthLimit(20)] = ""
     ratio: float = 0.5
     where: Path | None = None
     kind: Literal["a", "b"] = "a"
     word: Annotated[str, WORD] | None = None
     inner: Inner | None = None
-    named: Annotated[Mapping[str, Inner], AtMost(2), Keys(WORD)] = field(default_factory=dict)
+    named: Annotated[Mapping[str, Inner], LengthLimit(2), Keys(WORD)] = field(default_factory=dict)
 
 
 def read(text: str) -> Outer:

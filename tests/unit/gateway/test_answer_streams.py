@@ -15,7 +15,7 @@ from agent.gateway.answer_streams import FRAMES, Encoding, events, send_answers
 from agent.gateway.forwarded_answer_framing import Frame, read_frame
 from agent.gateway.http_listeners import open_listener
 from agent.gateway.inference_dataclasses import InferenceResponse
-from agent.gateway.request_outcomes import Outcome
+from agent.gateway.request_outcomes import RequestOutcome
 from agent.gateway.shutdown import Shutdown
 from agent.serving.datatypes import DATATYPES
 from agent.serving.model_signature import PYTHON, Signature, TensorSpec
@@ -42,7 +42,7 @@ def answer(text: str | None, *, is_last: bool = False) -> InferenceResponse:
 async def asked(
     answers: Answers,
     encoding: Encoding,
-    outcome: Outcome,
+    outcome: RequestOutcome,
     within_s: float = 5.0,
     shutdown: Shutdown | None = None,
     text_s: float = 0.0,
@@ -71,7 +71,7 @@ async def asked(
 
 
 async def test_each_answer_is_an_event_as_soon_as_it_is_there() -> None:
-    may_go_on, outcome = asyncio.Event(), Outcome()
+    may_go_on, outcome = asyncio.Event(), RequestOutcome()
 
     async def speak() -> AsyncGenerator[InferenceResponse, None]:
         yield answer("Grüße,\n")
@@ -94,7 +94,7 @@ async def test_each_answer_is_an_event_as_soon_as_it_is_there() -> None:
 async def test_a_failure_after_the_first_answer_is_an_event_and_recorded(
     error: Exception, status: int, told: str
 ) -> None:
-    outcome = Outcome()
+    outcome = RequestOutcome()
 
     async def fail() -> AsyncGenerator[InferenceResponse, None]:
         yield answer("a")
@@ -111,7 +111,7 @@ async def test_a_failure_after_the_first_answer_is_an_event_and_recorded(
 
 
 async def test_a_model_that_takes_too_long_for_its_next_answer_ends_with_an_error() -> None:
-    is_closed, outcome = asyncio.Event(), Outcome()
+    is_closed, outcome = asyncio.Event(), RequestOutcome()
 
     async def hang() -> AsyncGenerator[InferenceResponse, None]:
         try:
@@ -128,7 +128,7 @@ async def test_a_model_that_takes_too_long_for_its_next_answer_ends_with_an_erro
 
 @pytest.mark.parametrize(("text_s", "status"), [(5.0, 200), (0.25, 504)])
 async def test_a_text_may_take_as_long_as_its_pieces_come(text_s: float, status: int) -> None:
-    outcome = Outcome()
+    outcome = RequestOutcome()
 
     async def speak() -> AsyncGenerator[InferenceResponse, None]:
         for _ in range(8):
@@ -143,7 +143,7 @@ async def test_a_text_may_take_as_long_as_its_pieces_come(text_s: float, status:
 
 async def test_a_site_that_stops_says_so_in_the_stream(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("agent.gateway.shutdown.LATE_S", 0.0)
-    shutdown, outcome = Shutdown(), Outcome()
+    shutdown, outcome = Shutdown(), RequestOutcome()
 
     async def hang() -> AsyncGenerator[InferenceResponse, None]:
         yield answer("a")

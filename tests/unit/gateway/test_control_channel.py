@@ -16,7 +16,7 @@ from agent.foundation.ids import SiteId
 from agent.gateway import control_channel as control_module
 from agent.gateway.control_channel import ControlChannel
 from agent.gateway.metrics import VersionCounts
-from agent.gateway.shared_state import Limits, SiteState
+from agent.gateway.shared_state import GatewayLimits, SiteState
 from agent.wire.gateway_control_messages import (
     FROM_GATEWAY,
     TO_GATEWAY,
@@ -44,7 +44,7 @@ class Rig:
         ours, theirs = pair()
         self.other = Channel(ours)
         channel = Channel(theirs)
-        self.control = ControlChannel(channel, SiteState(Limits()), journal)
+        self.control = ControlChannel(channel, SiteState(GatewayLimits()), journal)
         self.serving = asyncio.create_task(self.control.serve())
 
     async def asked(self) -> Any:

@@ -19,7 +19,7 @@ from agent.gateway.forwarding import Forwarding
 from agent.gateway.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.peer_calls import MemberAnswer
 from agent.gateway.request_outcomes import RequestRecorder
-from agent.gateway.shared_state import Limits, SiteState
+from agent.gateway.shared_state import GatewayLimits, SiteState
 from agent.routing.site_selection import SiteLatency
 from agent.serving.error_responses import DeadlineExceeded, RequestLost
 
@@ -34,7 +34,7 @@ class World:
     """``s1`` and ``s2`` answer as ``acts`` says; everybody else by one answer."""
 
     def __init__(self) -> None:
-        self.state = SiteState(Limits())
+        self.state = SiteState(GatewayLimits())
         self.state.site_latency = SiteLatency(Random(1))
         self.state.replace_view(VIEW)
         self.audited: list[str] = []

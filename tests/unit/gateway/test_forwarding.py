@@ -18,7 +18,7 @@ from agent.gateway.dead_peer_cancellation import PeerGone, PeerMoved
 from agent.gateway.forwarding import Forwarding
 from agent.gateway.inference_dataclasses import InferenceResponse
 from agent.gateway.peer_calls import MemberAnswer, NoFreeConnection
-from agent.gateway.shared_state import Limits, SiteState
+from agent.gateway.shared_state import GatewayLimits, SiteState
 from agent.routing.site_eligibility import Eligibility, RoutingRequest, evaluate_local
 from agent.routing.site_selection import LATE_IN_A_ROW, SiteLatency
 from agent.routing.text_length import TextLength
@@ -52,7 +52,7 @@ class World:
     """Sends requests to sites that behave as ``acts`` says."""
 
     def __init__(self) -> None:
-        self.state = SiteState(Limits())
+        self.state = SiteState(GatewayLimits())
         self.state.site_latency = SiteLatency(Random(1))
         self.state.replace_view(VIEW)
         self.members = Mock(under_way={})

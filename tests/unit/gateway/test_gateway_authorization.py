@@ -10,9 +10,9 @@ from agent.gateway import authorization, grpc_server
 from agent.gateway.authorization import Authorizer, needs
 from agent.gateway.grpc_message_classes import METHODS
 from agent.gateway.openapi import OPERATIONS
-from agent.gateway.shared_state import Limits, SiteState
+from agent.gateway.shared_state import GatewayLimits, SiteState
 from agent.serving.error_responses import ScopeLacking, Unauthenticated
-from agent.serving.token_authentication import Access, mint
+from agent.serving.token_authentication import TokenAuthenticator, mint
 from agent.wire.gateway_control_messages import ApplicationToken
 
 TOKEN, HASH = mint(b"s" * 32)
@@ -20,18 +20,20 @@ GIVEN = [f"Bearer {TOKEN}"]
 
 
 def state(*, is_required: bool) -> SiteState:
-    made = SiteState(Limits(is_token_required=is_required))
+    made = SiteState(GatewayLimits(is_token_required=is_required))
     shop = ApplicationToken("shop", HASH, ("infer:m",), 0.0)
-    made.access = Access(is_required=is_required, tokens=[shop])
+    made.access = TokenAuthenticator(is_required=is_required, tokens=[shop])
     return made
 
 
 def test_a_gateway_that_was_told_nothing_demands_a_token() -> None:
-    assert Authorizer(SiteState(Limits())).is_token_required
+    assert Authorizer(SiteState(GatewayLimits())).is_token_required
 
 
 def test_before_the_tokens_are_known_nobody_is_judged_by_them() -> None:
-    strict, easy = (Authorizer(SiteState(Limits(is_token_required=one))) for one in (True, False))
+    strict, easy = (
+        Authorizer(SiteState(GatewayLimits(is_token_required=one))) for one in (True, False)
+    )
     for authorizer, given in ((strict, GIVEN), (easy, GIVEN), (strict, [])):
         with pytest.raises(Busy, match="starting"):
             authorizer.authenticate(given, None)
@@ -97,4 +99,4 @@ async def test_an_open_operation_asks_nobody() -> None:
     async def live(_: Any) -> Any:
         raise AssertionError("nobody is asked")
 
-    assert Authorizer(SiteState(Limits())).guard("", live) is live
+    assert Authorizer(SiteState(GatewayLimits())).guard("", live) is live

@@ -19,10 +19,10 @@ from agent.gateway import model_to_model_calls
 from agent.gateway.inference import InferenceHandler
 from agent.gateway.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.metadata import ServerMetadata
-from agent.gateway.model_to_model_calls import CHAIN_MAX, ModelCalls
+from agent.gateway.model_to_model_calls import CHAIN_MAX, ModelCallServer
 from agent.gateway.peer_calls import MemberAnswer
 from agent.gateway.request_headers import read_routing
-from agent.gateway.shared_state import Limits, SiteState
+from agent.gateway.shared_state import GatewayLimits, SiteState
 from agent.gateway.worker_link import WorkerLink
 from agent.serving.fair_queue import Priority
 from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, InferRing, unpack_ring
@@ -74,12 +74,12 @@ class Site:
     """A gateway with a process for ``reader`` and a model worker for ``det``."""
 
     def __init__(self) -> None:
-        self.state, self.audit = SiteState(Limits()), Audit()
+        self.state, self.audit = SiteState(GatewayLimits()), Audit()
         self.state.replace_view(VIEW)
         self.sent: list[tuple[str, dict[str, str], bytes]] = []
         members = Mock(under_way={}, call=self._other_site)
         self.inference = InferenceHandler(self.state, members, self.audit, AsyncMock())
-        calls = ModelCalls(
+        calls = ModelCallServer(
             self.state, self.inference, ServerMetadata(self.state, self.inference.forwarding)
         )
         self.code = CodeProcessScript(answer=calls.answer, residency=("DE",))
@@ -206,7 +206,7 @@ async def test_a_call_goes_only_where_its_request_and_the_code_may(site: Site) -
 async def test_calls_may_be_larger_than_requests_and_answers_of_clients(site: Site) -> None:
     """As long as they run here."""
     site.loaded()
-    site.state.limits = Limits(request_bytes_max=10)
+    site.state.limits = GatewayLimits(request_bytes_max=10)
     site.state.replace_view(replace(VIEW, sites=(REMOTE,)))
     site.inference.forwarding.is_better = lambda *_: True
     asked = site.ask()

@@ -21,7 +21,7 @@ from agent.gateway.request_headers import (
     read_request_id,
     read_routing,
 )
-from agent.gateway.shared_state import Limits, SiteState
+from agent.gateway.shared_state import GatewayLimits, SiteState
 from agent.gateway.worker_link import Reply, WorkerGone
 from agent.routing.policy_residency_labels import PolicyLabel
 from agent.serving.admission import QueueTooLong, Ticket
@@ -90,13 +90,13 @@ class Keys(NoKeys):
 
 @pytest.fixture
 def state() -> SiteState:
-    state = SiteState(Limits(deadline_max_s=30))
+    state = SiteState(GatewayLimits(deadline_max_s=30))
     state.replace_view(VIEW)
     return state
 
 
 def test_before_the_first_view_the_site_is_starting() -> None:
-    state = SiteState(Limits())
+    state = SiteState(GatewayLimits())
     assert state.why_not_ready == "the site is starting"
     with pytest.raises(Busy, match="starting"):
         read_routing(state, "m", None, {}, None)
@@ -112,7 +112,7 @@ def test_readiness_follows_view_and_worker(state: SiteState) -> None:
 
 def test_a_site_that_was_ready_stays_so_while_its_first_model_loads() -> None:
     loading = replace(VIEW, local=(replace(VIEW.local[0], is_ready=False),))
-    state = SiteState(Limits())
+    state = SiteState(GatewayLimits())
     state.workers[0] = Mock(is_up=True)
     state.replace_view(loading)
     assert state.why_not_ready == "no model is ready", "after a start it waits for its models"
@@ -124,7 +124,7 @@ def test_a_site_that_was_ready_stays_so_while_its_first_model_loads() -> None:
 def test_a_site_whose_models_are_at_a_server_that_is_down_is_ready_to_forward() -> None:
     local = replace(VIEW.local[0], is_ready=False)
     known = KnownModel(local.key, "big", "1", True, (), is_language=True, name_at_upstream="llama")
-    state = SiteState(Limits())
+    state = SiteState(GatewayLimits())
     state.workers[0] = Mock(is_up=True)
     state.replace_view(replace(VIEW, local=(local,), known=(known,)))
     assert state.why_not_ready == ""
@@ -345,7 +345,7 @@ async def test_what_was_with_a_worker_that_ends_is_run_by_another(state: SiteSta
 
 async def test_code_at_another_site_is_told_that_an_answer_is_too_large(state: SiteState) -> None:
     """Its site would break off the answer, and take this one for unreachable."""
-    state.limits = Limits(request_bytes_max=1)
+    state.limits = GatewayLimits(request_bytes_max=1)
     state.workers = {0: worker(0, ANSWER)}
     routing = replace(read_routing(state, "m", None, {}, None), hops=1)
     asked = InferenceRequest("r", routing, None, b"", time.monotonic() + 50, depth=1)

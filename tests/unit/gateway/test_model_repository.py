@@ -7,7 +7,7 @@ import pytest
 from agent.foundation.errors import NotFound, Refused, UsageError
 from agent.foundation.ids import SiteId
 from agent.gateway.model_repository import Repository, read_parameters
-from agent.gateway.shared_state import Limits, SiteState
+from agent.gateway.shared_state import GatewayLimits, SiteState
 from agent.wire.gateway_control_messages import KnownModel, View, model_key
 
 ME = SiteId(b"\1" * 32)
@@ -28,7 +28,7 @@ def control() -> Control:
 
 @pytest.fixture
 def repository(control: Control) -> Repository:
-    state = SiteState(Limits())
+    state = SiteState(GatewayLimits())
     known = KnownModel(model_key("m", "1"), "m", "1", True, ())
     state.replace_view(View(ME, "a", "DE", False, (), (known,), (), (), ()))
     return Repository(state, control)

@@ -13,7 +13,7 @@ from agent.foundation.errors import NotFound, UsageError
 from agent.gateway import openai_api
 from agent.gateway.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.openai_api import OpenAiApi
-from agent.gateway.request_outcomes import Outcome
+from agent.gateway.request_outcomes import RequestOutcome
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.openai_response_bodies import openai_error
 from agent.serving.token_authentication import Application
@@ -42,7 +42,7 @@ class Site:
         asked = InferenceRequest(
             "r", RoutingRequest(MODEL), None, b"", 0.0, idempotency_key=self.key
         )
-        return await answer(request, asked, Outcome())
+        return await answer(request, asked, RequestOutcome())
 
     async def stream(self, request: InferenceRequest) -> AsyncIterator[InferenceResponse]:
         self.asked.append(request)

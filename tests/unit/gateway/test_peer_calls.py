@@ -23,8 +23,8 @@ from agent.gateway.http_listeners import open_members_listener
 from agent.gateway.peer_calls import (
     Callers,
     MemberAnswer,
-    Members,
     NoFreeConnection,
+    PeerClient,
     RefusedByMember,
 )
 from agent.gateway.shutdown import Shutdown
@@ -46,7 +46,7 @@ def keys(tmp_path: Path) -> SiteKeys:
     ).keys  # fmt: skip
 
 
-async def asked(members: Members) -> str:
+async def asked(members: PeerClient) -> str:
     """Why a call failed: nobody listens there."""
     with pytest.raises(Unreachable) as caught:
         await members.call(
@@ -60,7 +60,7 @@ async def test_with_an_ended_certificate_nobody_is_called_until_it_is_renewed(
 ) -> None:
     past = datetime.now(UTC) - timedelta(days=1)
     ended = replace(keys, identity=replace(keys.identity, not_after=past))
-    members = Members(ended, Callers(ended), 1 << 20)
+    members = PeerClient(ended, Callers(ended), 1 << 20)
     try:
         assert "this site's certificate ended" in await asked(members)
         assert members.under_way == {}
@@ -71,7 +71,7 @@ async def test_with_an_ended_certificate_nobody_is_called_until_it_is_renewed(
 
 
 async def test_a_site_that_cannot_be_connected_has_got_nothing(keys: SiteKeys) -> None:
-    members = Members(keys, Callers(keys), 1 << 20)
+    members = PeerClient(keys, Callers(keys), 1 << 20)
     try:
         with pytest.raises(NotConnected, match=r"port refused: Cannot connect to host \S+ \["):
             await members.call(
@@ -83,7 +83,7 @@ async def test_a_site_that_cannot_be_connected_has_got_nothing(keys: SiteKeys) -
 
 async def test_nothing_is_sent_before_the_caller_allows_it(keys: SiteKeys) -> None:
     """Not even a connection is made; a request that may not leave ends with the reason."""
-    members, allowed = Members(keys, Callers(keys), 1 << 20), asyncio.Event()
+    members, allowed = PeerClient(keys, Callers(keys), 1 << 20), asyncio.Event()
     connections = 0
 
     def accept(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -121,7 +121,7 @@ async def test_nothing_is_sent_before_the_caller_allows_it(keys: SiteKeys) -> No
 async def test_a_site_whose_clock_is_wrong_turns_this_one_away_and_says_so(
     keys: SiteKeys, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    callers, members = Callers(keys), Members(keys, Callers(keys), 1 << 20)
+    callers, members = Callers(keys), PeerClient(keys, Callers(keys), 1 << 20)
     slow = datetime.now(UTC) - timedelta(days=40)
 
     def verify_by_its_clock(leaf: bytes) -> Identity:
@@ -149,7 +149,7 @@ async def test_before_its_certificate_begins_this_site_says_that_its_clock_is_wr
 ) -> None:
     future = datetime.now(UTC) + timedelta(days=40)
     early = replace(keys, identity=replace(keys.identity, not_before=future))
-    members = Members(early, Callers(early), 1 << 20)
+    members = PeerClient(early, Callers(early), 1 << 20)
     try:
         assert "set the clock of this machine" in await asked(members)
     finally:
@@ -182,7 +182,7 @@ async def test_several_answers_arrive_one_by_one_and_are_never_asked_for_twice(
         got.append((one.status, one.headers.get(HEADER_NAME), one.body, one.is_last))
         may_go_on.set()
 
-    callers, members = Callers(keys), Members(keys, Callers(keys), 1 << 20)
+    callers, members = Callers(keys), PeerClient(keys, Callers(keys), 1 << 20)
     door = await open_members_listener(
         "127.0.0.1",
         0,
@@ -233,7 +233,7 @@ async def test_long_requests_wait_for_no_connection_and_leave_some_to_others(
             await may_end.wait()
         return web.Response()
 
-    members = Members(keys, Callers(keys), 1 << 20)
+    members = PeerClient(keys, Callers(keys), 1 << 20)
     routes, context = [web.get("/{path}", answer)], tls.server_context(keys)
     door = await open_members_listener(
         "127.0.0.1", 0, routes, context, Callers(keys), tuple, Shutdown()
@@ -265,7 +265,7 @@ async def test_long_requests_wait_for_no_connection_and_leave_some_to_others(
 
 
 async def test_long_requests_to_many_sites_do_not_fill_the_common_pool(keys: SiteKeys) -> None:
-    members = Members(keys, Callers(keys), 1 << 20)
+    members = PeerClient(keys, Callers(keys), 1 << 20)
     sites = [SiteId(number.to_bytes(32)) for number in range(peer_calls.CONNECTIONS_MAX)]
     with ExitStack() as stack:
         pools = [stack.enter_context(members._long_request(replace(REMOTE, site=one))) for one in sites]  # fmt: skip
@@ -279,7 +279,7 @@ async def test_a_site_that_does_not_answer_in_time_can_still_be_reached(keys: Si
         await reader.read()
         writer.close()
 
-    members = Members(keys, Callers(keys), 1 << 20)
+    members = PeerClient(keys, Callers(keys), 1 << 20)
     server = await asyncio.start_server(say_nothing, "127.0.0.1", 0, ssl=tls.server_context(keys))
     remote = replace(REMOTE, site=keys.site, data_port=server.sockets[0].getsockname()[1])
     try:
@@ -299,7 +299,7 @@ async def test_a_connection_that_breaks_off_under_uvloop_makes_the_site_unreacha
         raise RuntimeError("unable to perform operation on <TCPTransport>; the handler is closed")
 
     monkeypatch.setattr("agent.drivers.http_client.send", send)
-    members = Members(keys, Callers(keys), 1 << 20)
+    members = PeerClient(keys, Callers(keys), 1 << 20)
     try:
         assert "the connection broke off" in await asked(members)
     finally:
@@ -321,7 +321,7 @@ async def test_a_connection_that_uvloop_finds_closed_is_replaced(
     connections: list[ResponseHandler] = []
     whole_read = ResponseHandler.read
     monkeypatch.setattr(ResponseHandler, "read", read)
-    callers, members = Callers(keys), Members(keys, Callers(keys), 1 << 20)
+    callers, members = Callers(keys), PeerClient(keys, Callers(keys), 1 << 20)
     door = await open_members_listener(
         "127.0.0.1", 0, [web.get("/", answer)], tls.server_context(keys), callers, tuple, Shutdown()
     )
@@ -349,7 +349,7 @@ async def test_a_request_that_may_have_run_is_sent_again_only_if_it_may_run_twic
         heard.append(await reader.readuntil(b"\r\n\r\nbody"))
         writer.close()
 
-    members = Members(keys, Callers(keys), 1 << 20)
+    members = PeerClient(keys, Callers(keys), 1 << 20)
     server = await asyncio.start_server(
         close_after_reading, "127.0.0.1", 0, ssl=tls.server_context(keys)
     )
@@ -378,11 +378,11 @@ async def test_a_connection_that_closes_before_the_request_leaves_is_replaced(
         return web.Response(text="here")
 
     async def lose_connection() -> None:
-        if len(transports) == 1:
+        if len(transports) == 1 and not transports[0].is_closing():
             transports[0].abort()
             await asyncio.sleep(0.05)
 
-    callers, members = Callers(keys), Members(keys, Callers(keys), 1 << 20)
+    callers, members = Callers(keys), PeerClient(keys, Callers(keys), 1 << 20)
     door = await open_members_listener(
         "127.0.0.1",
         0,

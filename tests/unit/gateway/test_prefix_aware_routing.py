@@ -11,7 +11,7 @@ from agent.gateway.code_worker_pool import CodeWorkerPool
 from agent.gateway.forwarding import Forwarding
 from agent.gateway.inference_dataclasses import InferenceRequest
 from agent.gateway.prefix_aware_routing import PrefixAwareRouting
-from agent.gateway.shared_state import Limits, SiteState
+from agent.gateway.shared_state import GatewayLimits, SiteState
 from agent.routing.site_eligibility import RoutingRequest, evaluate_local
 from agent.serving.admission import Admission
 from agent.serving.language_model_interface import language_signature
@@ -42,7 +42,7 @@ class Site:
     """A site that has the model, as others do."""
 
     def __init__(self, *remotes: RemoteSite) -> None:
-        self.state = SiteState(Limits())
+        self.state = SiteState(GatewayLimits())
         self.state.code.pools[KEY] = CodeWorkerPool(
             KEY, Admission(queue_max_s=1, waiting_max=9), {}
         )

@@ -9,7 +9,7 @@ import pytest
 from agent.foundation.errors import Unreachable
 from agent.gateway.inference_dataclasses import InferenceResponse
 from agent.gateway.request_outcomes import RequestRecorder
-from agent.gateway.shared_state import Limits, SiteState
+from agent.gateway.shared_state import GatewayLimits, SiteState
 from agent.wire.gateway_control_messages import KnownModel, model_key
 
 MODEL = KnownModel(model_key("m", "1"), "m", "1", True, ())
@@ -17,7 +17,7 @@ MODEL = KnownModel(model_key("m", "1"), "m", "1", True, ())
 
 @pytest.fixture
 def state() -> SiteState:
-    return SiteState(Limits())
+    return SiteState(GatewayLimits())
 
 
 def record(state: SiteState, ending: InferenceResponse | BaseException) -> None:

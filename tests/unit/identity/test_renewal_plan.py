@@ -17,9 +17,9 @@ from agent.identity.renewal_plan import (
     ClockMoved,
     Granted,
     PlanEffect,
-    Refusal,
     RenewalAddress,
     RenewalPlan,
+    RenewalRefused,
     RoundEnded,
     Wanted,
 )
@@ -65,7 +65,7 @@ def run_round(machine: RenewalPlan, now: float) -> list[RenewalAddress]:
     found, effects = [], machine.step(Woke(), now)
     while isinstance(effects[0], AskIssuer):
         found.append(asked(effects))
-        effects = machine.step(Refusal(found[-1], "no"), now)
+        effects = machine.step(RenewalRefused(found[-1], "no"), now)
     assert isinstance(effects[0], RoundEnded)
     return found
 
@@ -123,7 +123,9 @@ def test_whom_a_member_names_is_asked_next() -> None:
     member, unknown = candidate(1, issuer=False), candidate(9)
     machine = plan(member, candidate(2, issuer=False))
     first = asked(machine.step(Woke(), START + 6 * DAY_S))
-    assert asked(machine.step(Refusal(first, "no issuer here", (unknown,)), START)) == unknown
+    assert (
+        asked(machine.step(RenewalRefused(first, "no issuer here", (unknown,)), START)) == unknown
+    )
 
 
 def test_a_success_plans_the_next_one_from_the_new_certificate() -> None:
@@ -180,7 +182,7 @@ def test_the_operator_need_not_wait() -> None:
     machine = plan(candidate(1))
     assert asked(machine.step(Wanted(), START)) == candidate(1)
     assert machine.step(Wanted(), START) == []  # the round under way answers both
-    assert machine.step(Refusal(candidate(1), "it is down"), START) == [
+    assert machine.step(RenewalRefused(candidate(1), "it is down"), START) == [
         RoundEnded("10.0.0.1:7411: it is down")
     ]
 
@@ -198,7 +200,7 @@ def test_a_site_with_an_issuer_key_certifies_itself_and_asks_nobody() -> None:
     later = machine.wake_at()
     assert later > due + 4 * DAY_S
     machine.step(Woke(), later)
-    (ended,) = machine.step(Refusal(None, "its certificate ended"), later)
+    (ended,) = machine.step(RenewalRefused(None, "its certificate ended"), later)
     assert ended == RoundEnded("this site itself: its certificate ended")
     assert machine.wake_at() > later
 
@@ -213,7 +215,7 @@ def test_a_clock_before_the_certificate_is_named_as_the_trouble() -> None:
 
 def test_an_answer_of_a_former_round_changes_nothing() -> None:
     machine = plan(candidate(1))
-    assert machine.step(Refusal(candidate(1), "late"), START) == []
+    assert machine.step(RenewalRefused(candidate(1), "late"), START) == []
     assert machine.attempts == []
 
 

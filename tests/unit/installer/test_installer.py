@@ -15,7 +15,7 @@ from releases import Releases, package, release
 from agent.catalog.release_rollout import release_id
 from agent.config.read import parse
 from agent.config.settings import SiteSettings
-from agent.distribution.version_switch import Store, VersionSwitch
+from agent.distribution.version_switch import StoreJournal, VersionSwitch
 from agent.drivers import keystore
 from agent.drivers.installer_files import HEALTH, ORDER, OrderFiles, folder_of_orders, read_journal
 from agent.installer import installer
@@ -267,7 +267,7 @@ def test_a_package_installed_by_hand_ends_what_was_under_way(
     machine: Machine, phase: Phase, version: str
 ) -> None:
     journal = Journal(b"attempt", phase, "1.1.0", "1.0.0", signed_ms=7, removed=(bytes(32),))
-    VersionFolders(machine.folder / "opt").store(Store(journal))
+    VersionFolders(machine.folder / "opt").store(StoreJournal(journal))
     machine.install_by_hand(version)
     assert machine.run() is (Phase.RETURNED if version == "1.0.0" else Phase.NONE)
     assert (machine.folder / "opt/current/VERSION").read_text() == version

@@ -5,7 +5,7 @@ from agent.membership.events import LocalChanged
 from agent.membership.own_record import OwnRecord
 from agent.membership.settings import Settings
 from agent.wire.limits import RUMOR_BYTES_MAX
-from agent.wire.membership_records import STATEMENTS, Served, Stage, Trial
+from agent.wire.membership_records import STATEMENTS, RolloutProgress, Served, Stage
 
 
 def own(serving: tuple[Served, ...] = ()) -> OwnRecord:
@@ -70,7 +70,9 @@ def test_many_language_models_fit_without_their_times_for_each_token() -> None:
     """Longer records would be refused by all others."""
     models = [Served(bytes([n]) * 8, 10**8, False, 10**5, 10**6) for n in range(24)]
     most = 2**32 - 1
-    trials = tuple(Trial(bytes([n]) * 8, Stage.TRYING, most, most, most) for n in range(6))
+    trials = tuple(
+        RolloutProgress(bytes([n]) * 8, Stage.TRYING, most, most, most) for n in range(6)
+    )
     mine = own()
     for count, is_told in ((3, True), (24, False)):
         mine.change(LocalChanged(serving=tuple(models[:count]), trials=trials), 200.0)

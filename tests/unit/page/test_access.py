@@ -10,7 +10,7 @@ from agent.page.access import (
     LINK_S,
     SESSION_S,
     SESSIONS_MAX,
-    Access,
+    PageAuthentication,
     sign_in_text,
 )
 
@@ -37,7 +37,7 @@ def admins():
 
 @pytest.fixture
 def access(admins):
-    return Access(Secrets(), lambda: admins)
+    return PageAuthentication(Secrets(), lambda: admins)
 
 
 def test_a_link_opens_one_session_for_one_address(access) -> None:
@@ -88,7 +88,7 @@ def test_sessions_go_on_after_a_restart_but_not_longer(access, admins) -> None:
     secret = access.open_link(access.make_link(0.0), "127.0.0.1 user 1000", 0.0)
     kept = access.kept(100.0, 5000.0)
     assert secret.encode() not in repr(kept).encode()
-    again = Access(Secrets(), lambda: admins)
+    again = PageAuthentication(Secrets(), lambda: admins)
     assert again.resume(
         kept, 7.0, 5030.0
     )  # half a minute later; the machine may have restarted, too
@@ -97,7 +97,7 @@ def test_sessions_go_on_after_a_restart_but_not_longer(access, admins) -> None:
     assert again.find(secret, "127.0.0.1 user 1000", 7.0 + left_s + 1) is None
     assert again.find(secret, "127.0.0.1 user 1001", 7.0) is None
     for wall in (5000.0 + SESSION_S, 0.0):  # too late; or the clock was set back
-        assert not Access(Secrets(), lambda: admins).resume(kept, 7.0, wall)
+        assert not PageAuthentication(Secrets(), lambda: admins).resume(kept, 7.0, wall)
 
 
 def test_the_oldest_session_ends_when_there_are_too_many(access) -> None:

@@ -14,7 +14,7 @@ from agent.admin_api.json_bodies import answer, read_object
 from agent.foundation.errors import NotFound
 from agent.foundation.ids import JobId
 from agent.page import models, server, shared_answers, training
-from agent.page.access import Access
+from agent.page.access import PageAuthentication
 from agent.page.loop_share import LoopShare
 from agent.page.server import PageServer
 from agent.wire.catalog_documents import Job, Key
@@ -68,7 +68,7 @@ class Browser:
 @asynccontextmanager
 async def opened(site: Site):
     secrets = count(1)
-    access = Access(lambda size: next(secrets).to_bytes(size, "big"), dict)
+    access = PageAuthentication(lambda size: next(secrets).to_bytes(size, "big"), dict)
     page = await PageServer.start(access, HOST, 0, site.routes, about={"name": "tower-1"})
     origin = f"http://{HOST}:{page.port}"
     try:
@@ -80,7 +80,7 @@ async def opened(site: Site):
         await page.close()
 
 
-async def sign_in(browser: Browser, access: Access) -> aiohttp.ClientResponse:
+async def sign_in(browser: Browser, access: PageAuthentication) -> aiohttp.ClientResponse:
     link = access.make_link(asyncio.get_running_loop().time())
     return await browser.post("/session", json={"link": link})
 

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from agent.serving.model_worker_assignment import Load, Pool, worker_count
+from agent.serving.model_worker_assignment import LoadInWorker, Pool, worker_count
 
 A, B, C = b"a" * 8, b"b" * 8, b"c" * 8
 
@@ -17,7 +17,7 @@ def with_workers(count: int) -> Pool:
     return pool
 
 
-def sent(pool: Pool, loads: list[Load]) -> list[Load]:
+def sent(pool: Pool, loads: list[LoadInWorker]) -> list[LoadInWorker]:
     for load in loads:
         pool.sent(load)
     return loads
@@ -31,22 +31,26 @@ def test_the_operator_is_obeyed_and_else_gpus_and_threads_decide() -> None:
 
 def test_a_model_is_tried_by_one_worker_before_the_others_get_it() -> None:
     pool = with_workers(3)
-    assert sent(pool, pool.want(A)) == [Load(0, A)]
-    assert pool.loaded(0, A) == (True, [Load(1, A), Load(2, A)])
+    assert sent(pool, pool.want(A)) == [LoadInWorker(0, A)]
+    assert pool.loaded(0, A) == (True, [LoadInWorker(1, A), LoadInWorker(2, A)])
     assert pool.loaded(1, A) == (False, [])
     assert [pool.holds(index) for index in (0, 1, 2)] == [{A}, {A}, frozenset()]
 
 
 def test_models_that_come_together_are_tried_side_by_side() -> None:
     pool = with_workers(2)
-    assert [pool.want(key) for key in (A, B, C)] == [[Load(0, A)], [Load(1, B)], [Load(0, C)]]
+    assert [pool.want(key) for key in (A, B, C)] == [
+        [LoadInWorker(0, A)],
+        [LoadInWorker(1, B)],
+        [LoadInWorker(0, C)],
+    ]
 
 
 def test_without_a_worker_nothing_is_loaded_until_it_is_wanted_again() -> None:
     pool = Pool(1)
     assert pool.want(A) == []
     assert pool.came_up(0) == [], "the site asks for what nobody has tried"
-    assert pool.want(A) == [Load(0, A)]
+    assert pool.want(A) == [LoadInWorker(0, A)]
 
 
 def test_the_load_that_was_sent_first_is_to_blame_and_what_waits_behind_it_is_lost() -> None:
@@ -88,17 +92,17 @@ def test_an_answer_to_a_former_wish_says_nothing_about_the_new_one() -> None:
     pool = with_workers(2)
     sent(pool, pool.want(A))
     again = sent(pool, pool.want(A))
-    assert again == [Load(1, A)]
+    assert again == [LoadInWorker(1, A)]
     assert pool.loaded(0, A) == (False, [])
     assert pool.holds(0) == frozenset()
-    assert pool.loaded(1, A) == (True, [Load(0, A)])
+    assert pool.loaded(1, A) == (True, [LoadInWorker(0, A)])
 
 
 def test_a_wish_that_was_not_carried_out_yet_is_forgotten_with_the_next() -> None:
     pool = with_workers(2)
     pool.want(A)
     sent(pool, pool.want(A))
-    assert pool.loaded(0, A) == (True, [Load(1, A)])
+    assert pool.loaded(0, A) == (True, [LoadInWorker(1, A)])
     assert pool.went_down(0).was_loading is None
 
 
@@ -118,7 +122,7 @@ def test_what_a_stranger_says_changes_nothing() -> None:
     assert not pool.refused(7, A)
     assert pool.went_down(7).lost == frozenset()
     assert pool.holds(7) == frozenset()
-    pool.sent(Load(7, A))
+    pool.sent(LoadInWorker(7, A))
     assert pool.up == (0,)
 
 
@@ -144,12 +148,14 @@ def test_a_model_that_ended_its_worker_is_not_given_to_the_last_one_that_is_up()
     fails(pool, B)
     assert pool.up == (1,)
     assert pool.want(B) == []
-    assert sent(pool, pool.came_up(0)) == [Load(0, A), Load(0, B)]
+    assert sent(pool, pool.came_up(0)) == [LoadInWorker(0, A), LoadInWorker(0, B)]
     pool.loaded(0, A)
     fails(pool, B)
     assert pool.holds(1) == {A}
     assert pool.want(B) == []
-    assert pool.came_up(0) == [Load(0, A), Load(0, B)], "by the one that holds nothing yet"
+    assert pool.came_up(0) == [LoadInWorker(0, A), LoadInWorker(0, B)], (
+        "by the one that holds nothing yet"
+    )
 
 
 def test_models_that_ended_their_workers_are_tried_again_by_one_and_the_others_stand_by() -> None:
@@ -160,7 +166,11 @@ def test_models_that_ended_their_workers_are_tried_again_by_one_and_the_others_s
         fails(pool, key)
     assert pool.up == (2,)
     assert [pool.want(key) for key in (B, C)] == [[], []]
-    assert sent(pool, pool.came_up(0)) == [Load(0, A), Load(0, B), Load(0, C)]
+    assert sent(pool, pool.came_up(0)) == [
+        LoadInWorker(0, A),
+        LoadInWorker(0, B),
+        LoadInWorker(0, C),
+    ]
     pool.came_up(1)
     assert [pool.loading(index) for index in (0, 1, 2)] == [3, 1, 0]
 
@@ -171,9 +181,9 @@ def test_a_model_that_loads_after_all_is_no_suspect_any_more() -> None:
     fails(pool, A)
     assert pool.want(A) == []
     sent(pool, pool.came_up(0))
-    assert pool.loaded(0, A) == (True, [Load(1, A)])
+    assert pool.loaded(0, A) == (True, [LoadInWorker(1, A)])
     pool.went_down(1)
-    assert pool.want(A) == [Load(0, A)]
+    assert pool.want(A) == [LoadInWorker(0, A)]
 
 
 def test_what_is_withdrawn_while_it_is_put_off_is_not_tried_again() -> None:
@@ -184,7 +194,7 @@ def test_what_is_withdrawn_while_it_is_put_off_is_not_tried_again() -> None:
     pool.withdraw(A)
     assert pool.came_up(0) == []
     pool.suspect(B)
-    assert pool.want(B) == [Load(0, B)], "nobody wanted it when it was suspected"
+    assert pool.want(B) == [LoadInWorker(0, B)], "nobody wanted it when it was suspected"
 
 
 def test_a_single_worker_tries_it_again_for_there_is_no_other() -> None:
@@ -192,7 +202,7 @@ def test_a_single_worker_tries_it_again_for_there_is_no_other() -> None:
     sent(pool, pool.want(A))
     fails(pool, A)
     assert pool.came_up(0) == []
-    assert pool.want(A) == [Load(0, A)]
+    assert pool.want(A) == [LoadInWorker(0, A)]
 
 
 def test_a_model_that_was_withdrawn_while_it_was_loaded_can_be_loaded_again() -> None:
@@ -225,7 +235,7 @@ class World:
         self.sent: dict[int, list[bytes]] = {}
         """Loads under way, by running worker."""
 
-    def carry_out(self, loads: Sequence[Load]) -> None:
+    def carry_out(self, loads: Sequence[LoadInWorker]) -> None:
         for load in loads:
             if load.worker in self.sent:
                 self.sent[load.worker].append(load.key)

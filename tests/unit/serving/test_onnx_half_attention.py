@@ -7,7 +7,7 @@ import pytest
 from onnx import parser
 
 from agent.serving.onnx_half_attention import with_half_attention
-from agent.serving.protobuf_wire_format import Broken
+from agent.serving.protobuf_wire_format import DecodeError
 
 TEXT = """
 <ir_version: 10, opset_import: ["" : 18, "com.microsoft" : 1]>
@@ -55,5 +55,5 @@ def test_what_needs_no_change_stays_as_it_is() -> None:
         '<ir_version: 8, opset_import: ["" : 13]> g (float[N] x) => (float[N] y) { y = Relu(x) }'
     ).SerializeToString()
     assert with_half_attention(other) is other
-    with pytest.raises(Broken):
+    with pytest.raises(DecodeError):
         with_half_attention(b"no model")

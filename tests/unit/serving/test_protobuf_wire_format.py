@@ -3,7 +3,7 @@
 import pytest
 from onnx import AttributeProto
 
-from agent.serving.protobuf_wire_format import Broken, Kind, fields
+from agent.serving.protobuf_wire_format import DecodeError, Kind, fields
 
 
 def test_each_field_is_told_with_its_place() -> None:
@@ -21,5 +21,5 @@ def test_each_field_is_told_with_its_place() -> None:
     [(b"\x00", "no number"), (b"\x0a\x05a", "cut off"), (b"\x08" + b"\xff" * 11, "does not end")],
 )
 def test_what_is_no_message_is_broken(content: bytes, why: str) -> None:
-    with pytest.raises(Broken, match=why):
+    with pytest.raises(DecodeError, match=why):
         list(fields(memoryview(content), 0, len(content)))

@@ -6,7 +6,13 @@ import pytest
 
 from agent.foundation.errors import UsageError
 from agent.serving.error_responses import ScopeLacking, Unauthenticated, status_of
-from agent.serving.token_authentication import Access, Application, check_scopes, infer, mint
+from agent.serving.token_authentication import (
+    Application,
+    TokenAuthenticator,
+    check_scopes,
+    infer,
+    mint,
+)
 from agent.wire.gateway_control_messages import ApplicationToken
 
 SHOP, HASH = mint(b"s" * 32)
@@ -15,8 +21,8 @@ TOKENS = (
     ApplicationToken("shop", HASH, ("infer:m", "read"), 0.0),
     ApplicationToken("brief", ENDS_HASH, ("infer:*",), 1000.0),
 )
-DEMANDED = Access(is_required=True, tokens=TOKENS)
-OPTIONAL = Access(is_required=False, tokens=TOKENS)
+DEMANDED = TokenAuthenticator(is_required=True, tokens=TOKENS)
+OPTIONAL = TokenAuthenticator(is_required=False, tokens=TOKENS)
 
 
 def test_a_token_is_text_for_a_header_and_only_its_hash_is_kept() -> None:
@@ -77,12 +83,12 @@ def test_a_token_is_valid_until_the_very_second_of_its_end() -> None:
 def test_a_hash_that_only_begins_alike_lets_nobody_in() -> None:
     alike = ApplicationToken("shop", HASH[:8] + bytes(24), ("infer:*",), 0.0)
     with pytest.raises(Unauthenticated):
-        Access(is_required=True, tokens=[alike]).authenticate([f"Bearer {SHOP}"], 0.0)
+        TokenAuthenticator(is_required=True, tokens=[alike]).authenticate([f"Bearer {SHOP}"], 0.0)
 
 
 def test_without_any_token_the_text_says_so() -> None:
     with pytest.raises(Unauthenticated, match="there is no token at this site yet"):
-        Access(is_required=True).authenticate([], 0.0)
+        TokenAuthenticator(is_required=True).authenticate([], 0.0)
 
 
 def test_a_scope_covers_what_it_names_and_no_more() -> None:

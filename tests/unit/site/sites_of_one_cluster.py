@@ -25,7 +25,7 @@ from agent.identity.known_identities import KnownIdentities, SiteSigner
 from agent.identity.trust_log import TrustLog
 from agent.membership.events import Heard, SendGossip
 from agent.membership.settings import Settings
-from agent.site.restored_state import Program, SiteSettings, StoredState
+from agent.site.restored_state import Program, SiteCapabilities, StoredState
 from agent.site.site import Site
 from agent.site.site_events_and_effects import (
     Ask,
@@ -172,7 +172,7 @@ class World:
         site = Site(
             identity=identity, passport=passport,
             endpoint=Endpoint(f"127.0.0.{number}", 7411, 7412),
-            boot_epoch=len(self.nodes) + 1 + self._restarts, settings=SiteSettings({"d": ("*",)}, True, "", 1.0, dataset_code={"d": code},
+            boot_epoch=len(self.nodes) + 1 + self._restarts, settings=SiteCapabilities({"d": ("*",)}, True, "", 1.0, dataset_code={"d": code},
                 unnamed_s=self.unnamed_s, program=program or Program()),
             swim_settings=Settings.lan(3), signer=SiteSigner(private, identities), identities=identities,
             trust=trust, stored=stored or StoredState(), rng=self.rng, now=self.now,

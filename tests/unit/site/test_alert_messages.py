@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from agent.site.alert_messages import KEPT_S, MESSAGES_MAX, RETRY_S, Outbox, compose
+from agent.site.alert_messages import KEPT_S, MESSAGES_MAX, RETRY_S, AlertOutbox, compose
 from agent.site.alerts import SITES, Alert, Cause
 
 DISK = Cause("disk", "the disk fills up", "free some")
@@ -38,21 +38,21 @@ def test_sites_that_are_gone_share_a_message() -> None:
 
 
 def test_each_channel_gets_each_message_also_after_a_restart() -> None:
-    outbox = Outbox([], BOTH)
+    outbox = AlertOutbox([], BOTH)
     outbox.add([message(1), message(2)])
     first = outbox.next("mail", 0.0, 1e9)
     assert first is not None
     outbox.delivered(first, "mail")
-    outbox = Outbox(outbox.waiting, BOTH)
+    outbox = AlertOutbox(outbox.waiting, BOTH)
     assert outbox.next("mail", 0.0, 1e9) == message(2)
     assert outbox.next("webhook", 0.0, 1e9) == first.__class__(**{
         name: getattr(first, name) for name in first.__slots__ if name != "to"
     }, to=("webhook",))  # fmt: skip
-    assert len(Outbox(outbox.waiting, ["mail"]).waiting) == 1
+    assert len(AlertOutbox(outbox.waiting, ["mail"]).waiting) == 1
 
 
 def test_failures_are_tried_again_later_and_keep_no_other_message_back() -> None:
-    outbox = Outbox([], BOTH)
+    outbox = AlertOutbox([], BOTH)
     outbox.add([message(1), message(2)])
     outbox.failed(message(1), "mail", "it is full", 0.0)
     assert outbox.problems() == {"mail": "it is full"}
@@ -70,7 +70,7 @@ def test_a_receiver_that_was_away_hears_that_something_began_before_it_is_over()
     begun, over = (
         compose([Alert(DISK, is_open, at_s=1e9)], "berlin", BOTH)[0] for is_open in (True, False)
     )
-    outbox = Outbox([begun], BOTH)
+    outbox = AlertOutbox([begun], BOTH)
     outbox.failed(begun, "mail", "it is away", 0.0)
     outbox.add([over])
     assert outbox.next("mail", RETRY_S, 1e9) == begun
@@ -79,7 +79,7 @@ def test_a_receiver_that_was_away_hears_that_something_began_before_it_is_over()
 
 
 def test_a_channel_has_no_problem_once_its_messages_are_too_old() -> None:
-    outbox = Outbox([], BOTH)
+    outbox = AlertOutbox([], BOTH)
     outbox.add([message(1, ("mail",))])
     outbox.failed(message(1), "mail", "it is full", 0.0)
     assert outbox.next("webhook", 0.0, 1e9 + 1 + KEPT_S) is None
@@ -87,7 +87,7 @@ def test_a_channel_has_no_problem_once_its_messages_are_too_old() -> None:
 
 
 def test_neither_number_nor_age_is_without_limit() -> None:
-    outbox = Outbox([], BOTH)
+    outbox = AlertOutbox([], BOTH)
     assert outbox.add(message(number) for number in range(MESSAGES_MAX + 3)) == 3
     assert outbox.next("mail", 0.0, 1e9) == message(3)
     assert outbox.next("mail", 0.0, 1e9 + 10 + KEPT_S) == message(11)

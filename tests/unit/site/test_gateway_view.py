@@ -6,7 +6,7 @@ from sites_of_one_cluster import World, deployment, model
 
 from agent.drivers.blocking_channel import FRAME_BYTES_MAX
 from agent.foundation.ids import Digest, SiteId
-from agent.gateway.shared_state import Limits, SiteState
+from agent.gateway.shared_state import GatewayLimits, SiteState
 from agent.membership.coordinates import Coordinate
 from agent.membership.round_trip import RoundTrip
 from agent.site import gateway_view as view_module
@@ -54,7 +54,7 @@ def test_a_site_that_refused_a_model_is_no_candidate_for_it() -> None:
 def test_a_restarted_gateway_lets_clients_wait_until_the_model_is_loaded(monkeypatch) -> None:
     world = World()
     one = world.add()
-    state = SiteState(Limits(1 << 20, 30.0, 60.0, 3600.0, {}))
+    state = SiteState(GatewayLimits(1 << 20, 30.0, 60.0, 3600.0, {}))
     settled = []
 
     def ready(*given):

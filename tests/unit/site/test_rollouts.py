@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from sites_of_one_cluster import Node, World, deployment, model, remembered
 
-from agent.catalog.rollout_gates import Counts
+from agent.catalog.rollout_gates import RequestCounts
 from agent.foundation.ids import SiteId
 from agent.site.gateway_view import view_of
 from agent.site.site_events_and_effects import (
@@ -61,7 +61,7 @@ class Six:
     def answering(self, version: str) -> int:
         return sum(default(node) == version for node in self.nodes)
 
-    def measure(self, node: Node, counts: Counts) -> None:
+    def measure(self, node: Node, counts: RequestCounts) -> None:
         self.world.feed(node, LoadMeasured(0.1, {}, {NEW: counts}))
 
 
@@ -116,8 +116,8 @@ def test_errors_in_the_second_wave_bring_everybody_back_within_seconds() -> None
     six.begin()
     six.world.run(30)
     second = six.in_order()[1]
-    six.measure(second, Counts())
-    six.measure(second, Counts(30, 3))
+    six.measure(second, RequestCounts())
+    six.measure(second, RequestCounts(30, 3))
     six.world.run(4)
     assert sorted(set(six.stages())) == ["FAILED", "STOPPED"]
     assert six.answering("1") == 6
@@ -164,8 +164,8 @@ def test_a_failure_is_remembered_by_all_through_a_restart_of_all() -> None:
     six = Six()
     six.begin()
     six.world.run(30)
-    six.measure(six.in_order()[1], Counts())
-    six.measure(six.in_order()[1], Counts(30, 30))
+    six.measure(six.in_order()[1], RequestCounts())
+    six.measure(six.in_order()[1], RequestCounts(30, 30))
     six.world.run(5)
     stored = [(node, remembered(node)) for node in six.nodes]
     six.nodes = [six.world.add(stored=one, again=node) for node, one in stored]

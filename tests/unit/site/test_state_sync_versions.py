@@ -11,7 +11,7 @@ from agent.foundation.errors import Refused
 from agent.identity.document_signing import sign_packed
 from agent.site.site_events_and_effects import WallClock
 from agent.site.state_sync import DOCUMENTS_PER_MESSAGE_MAX, LISTED_MAX
-from agent.wire.catalog_documents import Key, Stamp, Unknown
+from agent.wire.catalog_documents import Key, Stamp, UnknownDocument
 from agent.wire.mesh_calls import SyncRequest
 from agent.wire.messagepack_codec import Tagged
 
@@ -37,7 +37,7 @@ def test_what_an_older_site_does_not_understand_it_keeps_and_passes_on_as_it_was
     newer = sign_packed(world.keys.admin, Stamp(at_ms, 1), body)
     changed, _, errors = one.site.state_sync.merge((newer,), one.site.wall_s(world.now))
     assert errors == [""]
-    assert changed == [(newer, Unknown("rule", "eu-only"))]
+    assert changed == [(newer, UnknownDocument("rule", "eu-only"))]
     world.meet(two, one)
     world.run(1.0)
     entry = two.site.catalog.get(KEY)

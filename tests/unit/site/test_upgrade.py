@@ -8,15 +8,15 @@ from sites_of_one_cluster import Node, World, deployment, model, remembered
 
 from agent.catalog.release_rollout import release_id
 from agent.catalog.rollout import in_order
-from agent.catalog.rollout_gates import BOUNDS_S, Counts
+from agent.catalog.rollout_gates import BOUNDS_S, RequestCounts
 from agent.daemon.admin_upgrade_status import AdminUpgrade
 from agent.distribution.version_switch import (
     BackOrdered,
-    Link,
     Observed,
     Restart,
+    SetSymlink,
     Started,
-    Store,
+    StoreJournal,
     SwitchEffect,
     Unpacked,
     VersionSwitch,
@@ -138,7 +138,9 @@ class Fleet:
     def _measure(self, machine: Machine) -> None:
         times = [0] * (len(BOUNDS_S) + 1)
         times[40 if machine.version in self.slow else 5] = count = int(100 * self.world.now)
-        self.world.feed(machine.node, LoadMeasured(0.1, {}, {KEY: Counts(count, 0, tuple(times))}))
+        self.world.feed(
+            machine.node, LoadMeasured(0.1, {}, {KEY: RequestCounts(count, 0, tuple(times))})
+        )
 
     def _order(self, machine: Machine, effect: OrderInstaller) -> None:
         if not self.is_installing:
@@ -156,9 +158,9 @@ class Fleet:
     ) -> None:
         for effect in effects:
             match effect:
-                case Store(journal):
+                case StoreJournal(journal):
                     machine.journal = journal
-                case Link("current", version):
+                case SetSymlink("current", version):
                     machine.version = version
                 case Restart():
                     self.restarts.append((self.world.now, machine.version))

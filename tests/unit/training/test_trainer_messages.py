@@ -3,10 +3,10 @@ from agent.foundation.ids import JobId
 from agent.training.trainer_messages import (
     FROM_TRAINER,
     TO_TRAINER,
-    Attempted,
     AttemptFailed,
-    Prepare,
-    Train,
+    PrepareRequest,
+    TrainReply,
+    TrainRequest,
     UpdatesRejected,
 )
 from agent.wire.catalog_documents import Job
@@ -28,9 +28,9 @@ def test_messages_arrive_as_they_were_sent() -> None:
         publish="",
         residency=("DE",),
     )
-    for message in (Prepare(job), Train(3, 2**63 - 1, "update-3.safetensors")):
+    for message in (PrepareRequest(job), TrainRequest(3, 2**63 - 1, "update-3.safetensors")):
         assert TO_TRAINER.unpack(TO_TRAINER.pack(message)) == message
-    reply = Attempted((("accuracy", 0.5), ("auc", 0.75)), 1.5)
+    reply = TrainReply((("accuracy", 0.5), ("auc", 0.75)), 1.5)
     assert FROM_TRAINER.unpack(FROM_TRAINER.pack(reply)) == reply
 
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import pytest
 
 from agent.foundation.errors import Malformed
-from agent.wire.catalog_documents import BODIES, KINDS, Deployment, Key, Unknown, key_of
+from agent.wire.catalog_documents import BODIES, KINDS, Deployment, Key, UnknownDocument, key_of
 from agent.wire.messagepack_codec import Tagged, pack
 
 
@@ -42,7 +42,7 @@ NEWER = Tagged({2: NewerDeployment, 99: Rule})
 
 def test_a_document_of_an_unknown_kind_has_the_key_that_its_maker_gives_it() -> None:
     body = BODIES.unpack(NEWER.pack(Rule("rule", "eu-only", ("a", "b"))))
-    assert body == Unknown("rule", "eu-only")
+    assert body == UnknownDocument("rule", "eu-only")
     assert key_of(body) == Key("rule", "eu-only")
     assert "rule" not in KINDS
 

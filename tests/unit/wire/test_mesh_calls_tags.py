@@ -56,7 +56,7 @@ def test_the_largest_record_is_a_rumor_that_fits_one_packet() -> None:
     served = tuple(
         membership_records.Served(bytes([i]) * 8, 2**40) for i in range(SERVING_PER_RECORD_MAX)
     )
-    failed = membership_records.Trial(
+    failed = membership_records.RolloutProgress(
         b"r" * 8,
         membership_records.Stage.FAILED,
         2**31,

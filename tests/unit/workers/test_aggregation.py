@@ -11,17 +11,17 @@ from stored_parameters import made, mean_of, stored
 from agent.foundation.errors import Malformed, UsageError
 from agent.training.trainer_messages import (
     Averaged,
-    Begin,
-    Finish,
-    Include,
+    BeginMean,
+    FinishMean,
     Included,
-    Join,
-    Outer,
-    Part,
+    IncludeRange,
+    IncludeUpdate,
+    JoinRanges,
+    OuterOptimizerSettings,
 )
 from agent.wire.catalog_documents import RANGES_MAX
 from agent.wire.limits import CHUNK_BYTES
-from agent.workers.aggregation import Aggregation
+from agent.workers.aggregation import AggregationWorker
 from agent.workers.mean import FloatMean, Mean, Ranges, Spoiled, blocks, make_range
 from agent.workers.parameter_files import Parameters, Stored, head_of, parse, write
 
@@ -253,50 +253,50 @@ def files(tmp_path: Path) -> Files:
 
 
 def test_the_process_answers_each_message(files: Files) -> None:
-    worker = Aggregation()
+    worker = AggregationWorker()
     first, second, bad = files.of("1", 1.0), files.of("2", 3.0), files.of("bad", np.nan)
     out = files.open("out")
     with pytest.raises(UsageError, match="no mean was begun"):
-        worker.answer(Include(1), [first])
-    assert worker.answer(Begin(is_float=True), [first]) == Included()
+        worker.answer(IncludeUpdate(1), [first])
+    assert worker.answer(BeginMean(is_float=True), [first]) == Included()
     assert isinstance(worker._mean, FloatMean)
-    assert worker.answer(Begin(), [first]) == Included()
+    assert worker.answer(BeginMean(), [first]) == Included()
     for one in (first, bad, second):
-        assert worker.answer(Include(1), [one]) == Included()
-    spoilt = worker.answer(Finish(), [out])
+        assert worker.answer(IncludeUpdate(1), [one]) == Included()
+    spoilt = worker.answer(FinishMean(), [out])
     assert spoilt == Averaged(
         0, (1,), "tensor 'w' is not finite; training diverged, or was made to"
     )
     with pytest.raises(UsageError, match="no mean was begun"):
-        worker.answer(Finish(), [out])
-    worker.answer(Begin(), [first])
+        worker.answer(FinishMean(), [out])
+    worker.answer(BeginMean(), [first])
     for one in (first, second):
-        worker.answer(Include(1), [one])
-    averaged = worker.answer(Finish(), [out])
+        worker.answer(IncludeUpdate(1), [one])
+    averaged = worker.answer(FinishMean(), [out])
     assert isinstance(averaged, Averaged)
     assert flat(files.read("out")) == [2.0]
     assert averaged.bytes == len(files.read("out").content)
 
 
 def test_the_process_joins_ranges(files: Files) -> None:
-    worker = Aggregation()
+    worker = AggregationWorker()
     base, one = files.of("base", 10.0), files.of("one", 14.0)
     with pytest.raises(UsageError, match="part 1 of 2; there are 1"):
-        worker.answer(Begin(part=1, parts=2), [base])
-    worker.answer(Begin(), [base])
-    worker.answer(Include(3), [one])
-    worker.answer(Finish(), [files.open("range")])
-    outer = Outer("momentum", 0.5, 0.9, 0.99, 1e-3)
-    worker.answer(Begin(), [base])
-    worker.answer(Part(), [files.open("range")])
-    worker.answer(Join(outer), [files.open("out"), files.open("left")])
+        worker.answer(BeginMean(part=1, parts=2), [base])
+    worker.answer(BeginMean(), [base])
+    worker.answer(IncludeUpdate(3), [one])
+    worker.answer(FinishMean(), [files.open("range")])
+    outer = OuterOptimizerSettings("momentum", 0.5, 0.9, 0.99, 1e-3)
+    worker.answer(BeginMean(), [base])
+    worker.answer(IncludeRange(), [files.open("range")])
+    worker.answer(JoinRanges(outer), [files.open("out"), files.open("left")])
     assert flat(files.read("out")) == [12.0]
     assert files.read("left").tensors["momentum/w"].tolist() == [4.0]
-    worker.answer(Begin(), [base])
+    worker.answer(BeginMean(), [base])
     for _ in range(RANGES_MAX):
-        worker.answer(Part(), [files.open("range")])
+        worker.answer(IncludeRange(), [files.open("range")])
     with pytest.raises(UsageError, match="ranges"):
-        worker.answer(Part(), [files.open("range")])
+        worker.answer(IncludeRange(), [files.open("range")])
 
 
 @pytest.mark.parametrize("kind", [Mean, FloatMean])
@@ -318,15 +318,15 @@ def test_a_late_update_of_other_parameters_is_refused() -> None:
 
 
 def test_the_worker_takes_late_updates_and_an_outer_step(files: Files) -> None:
-    worker = Aggregation()
+    worker = AggregationWorker()
     base, update, older = files.of("base", 10.0), files.of("update", 4.0), files.of("older", 1.0)
-    outer = Outer("momentum", 0.5, 0.9, 0.99, 1e-3)
-    worker.answer(Begin(), [base])
-    worker.answer(Include(2), [update, older])
-    worker.answer(Finish(outer), [files.open("out"), files.open("left")])
+    outer = OuterOptimizerSettings("momentum", 0.5, 0.9, 0.99, 1e-3)
+    worker.answer(BeginMean(), [base])
+    worker.answer(IncludeUpdate(2), [update, older])
+    worker.answer(FinishMean(outer), [files.open("out"), files.open("left")])
     assert flat(files.read("out")) == [11.5]
     assert files.read("left").tensors["momentum/w"].tolist() == [3.0]
-    worker.answer(Begin(), [base])
-    worker.answer(Include(2), [base])
-    worker.answer(Finish(outer), [files.open("out2"), files.open("left2"), files.open("left")])
+    worker.answer(BeginMean(), [base])
+    worker.answer(IncludeUpdate(2), [base])
+    worker.answer(FinishMean(outer), [files.open("out2"), files.open("left2"), files.open("left")])
     assert flat(files.read("out2")) == pytest.approx([11.35])

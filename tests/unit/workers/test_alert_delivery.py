@@ -22,7 +22,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from agent.workers.alert_delivery import Order, Outcome, deliver
+from agent.workers.alert_delivery import DeliveryResult, Order, deliver
 
 EVIL = "a\nBcc: x@y.z\r\n\x1b[2Jß"
 MESSAGE = {
@@ -59,14 +59,14 @@ def hook() -> Iterator[str]:
         thread.join()
 
 
-def posted(url: str, secret: str = "") -> Outcome:
+def posted(url: str, secret: str = "") -> DeliveryResult:
     return deliver(Order("webhook", {"webhook": url, "webhook_secret_file": secret}, MESSAGE))
 
 
 def test_a_webhook_gets_json_with_a_signature(hook: str, tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     secret.write_text("s3cret\n")
-    assert posted(f"{hook}/200/x?token=1", str(secret)) == Outcome(is_delivered=True)
+    assert posted(f"{hook}/200/x?token=1", str(secret)) == DeliveryResult(is_delivered=True)
     [(path, headers, body)] = Hook.got
     assert (path, headers["Content-Type"]) == ("/200/x?token=1", "application/json")
     assert json.loads(body) == MESSAGE
@@ -164,7 +164,7 @@ def test_a_mail_is_plain_text_whatever_its_texts_contain(
 ) -> None:
     box, settings = mailbox
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "cert.pem"))
-    assert deliver(Order("mail", settings, MESSAGE)) == Outcome(is_delivered=True)
+    assert deliver(Order("mail", settings, MESSAGE)) == DeliveryResult(is_delivered=True)
     [envelope] = box.got
     assert envelope.rcpt_tos == ["ops@example.com", "more@example.com"]
     mail = email.message_from_bytes(envelope.content, policy=email.policy.default)
@@ -180,7 +180,7 @@ def test_a_password_may_have_any_letters(
     order = Order("mail", mailbox[1], MESSAGE)
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "cert.pem"))
     (tmp_path / "password").write_bytes("süß €\n".encode())
-    assert deliver(order) == Outcome(is_delivered=True)
+    assert deliver(order) == DeliveryResult(is_delivered=True)
     (tmp_path / "password").write_bytes("süßer\n".encode())
     assert "refuses the password: 535" in deliver(order).problem
 
@@ -190,7 +190,7 @@ def test_what_the_mail_server_refuses_is_explained(
 ) -> None:
     box, settings = mailbox
 
-    def told(**changes: Any) -> Outcome:
+    def told(**changes: Any) -> DeliveryResult:
         return deliver(Order("mail", {**settings, **changes}, MESSAGE))
 
     assert "certificate of the mail server is not trusted" in told().problem

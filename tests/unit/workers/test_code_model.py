@@ -21,7 +21,7 @@ from agent.workers.code_model import CodeModel
 from agent.workers.inference_exceptions import LoadRefused, RunFailed
 from agent.workers.inference_golden import check_golden
 from agent.workers.model_code_cancellation import Interruption
-from agent.workers.model_to_model_calls import ModelCalls
+from agent.workers.model_to_model_calls import ModelCallClient
 
 Load = Callable[[str], CodeModel]
 
@@ -37,7 +37,7 @@ def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Load]:
     def run(source: str) -> CodeModel:
         bundle = CodeBundle("serve.py", (SourceFile("serve.py", source.encode()),))
         module = BundleModule(bundle, tmp_path)
-        return CodeModel(module, "m", "1", ModelCalls(interruption.check), interruption)
+        return CodeModel(module, "m", "1", ModelCallClient(interruption.check), interruption)
 
     yield run
     signal.signal(signal.SIGALRM, before)

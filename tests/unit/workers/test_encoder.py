@@ -7,14 +7,14 @@ import pytest
 from small_encoder import WIDTH, small_encoder
 
 from agent.foundation.errors import UsageError
-from agent.workers.encoder import NOTE, POOLING, Encoder, Settings, Tokens, read_settings
+from agent.workers.encoder import NOTE, POOLING, Encoder, EncoderSettings, Tokens, read_settings
 from agent.workers.inference_exceptions import LoadRefused
 from agent.workers.inference_session import ModelSession
 
 
 def encoder(task: str = "embedding", **settings) -> Encoder:
     model = ModelSession(small_encoder(task), "small", "1", ())
-    return Encoder(model, Settings(task, 12, 0, **settings))
+    return Encoder(model, EncoderSettings(task, 12, 0, **settings))
 
 
 SHORT, LONG = Tokens((2, 5, 3), (0, 0, 0)), Tokens((2, 5, 6, 7, 8, 9, 3), (0,) * 7)
@@ -67,9 +67,9 @@ def test_vectors_are_cut_where_the_model_allows_it_and_stay_normalized() -> None
 def test_what_is_no_encoder_is_refused() -> None:
     model = ModelSession(small_encoder("rerank"), "small", "1", ())
     with pytest.raises(LoadRefused, match="no output with 3 dimensions"):
-        Encoder(model, Settings("embedding", 12, 0))
+        Encoder(model, EncoderSettings("embedding", 12, 0))
     known = {"task": "rerank", "context": 12, "pad": 0}
-    assert read_settings({NOTE: json.dumps(known)}) == Settings("rerank", 12, 0)
+    assert read_settings({NOTE: json.dumps(known)}) == EncoderSettings("rerank", 12, 0)
     for wrong in (
         {**known, "task": "sing"},
         {**known, "later": 1},

@@ -21,12 +21,12 @@ from agent.serving.shared_memory_doorbell import (
     unpack_ring,
 )
 from agent.workers import encoder_request_loop
-from agent.workers.encoder import Encoder, Settings, Tokens
+from agent.workers.encoder import Encoder, EncoderSettings, Tokens
 from agent.workers.encoder_request_loop import EncoderRequests, _Question
 from agent.workers.encoder_schedule import TextSchedule
 from agent.workers.encoder_tokenizer import NOTE, EncoderTokenizer
 from agent.workers.inference_exceptions import Terminated
-from agent.workers.inference_request_state import Link
+from agent.workers.inference_request_state import GatewayConnection
 from agent.workers.inference_session import ModelSession
 
 
@@ -59,7 +59,7 @@ def test_many_texts_get_more_time_while_the_model_reads_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(encoder_request_loop, "SILENCE_S", -1.0)
-    settings = Settings("embedding", 64, 0)
+    settings = EncoderSettings("embedding", 64, 0)
     encoder = Encoder(ModelSession(small_encoder(), "small", "1", ()), settings)
     notes = {NOTE: small_tokenizer().to_str()}
     requests = EncoderRequests(
@@ -74,7 +74,7 @@ def test_many_texts_get_more_time_while_the_model_reads_them(
     monkeypatch.setattr(encoder, "run", slow_run)
     (ours, theirs), slots = doorbell_pair(), SharedSlots.create(1, 1 << 20)
     ours.settimeout(30)
-    link = Link(theirs, SharedSlots(os.dup(slots.fileno())), listeners=1)
+    link = GatewayConnection(theirs, SharedSlots(os.dup(slots.fileno())), listeners=1)
     for target, arguments in ((requests.listen, (link,)), (requests.run, ())):
         Thread(target=target, args=arguments, daemon=True).start()
 

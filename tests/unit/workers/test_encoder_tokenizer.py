@@ -5,7 +5,7 @@ from small_encoder import small_tokenizer
 
 from agent.foundation.errors import UsageError
 from agent.serving.error_responses import PromptTooLong
-from agent.workers.encoder import Settings
+from agent.workers.encoder import EncoderSettings
 from agent.workers.encoder_tokenizer import NOTE, EncoderTokenizer
 from agent.workers.inference_exceptions import LoadRefused
 
@@ -13,7 +13,7 @@ NOTES = {NOTE: small_tokenizer().to_str()}
 
 
 def tokenizer(**settings) -> EncoderTokenizer:
-    return EncoderTokenizer(NOTES, Settings("embedding", 12, 0, **settings))
+    return EncoderTokenizer(NOTES, EncoderSettings("embedding", 12, 0, **settings))
 
 
 def test_texts_pairs_and_tokens() -> None:
@@ -44,4 +44,4 @@ def test_tokens_of_another_model_are_refused() -> None:
     with pytest.raises(UsageError, match="the token 11, and the model's last one is 10"):
         tokenizer().texts([(11,)])
     with pytest.raises(LoadRefused, match="tokenizer cannot be read"):
-        EncoderTokenizer({}, Settings("embedding", 12, 0))
+        EncoderTokenizer({}, EncoderSettings("embedding", 12, 0))

@@ -9,7 +9,7 @@ import pytest
 
 from agent.drivers.blocking_channel import BlockingChannel, pair
 from agent.foundation.errors import UsageError
-from agent.training.trainer_messages import Fork, Reap, Reaped
+from agent.training.trainer_messages import ForkRequest, ReapReply, ReapRequest
 from agent.workers import fork_server as module
 from agent.workers.fork_server import ForkServer
 
@@ -26,24 +26,24 @@ def fork_server() -> Iterator[ForkServer]:
 def test_only_its_own_children_are_waited_for(fork_server: ForkServer) -> None:
     for pid in (1, os.getpid()):
         with pytest.raises(UsageError, match="no child"):
-            fork_server.answer(Reap(pid), [])
+            fork_server.answer(ReapRequest(pid), [])
 
 
 def test_a_child_is_asked_after_without_waiting_and_let_go_of_once(fork_server: ForkServer) -> None:
     pid = os.posix_spawn("/bin/sleep", ["sleep", "60"], {})
     fork_server._children.add(pid)
-    assert fork_server.answer(Reap(pid), []) == Reaped(None)
+    assert fork_server.answer(ReapRequest(pid), []) == ReapReply(None)
     os.kill(pid, signal.SIGKILL)
     os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
-    assert fork_server.answer(Reap(pid), []) == Reaped(-signal.SIGKILL)
+    assert fork_server.answer(ReapRequest(pid), []) == ReapReply(-signal.SIGKILL)
     with pytest.raises(UsageError, match="reaped before"):
-        fork_server.answer(Reap(pid), [])
+        fork_server.answer(ReapRequest(pid), [])
 
 
 def test_children_are_bounded(fork_server: ForkServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "CHILDREN_MAX", 0)
     with pytest.raises(UsageError, match="0 workers run already"):
-        fork_server.answer(Fork("aggregation", "/nowhere"), [0, 1])
+        fork_server.answer(ForkRequest("aggregation", "/nowhere"), [0, 1])
 
 
 def test_a_library_that_is_not_installed_is_named(
@@ -54,4 +54,4 @@ def test_a_library_that_is_not_installed_is_named(
 
     monkeypatch.setattr(importlib, "import_module", fails)
     with pytest.raises(UsageError, match=r"a trainer cannot start.*torch.*install PyTorch"):
-        fork_server.answer(Fork("trainer", "/nowhere"), [0, 1])
+        fork_server.answer(ForkRequest("trainer", "/nowhere"), [0, 1])

@@ -18,8 +18,8 @@ from agent.foundation.errors import AtollError, Busy, Malformed
 from agent.serving.fair_queue import Priority, QueueTurn
 from agent.serving.shared_memory_doorbell import InferRing
 from agent.workers import inference_models, inference_providers
-from agent.workers.inference_models import Memory, Models, Source, Weights
-from agent.workers.inference_request_state import Link, Work
+from agent.workers.inference_models import MemoryReader, ModelLoader, Source, Weights
+from agent.workers.inference_request_state import GatewayConnection, Work
 from agent.workers.inference_scheduler import Runner
 from agent.workers.inference_session import LoadRefused
 
@@ -36,7 +36,7 @@ class Notes:
         self.running[slot] = key
 
 
-LINK = Link(cast("Any", None), cast("Any", Notes()))
+LINK = GatewayConnection(cast("Any", None), cast("Any", Notes()))
 
 
 class Tape:
@@ -58,7 +58,7 @@ class Tape:
         pass
 
 
-class Gauge(Memory):
+class Gauge(MemoryReader):
     """Every session takes nothing that can be measured: what counts is the file's size."""
 
     left = 0.5
@@ -121,13 +121,13 @@ def tape() -> Tape:
 
 
 @pytest.fixture
-def models(tape: Tape) -> Models:
+def models(tape: Tape) -> ModelLoader:
     """With room for two."""
-    return Models(cast("Runner", tape), Gauge(), 5 * len(model("y = Neg(x)")) // 2)
+    return ModelLoader(cast("Runner", tape), Gauge(), 5 * len(model("y = Neg(x)")) // 2)
 
 
 def test_the_session_used_longest_ago_is_let_go_and_comes_back_when_asked_for(
-    models: Models, tape: Tape, tmp_path: Path
+    models: ModelLoader, tape: Tape, tmp_path: Path
 ) -> None:
     for name in ("a", "b"):
         models.add(name.encode(), source(tmp_path, name))
@@ -142,7 +142,7 @@ def test_the_session_used_longest_ago_is_let_go_and_comes_back_when_asked_for(
 
 
 def test_a_model_that_kills_the_process_when_it_comes_back_can_be_blamed(
-    models: Models, tape: Tape, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    models: ModelLoader, tape: Tape, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("a", "b", "c"):
         models.add(name.encode(), source(tmp_path, name))
@@ -164,13 +164,15 @@ def test_a_model_that_kills_the_process_when_it_comes_back_can_be_blamed(
 def test_what_is_larger_than_all_the_memory_set_aside_is_served_alone(
     tape: Tape, tmp_path: Path
 ) -> None:
-    models = Models(cast("Runner", tape), Gauge(), 1)
+    models = ModelLoader(cast("Runner", tape), Gauge(), 1)
     for name in ("a", "b"):
         models.add(name.encode(), source(tmp_path, name))
     assert set(tape.models) == {b"b"}
 
 
-def test_an_unknown_model_is_not_waited_for(models: Models, tape: Tape, tmp_path: Path) -> None:
+def test_an_unknown_model_is_not_waited_for(
+    models: ModelLoader, tape: Tape, tmp_path: Path
+) -> None:
     assert not tape.on_evicted([work(b"never")])
     models.add(b"a", source(tmp_path, "a"))
     models.remove(b"a")
@@ -179,7 +181,7 @@ def test_an_unknown_model_is_not_waited_for(models: Models, tape: Tape, tmp_path
 
 
 def test_a_cold_model_whose_file_was_spoilt_answers_that_it_cannot_be_loaded(
-    models: Models, tape: Tape, tmp_path: Path
+    models: ModelLoader, tape: Tape, tmp_path: Path
 ) -> None:
     for name in ("a", "b", "c"):
         models.add(name.encode(), source(tmp_path, name))
@@ -192,7 +194,7 @@ def test_a_cold_model_whose_file_was_spoilt_answers_that_it_cannot_be_loaded(
 
 
 def test_a_refused_model_leaves_the_former_one_in_service(
-    models: Models, tape: Tape, tmp_path: Path
+    models: ModelLoader, tape: Tape, tmp_path: Path
 ) -> None:
     models.add(b"a", source(tmp_path, "a"))
     former = tape.models[b"a"]
@@ -212,7 +214,7 @@ def test_a_refused_model_leaves_the_former_one_in_service(
 
 
 def test_another_model_under_the_same_key_takes_the_place_of_the_former(
-    models: Models, tape: Tape, tmp_path: Path
+    models: ModelLoader, tape: Tape, tmp_path: Path
 ) -> None:
     first = source(tmp_path, "first")
     models.add(b"a", first)
@@ -224,7 +226,7 @@ def test_another_model_under_the_same_key_takes_the_place_of_the_former(
 
 
 def test_weights_in_a_second_file_are_loaded_again_after_an_eviction(
-    models: Models, tape: Tape, tmp_path: Path
+    models: ModelLoader, tape: Tape, tmp_path: Path
 ) -> None:
     given = with_weights(tmp_path, np.arange(4, dtype=np.float32).tobytes())
     models.add(b"a", given)
@@ -240,7 +242,7 @@ def test_weights_in_a_second_file_are_loaded_again_after_an_eviction(
 
 
 def test_weights_that_are_damaged_missing_or_too_short_are_refused(
-    models: Models, tmp_path: Path
+    models: ModelLoader, tmp_path: Path
 ) -> None:
     given = with_weights(tmp_path, bytes(16))
     (tmp_path / "w").write_bytes(bytes(15) + b"x")
@@ -254,7 +256,7 @@ def test_weights_that_are_damaged_missing_or_too_short_are_refused(
 
 
 def test_the_number_of_models_is_bounded(
-    models: Models, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    models: ModelLoader, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(inference_models, "FILES_MAX", 1)
     models.add(b"a", source(tmp_path, "a"))
@@ -264,7 +266,7 @@ def test_the_number_of_models_is_bounded(
 
 
 def test_idle_sessions_go_when_the_machine_is_short_of_memory(
-    models: Models, tape: Tape, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    models: ModelLoader, tape: Tape, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("a", "b"):
         models.add(name.encode(), source(tmp_path, name))
@@ -279,7 +281,7 @@ def test_idle_sessions_go_when_the_machine_is_short_of_memory(
 
 
 def test_requests_are_joined_only_where_rows_stay_apart(
-    models: Models, tape: Tape, tmp_path: Path
+    models: ModelLoader, tape: Tape, tmp_path: Path
 ) -> None:
     models.add(b"a", source(tmp_path, "a"))
     mixing = models.add(b"b", source(tmp_path, "b", "y = Softmax<axis = 0>(x)"))
@@ -289,13 +291,13 @@ def test_requests_are_joined_only_where_rows_stay_apart(
 
 
 def test_memory_is_read_from_the_kernel() -> None:
-    memory = Memory()
+    memory = MemoryReader()
     assert 1 << 20 < memory.held_bytes() < 1 << 40
     assert 0.0 < memory.available_share() < 1.0
 
 
 def test_a_model_that_answers_its_golden_question_wrongly_is_refused_and_the_former_serves_on(
-    models: Models, tape: Tape, tmp_path: Path
+    models: ModelLoader, tape: Tape, tmp_path: Path
 ) -> None:
     good = models.add(b"a", source(tmp_path, "a")).session
     golden = (
@@ -316,6 +318,6 @@ def test_operators_are_joined_only_on_request(
         inference_models, "with_fused_operators", lambda content: joined.append(1) or content
     )
     for has_fusion in (False, True):
-        models = Models(cast("Runner", Tape()), Gauge(), 1 << 20, has_fusion=has_fusion)
+        models = ModelLoader(cast("Runner", Tape()), Gauge(), 1 << 20, has_fusion=has_fusion)
         models.add(b"k" * 8, source(tmp_path, "m"))
         assert len(joined) == has_fusion

@@ -13,7 +13,7 @@ from agent.serving.batch_selection import BatchSettings
 from agent.serving.fair_queue import Priority, QueueTurn
 from agent.serving.shared_memory_doorbell import InferRing
 from agent.workers.inference_queue import JUMP_US_MAX, WorkQueue
-from agent.workers.inference_request_state import Link, Work
+from agent.workers.inference_request_state import GatewayConnection, Work
 
 
 class Bell:
@@ -21,7 +21,7 @@ class Bell:
 
     def __init__(self) -> None:
         self.gateway, theirs = doorbell_pair()
-        self.link = Link(theirs, SharedSlots.create(1, 4096))
+        self.link = GatewayConnection(theirs, SharedSlots.create(1, 4096))
 
     def ring(
         self,

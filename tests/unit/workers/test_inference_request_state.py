@@ -9,7 +9,7 @@ from agent.drivers.shared_memory import SharedSlots, doorbell_pair
 from agent.foundation.errors import Malformed
 from agent.serving.fair_queue import Priority, QueueTurn
 from agent.serving.shared_memory_doorbell import AnswerRing, InferRing, MoreRing
-from agent.workers.inference_request_state import Link
+from agent.workers.inference_request_state import GatewayConnection
 
 TURN = QueueTurn(0, 1, Priority.NORMAL, 1000)
 
@@ -20,7 +20,7 @@ class Ends:
     def __init__(self) -> None:
         self.slots = SharedSlots.create(2, 4096)
         self.gateway, theirs = doorbell_pair()
-        self.link = Link(theirs, SharedSlots(os.dup(self.slots.fileno())), listeners=1)
+        self.link = GatewayConnection(theirs, SharedSlots(os.dup(self.slots.fileno())), listeners=1)
 
     def ring(self, number: int, slot: int = 0, body_bytes: int = 0) -> None:
         ring = InferRing(number, slot, 0, body_bytes, None, b"12345678", 9.0, 1.0, TURN)

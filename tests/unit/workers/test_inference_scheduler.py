@@ -18,7 +18,7 @@ from agent.serving.batch_selection import BatchSizes
 from agent.serving.fair_queue import Priority, QueueTurn
 from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, InferRing, unpack_ring
 from agent.workers import inference_scheduler
-from agent.workers.inference_scheduler import EXIT_STUCK, Loaded, Runner
+from agent.workers.inference_scheduler import EXIT_STUCK, Runner, ScheduledModel
 from agent.workers.inference_session import ModelSession, Terminated
 
 TURN = QueueTurn(0, 1, Priority.NORMAL, 1000)
@@ -63,7 +63,7 @@ class Gateway:
 def gateway() -> Iterator[Gateway]:
     runner = Runner(1, exit_process=lambda _: None)
     content = parser.parse_model(MODEL).SerializeToString()
-    runner.models[KEY] = Loaded(ModelSession(content, "endless", "1", ()), "berlin")
+    runner.models[KEY] = ScheduledModel(ModelSession(content, "endless", "1", ()), "berlin")
     slots = SharedSlots.create(4, 65_536)
     ours, theirs = doorbell_pair()
     ours.settimeout(10)
@@ -161,7 +161,7 @@ def test_a_run_that_the_machine_keeps_waiting_after_its_end_does_not_end_the_pro
 ) -> None:
     monkeypatch.setattr(inference_scheduler, "STUCK_AFTER_S", 0.05)
     slow = Deaf(gateway.runner.models[KEY].session, seconds=0.4)
-    gateway.runner.models[KEY] = Loaded(slow, "berlin")  # type: ignore[arg-type]
+    gateway.runner.models[KEY] = ScheduledModel(slow, "berlin")  # type: ignore[arg-type]
     ended: list[int] = []
     gateway.runner._exit = ended.append
     gateway.ring(1, left_s=0.1)
@@ -176,7 +176,7 @@ def test_a_run_that_does_not_stop_ends_the_process(
     monkeypatch.setattr(inference_scheduler, "STUCK_AFTER_S", 0.1)
     monkeypatch.setattr(inference_scheduler, "BLOCKED_AFTER_S", 20.0 if is_busy else 0.2)
     deaf = Deaf(gateway.runner.models[KEY].session, is_busy=is_busy)
-    gateway.runner.models[KEY] = Loaded(deaf, "berlin")  # type: ignore[arg-type]
+    gateway.runner.models[KEY] = ScheduledModel(deaf, "berlin")  # type: ignore[arg-type]
     ended: list[int] = []
 
     def end(status: int) -> None:
@@ -224,7 +224,7 @@ class Counting:
 @pytest.fixture
 def counting(gateway: Gateway) -> Counting:
     model = Counting()
-    gateway.runner.models[ROWS] = Loaded(model, "berlin", BatchSizes())  # type: ignore[arg-type]
+    gateway.runner.models[ROWS] = ScheduledModel(model, "berlin", BatchSizes())  # type: ignore[arg-type]
     return model
 
 

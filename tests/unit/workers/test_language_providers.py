@@ -10,7 +10,7 @@ from small_decoder import SIZE, TOKENS, small_decoder
 from small_encoder import small_encoder
 
 from agent.workers.decoder import Decoder
-from agent.workers.encoder import Encoder, Settings
+from agent.workers.encoder import Encoder, EncoderSettings
 from agent.workers.gpu_cache import GpuCache
 from agent.workers.gpu_memory import GpuMemory
 from agent.workers.inference_exceptions import LoadRefused
@@ -126,7 +126,7 @@ def test_an_encoder_runs_on_the_gpu_if_its_answers_are_right() -> None:
         session = ModelSession(
             small_encoder(), "small", "1", () if gpu is None else (gpu.provider,)
         )
-        return Encoder(session, Settings("embedding", 12, 0, pooling=(pooling,)), gpu)
+        return Encoder(session, EncoderSettings("embedding", 12, 0, pooling=(pooling,)), gpu)
 
     gpu, built = HostMemory(), []
     found, skipped = open_encoder(

@@ -25,7 +25,7 @@ from agent.serving.shared_memory_doorbell import (
 from agent.workers import language_request_loop
 from agent.workers.decoder import Decoder
 from agent.workers.inference_exceptions import Terminated
-from agent.workers.inference_request_state import Link
+from agent.workers.inference_request_state import GatewayConnection
 from agent.workers.text_generation import TextGeneration
 from agent.workers.tokenizer_and_chat_template import Language
 
@@ -50,7 +50,7 @@ class Gateway:
         self.doorbell.settimeout(30)
         self.slots.runners = 1
         self.number = 0
-        link = Link(theirs, SharedSlots(os.dup(self.slots.fileno())), listeners=1)
+        link = GatewayConnection(theirs, SharedSlots(os.dup(self.slots.fileno())), listeners=1)
         Thread(target=requests.listen, args=(link,), daemon=True).start()
 
     def __enter__(self) -> Self:

@@ -25,7 +25,7 @@ from agent.serving.shared_memory_doorbell import (
 )
 from agent.workers.inference_tensors import Array, array_of, write_answer
 from agent.workers.model_code_cancellation import RequestOver
-from agent.workers.model_to_model_calls import ModelCallFailed, ModelCalls, Models
+from agent.workers.model_to_model_calls import ModelCallClient, ModelCallFailed, Models
 
 FREE = (-1,)
 
@@ -54,7 +54,7 @@ class Gateway:
         """Answers wait for it."""
         self.open.set()
         self.is_over = False
-        self.calls = ModelCalls(self.check)
+        self.calls = ModelCallClient(self.check)
         self.calls.attach(theirs, SharedSlots(os.dup(self.slots.fileno())))
         self.thread = threading.Thread(target=self.run)
         self.thread.start()

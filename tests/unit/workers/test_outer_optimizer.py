@@ -9,7 +9,7 @@ import torch
 from stored_parameters import stored
 
 from agent.foundation.errors import Malformed
-from agent.training.trainer_messages import Outer
+from agent.training.trainer_messages import OuterOptimizerSettings
 from agent.workers.mean import BLOCK_VALUES
 from agent.workers.outer_optimizer import Stepper, state_outline
 from agent.workers.parameter_files import (
@@ -28,9 +28,9 @@ SIZE = 70_000
 """More than a block."""
 
 
-def outer(rule: str, **changes: float) -> Outer:
+def outer(rule: str, **changes: float) -> OuterOptimizerSettings:
     numbers = {"rate": 0.1, "momentum": 0.9, "second": 0.99, "floor": 1e-3} | changes
-    return Outer(rule, **numbers)  # type: ignore[arg-type]
+    return OuterOptimizerSettings(rule, **numbers)  # type: ignore[arg-type]
 
 
 def parameters(values: Floats) -> Stored:
@@ -38,7 +38,7 @@ def parameters(values: Floats) -> Stored:
 
 
 def stepped(
-    rule: Outer, base: Floats, mean: Floats, before: Stored | None
+    rule: OuterOptimizerSettings, base: Floats, mean: Floats, before: Stored | None
 ) -> tuple[Floats, Stored]:
     like = parameters(base)
     descriptor = os.memfd_create("after")
@@ -57,7 +57,7 @@ def means(rounds: int) -> list[Floats]:
     return [random.standard_normal(SIZE).astype(np.float32) for _ in range(rounds)]
 
 
-def by_the_book(rule: Outer, first: Floats, steps: list[Floats]) -> Floats:
+def by_the_book(rule: OuterOptimizerSettings, first: Floats, steps: list[Floats]) -> Floats:
     """The optimizer in float64, straight from its formula. ``steps``: the change of each round's mean."""
     x, m = first.astype(np.float64), np.zeros(SIZE)
     v = np.full(SIZE, rule.floor**2)

@@ -12,7 +12,7 @@ from recipes_bench import build, evaluate, train_locally
 
 from agent.admin_api.job_spec import parse_job_spec
 from agent.foundation.ids import JobId
-from agent.training.trainer_messages import Outer
+from agent.training.trainer_messages import OuterOptimizerSettings
 from agent.workers.idx_dataset import Dataset, load
 from agent.workers.outer_optimizer import Stepper, state_outline
 from agent.workers.parameter_files import Parameters, Stored, parse, write
@@ -55,7 +55,7 @@ def accuracy(data: list[Dataset], outer: str, recipe: str) -> float:
     job = parse_job_spec(raw).job(identifier=JobId("a-00000001"), committee=())
     rule = None
     if job.outer != "none":
-        rule = Outer(
+        rule = OuterOptimizerSettings(
             job.outer, job.outer_rate, job.outer_momentum, job.outer_second, job.outer_floor
         )
     side, left = data[0].side, None

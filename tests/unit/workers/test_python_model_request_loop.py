@@ -9,7 +9,7 @@ from agent.serving.fair_queue import Priority, QueueTurn
 from agent.serving.language_model_interface import language_signature
 from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, InferRing, MoreRing, unpack_ring
 from agent.workers import python_model_request_loop
-from agent.workers.inference_request_state import Link, Work
+from agent.workers.inference_request_state import GatewayConnection, Work
 from agent.workers.model_code_cancellation import Interruption
 from agent.workers.python_model_request_loop import CodeRequests
 
@@ -19,7 +19,7 @@ def test_an_idle_process_returns_its_free_memory_once(monkeypatch):
     monkeypatch.setattr(python_model_request_loop, "IDLE_S", 0.01)
     monkeypatch.setattr(python_model_request_loop, "trim_heap", returned.release)
     ours, theirs = doorbell_pair()
-    link = Link(theirs, SharedSlots.create(1, 4096), listeners=1)
+    link = GatewayConnection(theirs, SharedSlots.create(1, 4096), listeners=1)
     model = SimpleNamespace(signature=language_signature("m", "1", ()))
     requests = CodeRequests(model, SimpleNamespace(extend=None), "here")
     serving = threading.Thread(target=requests.serve, args=(link,))
@@ -34,7 +34,7 @@ def test_an_idle_process_returns_its_free_memory_once(monkeypatch):
 def test_code_that_runs_long_says_that_it_is_at_work_and_gets_more_time(monkeypatch):
     monkeypatch.setattr(python_model_request_loop, "SILENCE_S", -1.0)
     (ours, theirs), slots = doorbell_pair(), SharedSlots.create(1, 4096)
-    link = Link(theirs, slots, listeners=1)
+    link = GatewayConnection(theirs, slots, listeners=1)
     interruption, deadlines = Interruption(), []
     monkeypatch.setattr(interruption, "extend", deadlines.append)
     model = SimpleNamespace(signature=language_signature("m", "1", ()), is_stream=False)

@@ -5,7 +5,14 @@ import threading
 from pathlib import Path
 
 from agent.drivers.blocking_channel import BlockingChannel, pair
-from agent.wire.worker_messages import FROM_WORKER, TO_WORKER, LoadModel, ModelRefused, Ping, Pong
+from agent.wire.worker_messages import (
+    FROM_WORKER,
+    TO_WORKER,
+    LivenessCheck,
+    LoadModel,
+    ModelRefused,
+    Pong,
+)
 from agent.workers.python_model_worker import CodeWorker, make_folder
 
 
@@ -17,7 +24,7 @@ def test_a_damaged_file_is_refused_and_the_process_stays(tmp_path: Path) -> None
     with (tmp_path / "bundle").open("wb+") as file:
         for message, answer in (
             (load, ModelRefused(load.key, "the model's bytes are not those of its digest")),
-            (Ping(), Pong()),
+            (LivenessCheck(), Pong()),
         ):
             ours.send(TO_WORKER.pack(message), [file.fileno()])
             frame = ours.receive()

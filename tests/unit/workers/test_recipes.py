@@ -4,7 +4,7 @@ from recipes_bench import build
 
 from agent.foundation.errors import Malformed, UsageError
 from agent.workers import recipes
-from agent.workers.data.column_table import Table
+from agent.workers.data.column_table import ColumnTable
 from agent.workers.idx_dataset import ImagesUnsuitable
 from agent.workers.recipes import mnist_2nn, mnist_cnn
 
@@ -32,12 +32,12 @@ def test_an_unknown_recipe_and_unsuitable_images_are_told() -> None:
         recipes.bundle_of("resnet")
     with pytest.raises(UsageError, match="side 3"):
         build("mnist-cnn", 3, 1)
-    table = Table({"image": torch.zeros(5, 8, 8)}, 5)
+    table = ColumnTable({"image": torch.zeros(5, 8, 8)}, 5)
     assert recipes.label_of("mnist-cnn", table) == "mnist-cnn/8"
     with pytest.raises(ImagesUnsuitable, match=r"side 8.*side 28"):
         recipes.table_for("mnist-cnn/28", "mnist-cnn", table)
     with pytest.raises(ImagesUnsuitable, match="grey images"):
-        recipes.label_of("mnist-cnn", Table({"image": torch.zeros(5, 3, 8, 8)}, 5))
+        recipes.label_of("mnist-cnn", ColumnTable({"image": torch.zeros(5, 3, 8, 8)}, 5))
 
 
 def test_a_recipe_is_plain_pytorch_that_anybody_can_import() -> None:

@@ -16,18 +16,18 @@ from agent.foundation.errors import Malformed
 from agent.training.parameter_header import CONTROL
 from agent.training.trainer_messages import (
     Averaged,
-    Begin,
-    Finish,
+    BeginMean,
+    FinishMean,
     FinishRange,
-    Include,
-    Join,
-    Outer,
-    Part,
+    IncludeRange,
+    IncludeUpdate,
+    JoinRanges,
+    OuterOptimizerSettings,
 )
 from agent.training.update_ranges import cut
 from agent.wire.limits import CHUNK_BYTES
 from agent.workers import scaffold
-from agent.workers.aggregation import Aggregation
+from agent.workers.aggregation import AggregationWorker
 from agent.workers.idx_dataset import Dataset
 from agent.workers.parameter_files import Floats, Parameters, Stored, parse, with_controls
 from agent.workers.state_dicts import parameters_of, set_parameters
@@ -99,9 +99,9 @@ def test_those_of_two_rounds_are_kept_and_an_attempt_made_again_has_the_same(
 # --- the mean ------------------------------------------------------------------------------------
 class Worker:
     def __init__(self, folder: Path, *, part: int = 0, parts: int = 0) -> None:
-        self.folder, self.worker = folder, Aggregation(2)
+        self.folder, self.worker = folder, AggregationWorker(2)
         base = self.file("base", content(params(0)))
-        self.worker.answer(Begin(part=part, parts=parts, has_controls=True), [base])
+        self.worker.answer(BeginMean(part=part, parts=parts, has_controls=True), [base])
 
     def file(self, name: str, data: bytes = b"") -> int:
         descriptor = os.open(self.folder / name, os.O_RDWR | os.O_CREAT)
@@ -113,14 +113,16 @@ class Worker:
         return parse((self.folder / name).read_bytes())
 
 
-@pytest.mark.parametrize("outer", [None, Outer("adam", 0.1, 0.9, 0.99, 1e-3)])
+@pytest.mark.parametrize("outer", [None, OuterOptimizerSettings("adam", 0.1, 0.9, 0.99, 1e-3)])
 def test_a_round_leaves_the_mean_control_variate_and_the_optimizers_state(
-    tmp_path: Path, outer: Outer | None
+    tmp_path: Path, outer: OuterOptimizerSettings | None
 ) -> None:
     bench = Worker(tmp_path)
     for seed, samples in ((1, 30), (2, 10)):
-        bench.worker.answer(Include(samples), [bench.file(f"u{seed}", bytes(update(seed).content))])
-    bench.worker.answer(Finish(outer), [bench.file("out"), bench.file("left")])
+        bench.worker.answer(
+            IncludeUpdate(samples), [bench.file(f"u{seed}", bytes(update(seed).content))]
+        )
+    bench.worker.answer(FinishMean(outer), [bench.file("out"), bench.file("left")])
     left, out = bench.read("left"), bench.read("out")
     for name in ("w", "x"):
         wanted = 0.75 * update(1).tensors[CONTROL + name] + 0.25 * update(2).tensors[CONTROL + name]
@@ -136,8 +138,8 @@ def test_ranges_make_the_same_round(tmp_path: Path) -> None:
     bench = Worker(tmp_path)
     updates = [bytes(update(seed).content) for seed in (1, 2)]
     for number, data in enumerate(updates):
-        bench.worker.answer(Include(5 + number), [bench.file(f"u{number}", data)])
-    bench.worker.answer(Finish(), [bench.file("out"), bench.file("left")])
+        bench.worker.answer(IncludeUpdate(5 + number), [bench.file(f"u{number}", data)])
+    bench.worker.answer(FinishMean(), [bench.file("out"), bench.file("left")])
     folder = tmp_path / "ranges"
     folder.mkdir()
     chunks = cut(len(updates[0]), 3)
@@ -145,12 +147,12 @@ def test_ranges_make_the_same_round(tmp_path: Path) -> None:
         one = Worker(folder, part=number, parts=3)
         for which, data in enumerate(updates):
             piece = data[part.start * CHUNK_BYTES : part.stop * CHUNK_BYTES]
-            one.worker.answer(Include(5 + which), [one.file(f"{number}-{which}", piece)])
+            one.worker.answer(IncludeUpdate(5 + which), [one.file(f"{number}-{which}", piece)])
         assert isinstance(one.worker.answer(FinishRange(), [one.file(f"r{number}")]), Averaged)
     join = Worker(folder)
     for number in range(3):
-        join.worker.answer(Part(), [join.file(f"r{number}")])
-    join.worker.answer(Join(), [join.file("out"), join.file("left")])
+        join.worker.answer(IncludeRange(), [join.file(f"r{number}")])
+    join.worker.answer(JoinRanges(), [join.file("out"), join.file("left")])
     for name in ("out", "left"):
         assert (folder / name).read_bytes() == (tmp_path / name).read_bytes()
 
@@ -158,7 +160,7 @@ def test_ranges_make_the_same_round(tmp_path: Path) -> None:
 def test_an_update_without_control_variates_is_refused(tmp_path: Path) -> None:
     bench = Worker(tmp_path)
     with pytest.raises(Malformed, match="'~control/w' is missing"):
-        bench.worker.answer(Include(5), [bench.file("plain", content(params(1)))])
+        bench.worker.answer(IncludeUpdate(5), [bench.file("plain", content(params(1)))])
     assert with_controls(params(0)).outline().keys() == update(1).outline().keys()
 
 

@@ -14,7 +14,7 @@ from stored_parameters import content, made, mean_of, stored
 from test_trainer import JOB, base, data, loaded  # noqa: F401 - fixtures
 
 from agent.foundation.errors import AtollError
-from agent.training.trainer_messages import Attempted, Train
+from agent.training.trainer_messages import TrainReply, TrainRequest
 from agent.workers import scaffold
 from agent.workers.mean import FloatMean, Mean
 from agent.workers.parameter_files import (
@@ -52,9 +52,11 @@ def test_a_round_from_spoilt_parameters_does_not_keep_a_site_out_for_ever(
     (tmp_path / "big").write_bytes(content(big))
     descriptor = os.open(tmp_path / "big", os.O_RDONLY)
     with contextlib.suppress(AtollError):
-        trainer.answer(Train(1, 5, "update-1"), [descriptor])
+        trainer.answer(TrainRequest(1, 5, "update-1"), [descriptor])
     for round_ in (2, 3):
-        assert isinstance(trainer.answer(Train(round_, 5, f"update-{round_}"), [base]), Attempted)
+        assert isinstance(
+            trainer.answer(TrainRequest(round_, 5, f"update-{round_}"), [base]), TrainReply
+        )
 
 
 def test_a_control_variate_that_is_no_number_is_as_good_as_lost(
@@ -68,7 +70,7 @@ def test_a_control_variate_that_is_no_number_is_as_good_as_lost(
     good = parse((tmp_path / "initial").read_bytes())
     own = {n: torch.full(t.shape, 2e18) for n, t in good.tensors.items()}
     scaffold.keep(tmp_path, 1, good.label, own)
-    assert isinstance(trainer.answer(Train(2, 5, "update-2"), [base]), Attempted)
+    assert isinstance(trainer.answer(TrainRequest(2, 5, "update-2"), [base]), TrainReply)
 
 
 @pytest.mark.slow

@@ -6,7 +6,13 @@ import pytest
 
 from agent.drivers.blocking_channel import BlockingChannel, pair
 from agent.foundation.errors import Malformed, UsageError
-from agent.training.trainer_messages import FROM_TRAINER, TO_TRAINER, Failed, Initialise, Written
+from agent.training.trainer_messages import (
+    FROM_TRAINER,
+    TO_TRAINER,
+    InitialiseRequest,
+    RequestFailed,
+    Written,
+)
 from agent.workers.training_request_loop import serve_requests
 
 
@@ -15,11 +21,11 @@ def replies_to(*requests: bytes, descriptors: tuple[int, ...] = ()) -> list[obje
 
     def answer(message: object, given: list[int]) -> object:
         match message:
-            case Initialise(file="good"):
+            case InitialiseRequest(file="good"):
                 return Written(float(len(given)))
-            case Initialise(file="full"):
+            case InitialiseRequest(file="full"):
                 raise OSError(28, "No space left on device")
-            case Initialise(file="broken"):
+            case InitialiseRequest(file="broken"):
                 raise AssertionError("invariant")
             case _:
                 raise UsageError("no such file", mend="name another")
@@ -54,12 +60,12 @@ class Told:
 
 
 def test_each_request_has_one_reply_until_the_channel_closes() -> None:
-    good, bad, full = (TO_TRAINER.pack(Initialise(name)) for name in ("good", "bad", "full"))
+    good, bad, full = (TO_TRAINER.pack(InitialiseRequest(name)) for name in ("good", "bad", "full"))
     assert replies_to(good, bad, b"\x07", full, good) == [
         Written(0.0),
-        Failed("no such file; name another", Told(UsageError)),
-        Failed("message is not a tagged pair", Told(Malformed)),
-        Failed("OSError: [Errno 28] No space left on device", Told(OSError)),
+        RequestFailed("no such file; name another", Told(UsageError)),
+        RequestFailed("message is not a tagged pair", Told(Malformed)),
+        RequestFailed("OSError: [Errno 28] No space left on device", Told(OSError)),
         Written(0.0),
     ]
 
@@ -67,11 +73,11 @@ def test_each_request_has_one_reply_until_the_channel_closes() -> None:
 def test_descriptors_are_closed_after_each_reply() -> None:
     before = len(os.listdir("/proc/self/fd"))  # noqa: PTH208 - counts only
     with open(os.devnull) as file:  # noqa: PTH123 - any descriptor
-        good = TO_TRAINER.pack(Initialise("good"))
+        good = TO_TRAINER.pack(InitialiseRequest("good"))
         assert replies_to(good, good, descriptors=(file.fileno(),)) == [Written(1.0)] * 2
     assert len(os.listdir("/proc/self/fd")) == before  # noqa: PTH208 - counts only
 
 
 def test_a_broken_invariant_ends_the_process() -> None:
     with pytest.raises(AssertionError, match="invariant"):
-        replies_to(TO_TRAINER.pack(Initialise("broken")))
+        replies_to(TO_TRAINER.pack(InitialiseRequest("broken")))

@@ -15,16 +15,16 @@ from safetensors.torch import save_file
 
 from agent.training.code_bundle import Classes, CodeBundle, SourceFile
 from agent.training.trainer_messages import (
-    Attempted,
     AttemptFailed,
-    Evaluate,
-    Export,
-    Initialise,
-    Load,
+    EvaluateRequest,
+    ExportRequest,
+    InitialiseRequest,
+    LoadRequest,
     LocalData,
-    Prepare,
-    Prepared,
-    Train,
+    PrepareReply,
+    PrepareRequest,
+    TrainReply,
+    TrainRequest,
 )
 from agent.workers.parameter_files import parse
 from agent.workers.trainer import CODE, Trainer
@@ -103,21 +103,21 @@ def prepared(
     (folder / "bundle").write_bytes(bundle.packed())
     trainer = Trainer(folder, threads=threads)
     files = [os.open(one, os.O_RDONLY) for one in (folder / "bundle", base) if one]
-    counts = trainer.answer(Prepare(job, data), files)
+    counts = trainer.answer(PrepareRequest(job, data), files)
     for one in files:
         os.close(one)
-    assert counts == (Prepared(160, 40) if data else Prepared(0, 0))
-    trainer.answer(Load(), [])
+    assert counts == (PrepareReply(160, 40) if data else PrepareReply(0, 0))
+    trainer.answer(LoadRequest(), [])
     return trainer
 
 
 def trained(folder: Path, data: LocalData, rounds: int = 1, **changes: object) -> str:
     """Digest of the parameters after some rounds at one site."""
     trainer = prepared(folder, data, **changes)
-    trainer.answer(Initialise("0"), [])
+    trainer.answer(InitialiseRequest("0"), [])
     for number in range(1, rounds + 1):
         base = os.open(folder / str(number - 1), os.O_RDONLY)
-        assert isinstance(trainer.answer(Train(number, 5, str(number)), [base]), Attempted)
+        assert isinstance(trainer.answer(TrainRequest(number, 5, str(number)), [base]), TrainReply)
         os.close(base)
     return hashlib.sha256((folder / str(rounds)).read_bytes()).hexdigest()
 
@@ -128,7 +128,7 @@ def test_a_model_with_its_own_loop_learns_over_rounds(data: LocalData, tmp_path:
     found = []
     for number in ("0", "6"):
         parameters = os.open(tmp_path / number, os.O_RDONLY)
-        (metric,) = trainer.answer(Evaluate(), [parameters]).metrics
+        (metric,) = trainer.answer(EvaluateRequest(), [parameters]).metrics
         os.close(parameters)
         assert metric[0] == "right"
         found.append(metric[1])
@@ -164,7 +164,7 @@ def test_scaffold_needs_the_default_loop(data: LocalData, tmp_path: Path) -> Non
 def test_without_data_the_model_is_built_and_an_error_has_its_place(
     data: LocalData, tmp_path: Path
 ) -> None:
-    prepared(tmp_path, None).answer(Initialise("0"), [])
+    prepared(tmp_path, None).answer(InitialiseRequest("0"), [])
     with pytest.raises(
         AttemptFailed, match=r"failed at job\.py:3; NameError: .*'Sequential'"
     ) as raised:
@@ -190,7 +190,7 @@ def load("""
     main = MAIN.replace("\ndef load(", state_dict, 1)
     trainer = prepared(tmp_path, data, main)
     with pytest.raises(AttemptFailed, match=r"failed at job.py:\d+.*SystemExit: no") as raised:
-        trainer.answer(Initialise("0"), [])
+        trainer.answer(InitialiseRequest("0"), [])
     assert raised.value.fault.kind == "SystemExit"
 
 
@@ -216,14 +216,14 @@ def test_only_what_is_shared_travels_and_the_rest_stays_for_the_next_round(data,
     first, second = (parse((tmp_path / f"personal-{n}").read_bytes()) for n in (1, 2))
     trainer = prepared(tmp_path, data, main, share=share)
     base = os.open(tmp_path / "1", os.O_RDONLY)
-    found = trainer.answer(Train(2, 5, "again"), [base]).metrics
-    last = trainer.answer(Evaluate(), [base]).metrics
+    found = trainer.answer(TrainRequest(2, 5, "again"), [base]).metrics
+    last = trainer.answer(EvaluateRequest(), [base]).metrics
     os.close(base)
     assert (tmp_path / "again").read_bytes() == (tmp_path / "2").read_bytes()
     assert dict(found)["right"] == pytest.approx(float(first.tensors["personal.weight"][0, 0]))
     assert dict(last)["right"] == pytest.approx(float(second.tensors["personal.weight"][0, 0]))
     with pytest.raises(AttemptFailed, match=r"share matches no parameter.*adapter\.bias"):
-        prepared(tmp_path, data, main, share=("head.*",)).answer(Initialise("0"), [])
+        prepared(tmp_path, data, main, share=("head.*",)).answer(InitialiseRequest("0"), [])
 
 
 @pytest.mark.slow
@@ -251,8 +251,8 @@ def evaluate(model, data):
     assert update.outline() == {"1.bias": (1,), "1.weight": (1, 3)}
     trainer = prepared(tmp_path, data, main, share=share, base=file)
     parameters = os.open(tmp_path / "1", os.O_RDONLY)
-    assert trainer.answer(Evaluate(), [parameters]).metrics == (("fixed", 42.0),)
-    trainer.answer(Export("model.onnx"), [parameters])
+    assert trainer.answer(EvaluateRequest(), [parameters]).metrics == (("fixed", 42.0),)
+    trainer.answer(ExportRequest("model.onnx"), [parameters])
     os.close(parameters)
     graph = onnx.load(tmp_path / "model.onnx").graph
     weights = {one.name: onnx.numpy_helper.to_array(one) for one in graph.initializer}
@@ -280,7 +280,7 @@ if __name__ == "__main__":
     raise SystemExit("not as a script")
 """,
     )
-    trainer.answer(Initialise("0"), [])
+    trainer.answer(InitialiseRequest("0"), [])
     assert parse((tmp_path / "0").read_bytes()).outline() == {"bias": (3,), "weight": (3, 1)}
 
 
@@ -323,12 +323,12 @@ def load(table):
 
 def test_lazy_layers_get_their_shape_from_the_data(data: LocalData, tmp_path: Path) -> None:
     trainer = prepared(tmp_path, data, LAZY)
-    trainer.answer(Initialise("initial"), [])
+    trainer.answer(InitialiseRequest("initial"), [])
     first = parse((tmp_path / "initial").read_bytes()).tensors
     assert first["0.weight"].shape == (3, 2)
     assert first["1.num_batches_tracked"] == 0, "the input for the shape does not count"
     with (tmp_path / "initial").open("rb") as start:
-        trainer.answer(Train(1, 1, "update"), [start.fileno()])
+        trainer.answer(TrainRequest(1, 1, "update"), [start.fileno()])
     assert (
         parse((tmp_path / "update").read_bytes()).tensors["2.weight"] != first["2.weight"]
     ).any()
@@ -337,7 +337,7 @@ def test_lazy_layers_get_their_shape_from_the_data(data: LocalData, tmp_path: Pa
     with pytest.raises(AttemptFailed, match=r"lazy layers .* define example"):
         prepared(tmp_path, data, LAZY.replace("return torch.stack", "return 1, torch.stack"))
     example = "\ndef example():\n    return torch.zeros(1, 2)\n"
-    prepared(tmp_path, None, LAZY + example).answer(Initialise("same"), [])
+    prepared(tmp_path, None, LAZY + example).answer(InitialiseRequest("same"), [])
     assert (tmp_path / "same").read_bytes() == (tmp_path / "initial").read_bytes()
 
 
@@ -357,7 +357,7 @@ class Model(nn.Module):
 def load(table):
     return (table["age"][:, None], table["BMI"][:, None].expand(-1, 3)), table["ill"]
 """
-    prepared(tmp_path, data, main).answer(Initialise("0"), [])
+    prepared(tmp_path, data, main).answer(InitialiseRequest("0"), [])
     assert parse((tmp_path / "0").read_bytes()).tensors["out.weight"].shape == (2, 4)
 
 

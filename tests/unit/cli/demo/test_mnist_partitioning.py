@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from agent.cli.demo import mnist_partitioning
-from agent.cli.demo.cluster import Failed
+from agent.cli.demo.cluster import DemoFailed
 
 
 def images(count: int = 4000, side: int = 2) -> mnist_partitioning.Images:
@@ -47,20 +47,20 @@ def test_damaged_files_are_refused(tmp_path: Path) -> None:
     mnist_partitioning.write(tmp_path, images(100), range(10))
     labels = tmp_path / "train-labels-idx1-ubyte"
     labels.write_bytes(labels.read_bytes()[:-1])
-    with pytest.raises(Failed, match="damaged"):
+    with pytest.raises(DemoFailed, match="damaged"):
         mnist_partitioning.read(tmp_path, "train")
     labels.write_bytes(struct.pack(">II", 1, 10) + bytes(10))
-    with pytest.raises(Failed, match="damaged"):
+    with pytest.raises(DemoFailed, match="damaged"):
         mnist_partitioning.read(tmp_path, "train")
 
 
 def test_missing_data_says_how_to_get_it(tmp_path: Path) -> None:
-    with pytest.raises(Failed, match=r"fetch_mnist\.py"):
+    with pytest.raises(DemoFailed, match=r"fetch_mnist\.py"):
         mnist_partitioning.find(tmp_path)
 
 
 def test_a_tiny_data_set_is_refused() -> None:
-    with pytest.raises(Failed, match="too small"):
+    with pytest.raises(DemoFailed, match="too small"):
         mnist_partitioning.split(images(100), 5, seed=1)
 
 

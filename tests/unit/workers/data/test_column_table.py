@@ -3,11 +3,13 @@
 import pytest
 import torch
 
-from agent.workers.data.column_table import Table
+from agent.workers.data.column_table import ColumnTable
 
 
-def table() -> Table:
-    return Table({"Rebsorte": ["a", "b"], "Alkohol": torch.zeros(2), "STRASSE": torch.ones(2)}, 2)
+def table() -> ColumnTable:
+    return ColumnTable(
+        {"Rebsorte": ["a", "b"], "Alkohol": torch.zeros(2), "STRASSE": torch.ones(2)}, 2
+    )
 
 
 def test_names_compare_without_regard_to_letter_case() -> None:

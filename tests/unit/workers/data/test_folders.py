@@ -7,7 +7,7 @@ from PIL import Image
 
 from agent.foundation.errors import ConfigError
 from agent.training.trainer_messages import LocalData
-from agent.workers.data.column_table import Table
+from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.label_encoding import ClassUndeclared
 from agent.workers.data.local_data import read_local_data
 
@@ -22,7 +22,7 @@ def save(
     Image.fromarray(pixels).convert(mode).save(path, **options)
 
 
-def both(folder: Path, classes=CLASSES) -> tuple[Table, Table]:
+def both(folder: Path, classes=CLASSES) -> tuple[ColumnTable, ColumnTable]:
     return read_local_data(LocalData(str(folder), holdout=0.2), classes)
 
 
