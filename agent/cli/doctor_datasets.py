@@ -42,7 +42,7 @@ def dataset_finding(name: str, bound: DatasetPart) -> Finding:
         return problem(
             f"{path} has no images that a recipe can read: {held}",
             "bind a folder of IDX files, or set `code` to allow jobs with their own code:"
-            " see docs/data.md",
+            " see docs/train.md (Data sets)",
         )
     return _read(bound, format_of(path))
 

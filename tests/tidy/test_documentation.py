@@ -68,14 +68,20 @@ def test_every_baseline_names_a_page_as_its_source() -> None:
             assert re.search(r"# .*(\.(com|org)/|the same page)", line), profile.name
 
 
-def test_links_between_pages_lead_somewhere() -> None:
-    broken = [
-        f"{page.relative_to(ROOT)}: {target}"
-        for page in PAGES
-        if page.is_file()
-        for target in re.findall(r"\]\(([^)#\s]+)(?:#[^)]*)?\)", page.read_text())
-        if "://" not in target and not (page.parent / target).exists()
-    ]
+def anchors(page: Path) -> set[str]:
+    """The anchors that GitHub generates for the page's headings."""
+    headings = re.findall(r"(?m)^#+ (.*)", page.read_text())
+    return {re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings}
+
+
+def test_links_lead_to_existing_pages_and_headings() -> None:
+    broken = []
+    for page in PAGES:
+        for link in re.findall(r"\]\((?!\w+://)([^)\s]+)\)", page.read_text()):
+            path, _, anchor = link.partition("#")
+            target = page.parent / path if path else page
+            if not target.exists() or (anchor and anchor not in anchors(target)):
+                broken.append(f"{page.relative_to(ROOT)}: {link}")
     assert broken == []
 
 
