@@ -26,7 +26,7 @@ from report import Row, publish, row  # noqa: E402
 from agent.federation import events as job_events  # noqa: E402
 from agent.foundation.ids import Digest  # noqa: E402
 from agent.simulation.job_fleet import JobScenario, JobsUnderTest  # noqa: E402
-from agent.simulation.job_site_effects import PART, RANGE, SimulatedEffects, Work  # noqa: E402
+from agent.simulation.job_site_effects import PART, RANGE, SimulatedEffects  # noqa: E402
 from agent.simulation.job_world import JobWorld  # noqa: E402
 from agent.training.update_ranges import cut, parts_of  # noqa: E402
 from agent.workers.mean import Mean, blocks, make_all  # noqa: E402

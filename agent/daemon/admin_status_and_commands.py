@@ -219,7 +219,7 @@ class AdminOperations:
             return "starting", [starting, *reasons]
         if not parts.inference.gateway_ready.is_set():
             return "starting", [f"gateway: {parts.inference.gateway.state}", *reasons]
-        if parts.driver.is_isolated:
+        if parts.site.is_isolated:
             return "isolated", ["no other site is heard; see atoll peers --why", *reasons]
         if parts.site.is_draining:
             return "draining", ["drained by the operator; atoll undrain ends it", *reasons]
@@ -773,7 +773,7 @@ class AdminOperations:
     async def doctor(self) -> list[Json]:
         """Checks that need the running daemon. Keys of each: check, ok (bool), evidence, mend."""
         parts = self._parts
-        isolated = parts.driver.is_isolated
+        isolated = parts.site.is_isolated
         workers, gateway = parts.inference.workers, parts.inference.gateway
         workers_of_code = parts.inference.code_workers
         now = monotonic_s()

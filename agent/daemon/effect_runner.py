@@ -2,10 +2,10 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Container, Coroutine, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, assert_never
+from typing import Any, TypeVar, assert_never
 
 from agent.config.settings import DatasetPart
 from agent.daemon.serving_supervisor import GatewayProcess
@@ -28,7 +28,6 @@ from agent.site.site_events_and_effects import (
     CallReceived,
     FetchBlob,
     GatewayChanged,
-    IsolationChanged,
     JobEventReceived,
     LoadModel,
     MemberMoved,
@@ -56,14 +55,14 @@ SMALL_BLOB_BYTES_MAX = 4 << 20
 """Enough for the contributions of 10,000 sites; larger blobs are never read into this process."""
 
 Feed = Callable[[SiteEvent], None]
-Work = job.Initialise | job.Aggregate | job.AggregateRange | job.Join | job.Export
+WorkT = TypeVar("WorkT", bound=job.Work)
 Spawn = Callable[[Coroutine[Any, Any, Any]], "asyncio.Task[Any]"]
 
 _log = logging.getLogger("atoll.site")
 
 
 @dataclass(frozen=True, slots=True)
-class _Made:
+class _Output:
     """Files written by an aggregation or export."""
 
     path: Path
@@ -95,6 +94,8 @@ class EffectRunner:
         self.on_trust: list[Callable[[], object]] = []
         """Called when new trust log entries are on disk."""
         self._model_watchers: set[Callable[[], object]] = set()
+        self._job_watchers: set[Callable[[], object]] = set()
+        self._held: Container[Digest] = ()
         self._feed: Feed = lambda _: None
         self._spawn: Spawn | None = None
         self._answers: dict[int, asyncio.Future[Reply]] = {}
@@ -102,17 +103,20 @@ class EffectRunner:
         self._last = 0
         self._left_because = ""
 
-    def connect(self, feed: Feed, spawn: Spawn) -> None:
-        """``feed`` takes the resulting events; ``spawn`` starts a task."""
-        self._feed, self._spawn = feed, spawn
+    def connect(self, feed: Feed, spawn: Spawn, held: Container[Digest]) -> None:
+        """``feed`` takes the resulting events; ``spawn`` starts a task; ``held``: the site's blobs."""
+        self._feed, self._spawn, self._held = feed, spawn, held
 
     def _run(self, work: Coroutine[Any, Any, Any]) -> None:
         assert self._spawn is not None, "connected before the first effect"
         self._spawn(work)
 
-    def perform(self, effect: SiteEffect) -> None:  # noqa: C901, PLR0912 - one case an effect
-        """Carry out an effect that neither writes to the database nor concerns the driver itself."""
+    def perform(self, effect: SiteEffect) -> None:  # noqa: C901, PLR0912, PLR0915 - one case an effect
+        """Carry out any effect but a write to the disk."""
         match effect:
+            case SendGossip(target, endpoint, message):
+                if not self._left_because:
+                    self._gossip.send(target, endpoint, message)
             case Ask():
                 self._run(self._ask(effect))
             case SendReply():
@@ -124,19 +128,25 @@ class EffectRunner:
             case job.ReadBlob(digest, is_start):
                 self._run(self._read(digest, is_start=is_start))
             case job.ForgetBlob(digest):
-                self._run(self._forget(digest))
+                if digest not in self._held:  # else another job has stored the same blob since
+                    self._run(self._forget(digest))
             case job.Train():
                 self._run(self._train(effect))
             case job.Evaluate():
                 self._run(self._evaluate(effect))
-            case (
-                job.Initialise()
-                | job.Aggregate()
-                | job.AggregateRange()
-                | job.Join()
-                | job.Export()
-            ):
-                self._run(self._work(effect))
+            case job.Initialise():
+                self._run(self._work(effect, self._initialise))
+            case job.Aggregate():
+                self._run(self._work(effect, self._aggregate, effect.updates))
+            case job.AggregateRange():
+                self._run(self._work(effect, self._aggregate_range, effect.updates))
+            case job.Join():
+                self._run(self._work(effect, self._join))
+            case job.Export():
+                self._run(self._work(effect, self._export))
+            case job.Progressed():
+                for changed in tuple(self._job_watchers):
+                    changed()
             case job.ReleaseTrainer(the_job, is_paused):
                 self._run(self._trainers.release(the_job.id, is_paused=is_paused))
             case LoadModel() | UnloadModel():
@@ -160,9 +170,9 @@ class EffectRunner:
             case TrustChanged():
                 for trusted in self.on_trust:
                     trusted()
-            case (
-                SendGossip() | Persist() | job.StoreBytes() | IsolationChanged() | Noted() | job.Progressed()
-            ):  # fmt: skip
+            case Noted(text, is_warning):
+                _log.log(logging.WARNING if is_warning else logging.INFO, "%s", text)
+            case Persist() | job.StoreBytes():
                 raise AssertionError(f"{effect} is carried out by the driver")
             case _:
                 assert_never(effect)
@@ -175,11 +185,6 @@ class EffectRunner:
             "sent": gossip.sent, "received": gossip.received, "dropped": gossip.dropped,
             "limited": gossip.limited,
         }  # fmt: skip
-
-    def gossip(self, effect: SendGossip) -> None:
-        """Send one packet."""
-        if not self._left_because:
-            self._gossip.send(effect.target, effect.endpoint, effect.message)
 
     async def _ask(self, effect: Ask) -> None:
         """Call a member; always ends in ``CallEnded``."""
@@ -270,14 +275,14 @@ class EffectRunner:
             if not is_small and not is_start:
                 raise Unreachable("the blob is too large to be read whole")
             # A large blob is verified only when it is used: that would take too long just to read its start.
-            path = await self._sound(digest) if is_small else self._blobs.path(digest)
+            path = await self._verified(digest) if is_small else self._blobs.path(digest)
             data = await asyncio.to_thread(_start_of, path)
         except (AtollError, OSError) as error:
             self._feed(BlobFailed(digest, str(error)))
         else:
             self._feed(BlobLoaded(digest, data))
 
-    async def _sound(self, digest: Digest) -> Path:
+    async def _verified(self, digest: Digest) -> Path:
         """Return the path of a blob after verifying it; a damaged one is fetched again."""
         try:
             return await self._blobs.verified_path(digest)
@@ -297,43 +302,39 @@ class EffectRunner:
             _log.info("a blob that is no longer needed was not deleted: %s", error)
 
     # --- jobs ------------------------------------------------------------------------------------
-    async def _make(self, effect: Work) -> _Made:
-        """Have a trainer's process do the work."""
-        trainers, the_job = self._trainers, effect.job
-        match effect:
-            case job.Initialise():
-                data, code = self._data(the_job), await self._code(the_job)
-                return _Made(await trainers.initialise(the_job, data, code), is_temporary=False)
-            case job.Aggregate():
-                made = await trainers.aggregate(
-                    the_job, effect.round, [await self._weighed(one) for one in effect.updates],
-                    await self._sound(effect.base), await self._path(effect.carried),
-                )  # fmt: skip
-                return _Made(made.parameters, made.carried)
-            case job.AggregateRange():
-                return _Made(
-                    await trainers.aggregate_range(
-                        the_job, effect.round, [await self._weighed(one) for one in effect.updates],
-                        await self._sound(effect.base), effect.part,
-                    )
-                )  # fmt: skip
-            case job.Join():
-                made = await trainers.join(
-                    the_job, effect.round, [await self._sound(one) for one in effect.ranges],
-                    await self._sound(effect.base), await self._path(effect.carried),
-                )  # fmt: skip
-                return _Made(made.parameters, made.carried)
-            case job.Export():
-                exported = await trainers.export(
-                    the_job, await self._sound(effect.parameters), self._data(the_job),
-                    await self._code(the_job),
-                )  # fmt: skip
-                _log.info(
-                    "job %s: ONNX model agrees with PyTorch within %.1e",
-                    the_job.id,
-                    exported.error_max,
-                )
-                return _Made(exported.path, is_temporary=False)
+    async def _initialise(self, effect: job.Initialise) -> _Output:
+        data, code = self._data(effect.job), await self._code(effect.job)
+        return _Output(await self._trainers.initialise(effect.job, data, code), is_temporary=False)
+
+    async def _aggregate(self, effect: job.Aggregate) -> _Output:
+        mean = await self._trainers.aggregate(
+            effect.job, effect.round, [await self._weighted(one) for one in effect.updates],
+            await self._verified(effect.base), await self._path(effect.carried),
+        )  # fmt: skip
+        return _Output(mean.parameters, mean.carried)
+
+    async def _aggregate_range(self, effect: job.AggregateRange) -> _Output:
+        path = await self._trainers.aggregate_range(
+            effect.job, effect.round, [await self._weighted(one) for one in effect.updates],
+            await self._verified(effect.base), effect.part,
+        )  # fmt: skip
+        return _Output(path)
+
+    async def _join(self, effect: job.Join) -> _Output:
+        mean = await self._trainers.join(
+            effect.job, effect.round, [await self._verified(one) for one in effect.ranges],
+            await self._verified(effect.base), await self._path(effect.carried),
+        )  # fmt: skip
+        return _Output(mean.parameters, mean.carried)
+
+    async def _export(self, effect: job.Export) -> _Output:
+        the_job = effect.job
+        parameters = await self._verified(effect.parameters)
+        model = await self._trainers.export(
+            the_job, parameters, self._data(the_job), await self._code(the_job)
+        )
+        _log.info("job %s: ONNX model agrees with PyTorch within %.1e", the_job.id, model.error_max)
+        return _Output(model.path, is_temporary=False)
 
     def _data(self, the_job: Job) -> LocalData | None:
         bound = self._datasets.get(the_job.dataset)
@@ -344,7 +345,7 @@ class EffectRunner:
         the_job = effect.job
         try:
             data = self._datasets[the_job.dataset].local_data()
-            base = await self._sound(effect.base)
+            base = await self._verified(effect.base)
             seed = int.from_bytes(self._me[:4], "big")
             trained = await self._trainers.train(
                 the_job, data, effect.round, base, seed, await self._path(effect.carried),
@@ -373,7 +374,7 @@ class EffectRunner:
         metrics: job.Metrics = ()
         try:
             data = self._datasets[effect.job.dataset].local_data()
-            path = await self._sound(effect.parameters)
+            path = await self._verified(effect.parameters)
             metrics = await self._trainers.evaluate(
                 effect.job, data, path, await self._code(effect.job)
             )
@@ -397,10 +398,18 @@ class EffectRunner:
             raise
         return digest, tuple(stored)
 
-    async def _work(self, effect: Work) -> None:
-        """Do the work and store its files as blobs; ends in ``WorkDone`` or ``WorkFailed``."""
+    async def _work(
+        self,
+        effect: WorkT,
+        make: Callable[[WorkT], Awaitable[_Output]],
+        updates: Sequence[Summand] = (),
+    ) -> None:
+        """Run ``make`` and store its files as blobs; ends in ``WorkDone`` or ``WorkFailed``.
+
+        ``updates``: those that it averages, so that a failure can name the ones that were rejected.
+        """
         try:
-            made = await self._make(effect)
+            made = await make(effect)
             try:
                 carried = None if made.carried is None else await self._blobs.put_file(made.carried)
                 size = made.path.stat().st_size
@@ -412,9 +421,6 @@ class EffectRunner:
             self._stored(digest, *(() if carried is None else (carried,)))
         except (AtollError, OSError) as error:
             rejected = error.rejected if isinstance(error, UpdatesRejected) else ()
-            updates = (
-                effect.updates if isinstance(effect, job.Aggregate | job.AggregateRange) else ()
-            )
             culprits = tuple(updates[index].part for index, _ in rejected)
             _log.warning("job %s: %s failed: %s", effect.job.id, type(effect).__name__, error)
             event = job.WorkFailed(
@@ -423,7 +429,7 @@ class EffectRunner:
         self._feed(JobEventReceived(effect.job.id, event))
 
     async def _path(self, digest: Digest | None) -> Path | None:
-        return None if digest is None else await self._sound(digest)
+        return None if digest is None else await self._verified(digest)
 
     async def _code(self, the_job: Job) -> JobFiles | None:
         """Return the files that were submitted with the job, if it has its own code."""
@@ -434,14 +440,14 @@ class EffectRunner:
         has_wheels = the_job.wheels and self._blobs.is_held(Digest(the_job.wheels))
         wheels = Digest(the_job.wheels) if has_wheels else None
         return JobFiles(
-            await self._sound(Digest(the_job.code)),
+            await self._verified(Digest(the_job.code)),
             await self._path(base),
             await self._path(wheels),
         )
 
-    async def _weighed(self, one: Summand) -> WeightedUpdate:
+    async def _weighted(self, one: Summand) -> WeightedUpdate:
         started_from = await self._path(one.started_from)
-        return WeightedUpdate(await self._sound(one.part), one.weight, started_from)
+        return WeightedUpdate(await self._verified(one.part), one.weight, started_from)
 
     def _stored(self, *blobs: Digest) -> None:
         """Tell the site that these blobs are stored. Feed the event that refers to them without an ``await``.
@@ -455,7 +461,12 @@ class EffectRunner:
         for blob in blobs:
             self._feed(BlobStored(blob))
 
-    # --- models ----------------------------------------------------------------------------------
+    # --- watchers --------------------------------------------------------------------------------
+    def watch_jobs(self, changed: Callable[[], object]) -> Callable[[], None]:
+        """Call ``changed`` whenever a job makes progress; call the result to stop."""
+        self._job_watchers.add(changed)
+        return lambda: self._job_watchers.discard(changed)
+
     def watch_models(self, changed: Callable[[], object]) -> Callable[[], None]:
         """Call ``changed`` whenever a model's state may have changed; call the result to stop."""
         self._model_watchers.add(changed)

@@ -15,6 +15,7 @@ from agent.foundation.ids import Digest
 from agent.site.site_events_and_effects import Ask, Persist, Resolved, SendReply, SiteEffect
 from agent.wire.mesh_calls import HaveReply, Push, SyncReply, SyncRequest
 
+DiskWrite = Persist | StoreBytes
 Promise = Ask | SendReply | Resolved
 
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
 from agent.daemon.effect_runner import EffectRunner
-from agent.daemon.failed_disk_writes import WriteBacklog, is_promise
+from agent.daemon.failed_disk_writes import DiskWrite, WriteBacklog, is_promise
 from agent.drivers.clock import monotonic_s
 from agent.drivers.event_loop_lag import EventLoopLag
 from agent.drivers.store import Store
@@ -25,20 +25,17 @@ from agent.site.site_events_and_effects import (
     Ask,
     BlobStored,
     CallEnded,
-    IsolationChanged,
-    Noted,
-    Persist,
     SiteEffect,
     SiteEvent,
 )
 
-LAG_WORTH_TELLING_S = 0.2
+LAG_REPORTED_MIN_S = 0.2
 """Shorter delays of a timer are normal on a loaded machine, and are not reported."""
 TICK_S = 0.001
 """Shortest time between two wake-ups of the machine."""
 BACKLOG_MAX = 10_000
 """Lists of effects that may wait for the disk; only reached if the disk hangs."""
-OWED_RETRY_S = 1.0
+WRITE_RETRY_S = 1.0
 """How often refused rows are tried again; the operator may have freed space."""
 
 _log = logging.getLogger("atoll.site")
@@ -54,17 +51,15 @@ class Driver:
         self._writing: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[Any]] = set()
-        self._watchers: set[Callable[[], None]] = set()
         self._write_backlog = WriteBacklog()
         self._retrying: asyncio.TimerHandle | None = None
         self.lag = EventLoopLag(
             "atoll_control_loop_lag_seconds", "Delay of the control process's timers"
         )
         """Measured with the machine's own timer, so that the process need not wake for it."""
-        self.is_isolated = False
         self.fault = ""
         """Why the disk refuses writes, for ``atoll status``; empty if it accepts them."""
-        effect_runner.connect(self.feed, self.spawn)
+        effect_runner.connect(self.feed, self.spawn, site.held)
 
     def start(self) -> None:
         """Set the first timer."""
@@ -73,31 +68,32 @@ class Driver:
     def feed(self, event: SiteEvent) -> None:
         """Give the machine an event, and carry out the effects."""
         now = monotonic_s()
-        self._tell_lag(now)
+        self._report_lag(now)
         self._take(self.site.step(event, now))
         self._rearm()
 
     def _take(self, effects: list[SiteEffect]) -> None:
-        if not effects:
-            return
         waiting: list[SiteEffect] = []
         for effect in effects:
             if isinstance(effect, SendGossip):
-                self._effect_runner.gossip(effect)
+                self._effect_runner.perform(effect)
             else:
                 waiting.append(effect)
         if not waiting:
             return
-        needs_disk = any(isinstance(effect, (Persist, job.StoreBytes)) for effect in waiting)
-        is_owing = bool(self._write_backlog) and any(is_promise(effect) for effect in waiting)
-        if needs_disk or is_owing or self._backlog or self._writing is not None:
-            assert len(self._backlog) < BACKLOG_MAX
-            self._backlog.append(waiting)
-            if self._writing is None:
-                self._writing = self.spawn(self._write_out())
+        needs_disk = any(isinstance(effect, DiskWrite) for effect in waiting)
+        is_blocked = bool(self._write_backlog) and any(is_promise(effect) for effect in waiting)
+        if needs_disk or is_blocked or self._backlog or self._writing is not None:
+            self._enqueue(waiting)
         else:
             for effect in waiting:
-                self._perform(effect)
+                self._effect_runner.perform(effect)
+
+    def _enqueue(self, effects: list[SiteEffect]) -> None:
+        assert len(self._backlog) < BACKLOG_MAX
+        self._backlog.append(effects)
+        if self._writing is None:
+            self._writing = self.spawn(self._write_out())
 
     async def _write_out(self) -> None:
         try:
@@ -125,8 +121,8 @@ class Driver:
             self.feed(BlobStored(digest))
         for effects in lists:
             for effect in effects:
-                if not isinstance(effect, (Persist, job.StoreBytes)):
-                    self._perform(effect)
+                if not isinstance(effect, DiskWrite):
+                    self._effect_runner.perform(effect)
         for token in stored.tokens:
             self.feed(job.Persisted(token))
 
@@ -139,44 +135,27 @@ class Driver:
             raise fault  # what is on disk is unknown, so the process must restart
         if not self.fault:
             _log.error(
-                "the disk refuses writes: %s; trying again every %.0f s", fault, OWED_RETRY_S
+                "the disk refuses writes: %s; trying again every %.0f s", fault, WRITE_RETRY_S
             )
         self.fault = str(fault)
         for effects in lists:
             for effect in effects:
-                if isinstance(effect, (Persist, job.StoreBytes)):
+                if isinstance(effect, DiskWrite):
                     continue
                 if not is_promise(effect):
-                    self._perform(effect)
+                    self._effect_runner.perform(effect)
                 elif isinstance(effect, Ask):
                     self.feed(CallEnded(effect.call, effect.site, None, str(fault)))
                 else:
                     self._effect_runner.fail(effect, fault)
         if self._retrying is None:
             loop = asyncio.get_running_loop()
-            self._retrying = loop.call_later(OWED_RETRY_S, self._try_again)
+            self._retrying = loop.call_later(WRITE_RETRY_S, self._try_again)
 
     def _try_again(self) -> None:
         self._retrying = None
         if self._write_backlog:
-            self._backlog.append([])
-            if self._writing is None:
-                self._writing = self.spawn(self._write_out())
-
-    def _perform(self, effect: SiteEffect) -> None:
-        match effect:
-            case job.ForgetBlob(digest) if digest in self.site.held:
-                pass  # another job has stored the same blob since
-            case IsolationChanged(is_isolated):
-                self.is_isolated = is_isolated
-                _log.warning("isolated: nobody is heard" if is_isolated else "no longer isolated")
-            case Noted(text, is_warning):
-                _log.log(logging.WARNING if is_warning else logging.INFO, "%s", text)
-            case job.Progressed():
-                for watcher in list(self._watchers):
-                    watcher()
-            case _:
-                self._effect_runner.perform(effect)
+            self._enqueue([])
 
     # --- time ------------------------------------------------------------------------------------
     def _rearm(self) -> None:
@@ -191,14 +170,14 @@ class Driver:
     def _wake(self) -> None:
         # Read first: once told of a lag, the machine may want to wait longer.
         due_at = self.site.wake_at()
-        self._tell_lag(monotonic_s())
+        self._report_lag(monotonic_s())
         self._timer = None
         now = monotonic_s()
         is_early = now < due_at <= now + TICK_S  # the loop rounds its timers
         self._take(self.site.step(Woke(), due_at if is_early else now))
         self._rearm()
 
-    def _tell_lag(self, now: float) -> None:
+    def _report_lag(self, now: float) -> None:
         """Tell the machine if this process was stalled, because members may have answered meanwhile.
 
         Only the machine's own timer is checked: without a timer that was due, it missed nothing.
@@ -211,7 +190,7 @@ class Driver:
         self._timer.cancel()  # it is due; the caller sets the next one
         self._timer = None
         self.lag.note(lag_s)
-        if lag_s > LAG_WORTH_TELLING_S:
+        if lag_s > LAG_REPORTED_MIN_S:
             self._take(self.site.step(LoopLagged(lag_s), now))
 
     # --- tasks and watchers ----------------------------------------------------------------------
@@ -229,8 +208,7 @@ class Driver:
 
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
         """Call ``changed`` whenever a job makes progress; call the result to stop."""
-        self._watchers.add(changed)
-        return lambda: self._watchers.discard(changed)
+        return self._effect_runner.watch_jobs(changed)
 
     async def stop(self) -> None:
         """Finish waiting writes, then cancel all tasks."""

@@ -231,7 +231,7 @@ class Ask:
 
 @dataclass(frozen=True, slots=True)
 class SendReply:
-    """Answer a ``Called``."""
+    """Answer the call with this number."""
 
     call: int
     reply: Reply
@@ -396,10 +396,11 @@ class Finished:
     """Evaluation of the last parameters."""
 
 
+Work = Initialise | Aggregate | AggregateRange | Join | Export
+"""Effects that end in ``WorkDone`` or ``WorkFailed``."""
 JobEffect = (
-    Persist | Ask | SendReply | FetchBlob | ReadBlob | StoreBytes | Label | ForgetBlob | Train | Evaluate | Initialise
-    | Aggregate | AggregateRange | Join | Export | ReleaseTrainer | Progressed | Doubt | Tell
-    | Finished
+    Persist | Ask | SendReply | FetchBlob | ReadBlob | StoreBytes | Label | ForgetBlob | Train | Evaluate | Work
+    | ReleaseTrainer | Progressed | Doubt | Tell | Finished
 )  # fmt: skip
 
 

@@ -6,7 +6,7 @@ from itertools import count
 from typing import TYPE_CHECKING
 
 from agent.federation import events as job_events
-from agent.federation.events import JobEvent
+from agent.federation.events import JobEvent, Work
 from agent.foundation.ids import Digest, SiteId
 from agent.simulation.job_checks import carried_of, mean_of, metrics_of, named
 from agent.training.update_ranges import parts_of
@@ -18,10 +18,6 @@ if TYPE_CHECKING:
     from agent.simulation.job_fleet import Fleet
     from agent.simulation.job_site import JobSite
 
-Work = (
-    job_events.Initialise | job_events.Aggregate | job_events.AggregateRange | job_events.Join
-    | job_events.Export
-)  # fmt: skip
 PART = b"part\0"
 RANGE = b"range\0"
 
@@ -280,11 +276,7 @@ class SimulatedEffects:
         takes_s = self._fleet.rng.uniform(*self._fleet.scenario.work_s)
         self._fleet.network.call_at(self._fleet.network.now + takes_s, end)
 
-    def work(
-        self,
-        site: "JobSite",
-        effect: Work,
-    ) -> None:
+    def work(self, site: "JobSite", effect: Work) -> None:
         """Do a piece of work; the result names exactly what went into it."""
         data, culprits = self._result(effect)
         if isinstance(effect, (job_events.Initialise, job_events.Export)):

@@ -35,7 +35,6 @@ from agent.site.simultaneous_join_batching import JoinBatching
 from agent.site.site_events_and_effects import (
     CallEnded,
     GatewayChanged,
-    IsolationChanged,
     MemberMoved,
     MeshLeft,
     Noted,
@@ -263,7 +262,10 @@ class SiteMembership:
                     self._emit(GatewayChanged())
                 case swim_events.IsolationChanged(is_isolated):
                     self.is_isolated = is_isolated
-                    self._emit(IsolationChanged(is_isolated))
+                    text = (
+                        "isolated: no other site is heard" if is_isolated else "no longer isolated"
+                    )
+                    self._emit(Noted(text, is_warning=True))
                     if is_isolated:
                         self.discovery.retry_soon(now, is_alone=True)
                 case swim_events.IdentityCloned(_, record):

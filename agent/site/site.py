@@ -633,8 +633,6 @@ class Site:
                     # The operator has revoked the code's approval since the job asked for this work.
                     refused = not_run(effect)
                     queue.extend(self.site_jobs.step(effect.job.id, refused, now))
-                case job.Persist(writes, token):
-                    self._outbox.append(Persist(writes, token))
                 case job.Ask(call, site, message, timeout_s):
                     member = self.swim.members().get(site)
                     if member is None:
@@ -644,8 +642,6 @@ class Site:
                     self._outbox.append(
                         Ask(call, site, endpoint, message, timeout_s, may_detour=True)
                     )
-                case job.SendReply(call, reply):
-                    self._outbox.append(SendReply(call, reply))
                 case job.FetchBlob(digest, sources, bytes_max):
                     self.site_blobs.fetch(digest, sources, bytes_max)
                 case job.Label():

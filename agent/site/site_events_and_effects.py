@@ -10,7 +10,6 @@ from dataclasses import dataclass, field
 from agent.catalog.rollout_gates import RequestCounts
 from agent.federation import events as job
 from agent.federation.events import JobEvent
-from agent.foundation.database_write_requests import Write
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import Woke
 from agent.identity.certificates import Identity
@@ -294,12 +293,9 @@ SiteEvent = (
 
 
 # --- effects -------------------------------------------------------------------------------------
-@dataclass(frozen=True, slots=True)
-class Persist:
-    """Store these rows before any later effect; ``Persisted(token)`` follows if a token is given."""
-
-    writes: tuple[Write, ...]
-    token: int | None = None
+# Every part of a site stores rows and answers calls with the same effects as a job.
+Persist = job.Persist
+SendReply = job.SendReply
 
 
 @dataclass(frozen=True, slots=True)
@@ -313,14 +309,6 @@ class Ask:
     timeout_s: float
     may_detour: bool = False
     """Use a relay if there is no direct connection."""
-
-
-@dataclass(frozen=True, slots=True)
-class SendReply:
-    """Answer a ``CallReceived``."""
-
-    call: int
-    reply: Reply
 
 
 @dataclass(frozen=True, slots=True)
@@ -387,13 +375,6 @@ class TrustChanged:
 
 
 @dataclass(frozen=True, slots=True)
-class IsolationChanged:
-    """Whether this site gets no answer from any member."""
-
-    is_isolated: bool
-
-
-@dataclass(frozen=True, slots=True)
 class Noted:
     """A line for the operator's log."""
 
@@ -430,8 +411,7 @@ class MeshLeft:
 
 SiteEffect = (
     swim.SendGossip | Persist | Ask | SendReply | FetchBlob | LoadModel | UnloadModel | GatewayChanged | MemberMoved
-    | Resolved | Noted | IsolationChanged | TrustChanged | MeshLeft | OrderInstaller | ReportHealth
+    | Resolved | Noted | TrustChanged | MeshLeft | OrderInstaller | ReportHealth
     | job.ReadBlob | job.StoreBytes | job.ForgetBlob | job.Label | job.Progressed
-    | job.Train | job.Evaluate | job.Initialise | job.Aggregate | job.AggregateRange | job.Join | job.Export
-    | job.ReleaseTrainer
+    | job.Train | job.Evaluate | job.Work | job.ReleaseTrainer
 )  # fmt: skip

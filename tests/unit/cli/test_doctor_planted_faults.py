@@ -92,7 +92,7 @@ class Bench:
 
 def operations_of(node: Node, listen: ListenPart) -> AdminOperations:
     """The agent's operations, with its processes as they should be."""
-    site, driver = node.site, SimpleNamespace(site=node.site, is_isolated=False, fault="")
+    site, driver = node.site, SimpleNamespace(site=node.site, fault="")
     inference: Any = SimpleNamespace(
         traffic=None,
         workers=SimpleNamespace(all=(), sandbox="landlock 7, seccomp", fallbacks=[]),

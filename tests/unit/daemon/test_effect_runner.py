@@ -23,6 +23,7 @@ from agent.site.site_events_and_effects import (
     CallReceived,
     FetchBlob,
     JobEventReceived,
+    Noted,
     Resolved,
     SendReply,
     SiteEvent,
@@ -77,7 +78,8 @@ class Rig:
             me=SITE, gossip=cast("Any", None), mesh=cast("Any", self.mesh), blobs=self.blobs,
             trainers=cast("Any", self.trainers), datasets={"d": DatasetPart(folder)},
         )  # fmt: skip
-        self.effect_runner.connect(self.events.append, self._spawn)
+        self.held: set[Digest] = set()
+        self.effect_runner.connect(self.events.append, self._spawn, self.held)
 
     def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         task = asyncio.get_running_loop().create_task(work)
@@ -206,3 +208,22 @@ async def test_a_disk_that_fails_a_fetch_ends_the_fetch_and_nothing_else(
     monkeypatch.setattr(rig.blobs, "fetch", fetch)
     rig.effect_runner.perform(FetchBlob(MISSING, ((SITE, WHERE),)))
     assert await rig.settled() == [BlobFailed(MISSING, "[Errno 2] No such file or directory")]
+
+
+async def test_a_blob_that_was_made_anew_before_its_removal_stays(rig: Rig) -> None:
+    anew, served = await rig.blobs.put_bytes(b"anew"), await rig.blobs.put_bytes(b"served")
+    rig.held.add(anew)  # by another job, while the effects waited for the disk
+    for digest in (anew, served):
+        rig.effect_runner.perform(job.ForgetBlob(digest))
+    await rig.settled()
+    assert (rig.blobs.is_held(anew), rig.blobs.is_held(served)) == (True, False)
+
+
+async def test_watchers_are_told_until_they_go(rig: Rig) -> None:
+    seen: list[int] = []
+    stop = rig.effect_runner.watch_jobs(lambda: seen.append(1))
+    rig.effect_runner.perform(job.Progressed())
+    rig.effect_runner.perform(Noted("x"))
+    stop()
+    rig.effect_runner.perform(job.Progressed())
+    assert seen == [1]

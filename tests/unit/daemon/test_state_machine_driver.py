@@ -10,7 +10,7 @@ import pytest
 from agent.daemon import state_machine_driver as driver_module
 from agent.daemon.effect_runner import EffectRunner
 from agent.daemon.state_machine_driver import Driver
-from agent.federation.events import ForgetBlob, Persisted, Progressed, StoreBytes
+from agent.federation.events import Persisted, StoreBytes
 from agent.foundation.database_write_requests import Put, Write
 from agent.foundation.errors import AtollError, StoreFault
 from agent.foundation.ids import Digest, SiteId
@@ -22,7 +22,6 @@ from agent.site.site_events_and_effects import (
     BlobStored,
     CallEnded,
     GatewayChanged,
-    Noted,
     Persist,
     Resolved,
     SendReply,
@@ -120,7 +119,7 @@ class Rig:
 
 @pytest.fixture
 async def rig(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Rig]:
-    monkeypatch.setattr(driver_module, "OWED_RETRY_S", 0.01)
+    monkeypatch.setattr(driver_module, "WRITE_RETRY_S", 0.01)
     made = Rig()
     yield made
     await made.driver.stop()
@@ -146,14 +145,6 @@ async def test_a_small_blob_is_stored_before_the_row_that_names_it(rig: Rig) -> 
     rig.give(StoreBytes(DIGEST, b"x"), ROW)
     assert await rig.settled() == [("stored", DIGEST), ("committed", 1)]
     assert rig.machine.heard == [BlobStored(DIGEST), Persisted(5)]
-
-
-async def test_a_blob_that_was_made_anew_before_its_removal_stays(rig: Rig) -> None:
-    rig.world.gate.clear()
-    rig.give(ROW, ForgetBlob(DIGEST), ForgetBlob(Digest(b"served" + bytes(26))))
-    rig.machine.held.add(DIGEST)  # by another job, while the row was written
-    rig.world.gate.set()
-    assert await rig.settled() == [("committed", 1), "ForgetBlob"]
 
 
 async def test_a_full_disk_fails_promises_lets_the_rest_go_on_and_pays_later(
@@ -205,7 +196,7 @@ async def test_the_machine_is_woken_when_it_wants_to_be(rig: Rig) -> None:
 
 
 async def test_a_stall_of_the_loop_is_told(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(driver_module, "LAG_WORTH_TELLING_S", -1.0)
+    monkeypatch.setattr(driver_module, "LAG_REPORTED_MIN_S", -1.0)
     rig.machine.due = asyncio.get_running_loop().time() + 0.01
     rig.driver.start()
     await until(lambda: any(isinstance(event, LoopLagged) for event in rig.machine.heard))
@@ -222,7 +213,7 @@ async def test_the_machine_never_lives_in_the_future(
         rig.machine.due = now + 60
         return []
 
-    monkeypatch.setattr(driver_module, "LAG_WORTH_TELLING_S", -1.0)
+    monkeypatch.setattr(driver_module, "LAG_REPORTED_MIN_S", -1.0)
     monkeypatch.setattr(rig.machine, "step", step)
     rig.machine.due = asyncio.get_running_loop().time() + 0.01
     rig.driver.start()
@@ -258,15 +249,6 @@ async def test_each_timer_that_came_due_is_one_sample_of_the_loops_lag(rig: Rig)
     await until(lambda: len(rig.machine.heard) > 1)
     assert rig.driver.lag.summary()["samples"] >= 1
     assert "atoll_control_loop_lag_seconds_count" in rig.driver.lag.render()
-
-
-async def test_watchers_are_told_until_they_go(rig: Rig) -> None:
-    seen: list[int] = []
-    stop = rig.driver.watch(lambda: seen.append(1))
-    rig.give(Progressed(), Noted("x"))
-    stop()
-    rig.give(Progressed())
-    assert seen == [1]
 
 
 async def test_an_exception_beside_the_loop_is_a_defect(rig: Rig) -> None:
