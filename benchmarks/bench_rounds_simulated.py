@@ -54,7 +54,7 @@ ARRAYS = [_update(n) for n in range(8)]
 class RealMeans(SimulatedEffects):
     """Computes real means; each takes its measured time in the simulation, too."""
 
-    def work_takes_s(self, effect: Work) -> float:
+    def work_takes_s(self, effect: job_events.Work) -> float:
         """Average as many updates, or ranges of them, as the round counts."""
         if not isinstance(effect, (job_events.Aggregate, job_events.AggregateRange)):
             return 0.05

@@ -36,7 +36,9 @@ class JobCohorts:
     async def participants(self, machine: JobMachine) -> tuple[list[Json], str]:
         """A row for each participant, and what the aggregator is waiting for."""
         aggregation, own = machine.aggregation, self._own(machine)
-        known = await self._from_aggregator(machine) if aggregation is None else aggregation.told()
+        known = (
+            await self._from_aggregator(machine) if aggregation is None else aggregation.report()
+        )
         if known is None or not known.members:
             others = await self._from_sites(machine)
             return [own, *others], "" if known is None else known.waiting_for

@@ -22,8 +22,8 @@ from agent.drivers.store_opening import FINDING
 from agent.federation import tombstone
 from agent.federation.history import read_back
 from agent.federation.job_register_transitions import Contributions, JobValue
+from agent.federation.job_state_machine import Restored
 from agent.federation.participant import Update
-from agent.federation.restored_job_data import Restored
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import AtollError, Malformed
 from agent.foundation.ids import Digest, JobId, SiteId

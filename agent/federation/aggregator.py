@@ -29,12 +29,13 @@ arrive, withdraw or fail after that do not change it.
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Literal
 
 from agent.election.committee_reconfiguration import CommitteeRoster
-from agent.federation.blob_pins import BlobPins
-from agent.federation.effect_queue import JobContext, Outbox, sources
+from agent.federation.aggregator_takeover import SuccessorSearch
+from agent.federation.blob_pins import BlobPins, Replication
+from agent.federation.effect_queue import JobEnv, sources
 from agent.federation.evaluation import (
     EvaluationRequests,
     Evaluator,
@@ -54,7 +55,6 @@ from agent.federation.events import (
     StoreBytes,
 )
 from agent.federation.history import RoundHistory
-from agent.federation.initialisation_failover import SuccessorSearch
 from agent.federation.job_failure_conditions import StalledRound, ends_at_s, over_because
 from agent.federation.job_register import Committed, Outcome, Register
 from agent.federation.job_register_transitions import (
@@ -73,11 +73,9 @@ from agent.federation.job_register_transitions import (
     under,
 )
 from agent.federation.metric_averaging import combine_metrics
-from agent.federation.quorum_replication import Replication
 from agent.federation.region_job_bridge import Plan, WholeJobLink
 from agent.federation.round_deadline import ASK_BEFORE_S, ASK_EVERY_S
-from agent.federation.sharded_averaging_coordinator import RangeCoordinator, RangesEnded
-from agent.federation.sharded_averaging_worker import RangeWorker
+from agent.federation.sharded_averaging import RangeCoordinator, RangesEnded, RangeWorker
 from agent.federation.update_collection import (
     FETCH_TIMEOUT_S,
     INVITE_TIMEOUT_S,
@@ -91,7 +89,6 @@ from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.error_summary import Cause
 from agent.wire import mesh_calls
-from agent.wire.catalog_documents import Job
 from agent.wire.limits import MESH_BODY_BYTES_MAX
 from agent.wire.mesh_calls import Notice, NoticeReply, Offer, OfferReply, Reply
 from agent.wire.messagepack_codec import pack
@@ -107,7 +104,7 @@ STUCK_S = 30.0
 OUT_OF_REACH_S = 10.0
 """This site resigns after this time if the missing updates are at living sites that it cannot call."""
 DATE_LOOK_S = 3600.0
-BARREN_EPOCHS_MAX = 8
+FAILED_EPOCHS_MAX = 8
 """After this many aggregators in a row have failed to make the first parameters, the job fails: its recipe is at
 fault."""
 Phase = Literal[
@@ -120,49 +117,42 @@ _WORST_FIRST = ("withdrawn", "training", "offered", "invited", "fetched", "out")
 """States of participants; those that a person has to look at come first."""
 
 
+@dataclass(frozen=True, slots=True)
+class SharedParts:
+    """The parts of a job's machine that outlive an aggregator, and that it uses."""
+
+    register: Register
+    blob_pins: BlobPins
+    history: RoundHistory
+    range_worker: RangeWorker
+    evaluator: Evaluator
+    whole_job: WholeJobLink | None = None
+    """None if this is not a region's part of a job."""
+
+
 class Aggregator:
     """One epoch as the aggregator."""
 
     def __init__(
         self,
-        job: Job,
-        me: SiteId,
-        outbox: Outbox,
-        context: JobContext,
-        register: Register,
-        blob_pins: BlobPins,
-        adopt: Callable[[JobValue, float], None],
-        history: RoundHistory,
+        env: JobEnv,
+        parts: SharedParts,
         value: JobValue,
-        range_worker: RangeWorker,
-        evaluator: Evaluator,
-        whole: WholeJobLink | None = None,
+        adopt: Callable[[JobValue, float], None],
     ) -> None:
         """Nothing happens before ``begin``.
 
-        Args:
-            job: the job, or a region's part of it.
-            me: this site.
-            outbox: takes effects and calls.
-            context: what this site knows of others.
-            register: the job's.
-            blob_pins: keeps blobs on this site's disk.
-            adopt: takes every newer value of the register that is seen here.
-            history: takes committed rounds.
-            value: the value that the claim was decided with.
-            range_worker: this site's own.
-            evaluator: this site's own.
-            whole: what is known of the whole job; None if this is not a region's part.
+        ``value``: the one that the claim was decided with. ``adopt`` takes every newer value that is seen here.
         """
-        self._job, self._me, self._outbox = job, me, outbox
-        self._context, self._register, self._blob_pins = context, register, blob_pins
-        self._adopt, self._history, self._whole = adopt, history, whole
-        self._cohort = Cohort(job, me, outbox, context, blob_pins, history.content)
+        self._job, self._me, self._outbox, self._context = env
+        self._register, self._blob_pins = parts.register, parts.blob_pins
+        self._adopt, self._history, self._whole_job = adopt, parts.history, parts.whole_job
+        self._cohort = Cohort(env, parts.blob_pins, parts.history.content)
         self._range_coordinator = RangeCoordinator(
-            job, me, outbox, context, range_worker, blob_pins.borrow, self._ranges_ended
+            env, parts.range_worker, parts.blob_pins.borrow, self._ranges_ended
         )
-        self._replication = Replication(job, me, outbox, register, self._secured)
-        self._evaluation = EvaluationRequests(job, me, outbox, context, evaluator, self._finish)
+        self._replication = Replication(env, parts.register, self._secured)
+        self._evaluation = EvaluationRequests(env, parts.evaluator, self._finish)
         self.epoch = value.epoch
         self.phase: Phase = "collecting"
         self.waiting_for = ""
@@ -195,7 +185,7 @@ class Aggregator:
         self._stuck_since = NEVER
         self._is_reading = False
         self._stalled_round = StalledRound()
-        self._successor_search = SuccessorSearch(job, me, outbox, context, self._no_successor)
+        self._successor_search = SuccessorSearch(env, self._no_successor)
 
     @property
     def entries(self) -> Mapping[SiteId, CohortMember]:
@@ -213,7 +203,7 @@ class Aggregator:
         self._failures = self._resignations = 0
         self._stuck_since = NEVER
         self._made, self._change, self._counted = None, None, ()
-        plan = "collect" if self._whole is None else self._whole.plan(value, now)
+        plan = "collect" if self._whole_job is None else self._whole_job.plan(value, now)
         if plan != "collect":
             self._between_rounds(plan, now)
         elif value.parameters is None:
@@ -222,8 +212,8 @@ class Aggregator:
             self._end_job(value.parameters, now)
         elif value.state == "running":
             self._collect_round(now)
-        if self._whole is None:
-            self._look_at_the_date(now)
+        if self._whole_job is None:
+            self._check_dates(now)
         self._outbox.emit(Progressed())
 
     def close(self) -> None:
@@ -237,7 +227,7 @@ class Aggregator:
         self._evaluation.stop()
         self._successor_search.stop()
 
-    def _look_at_the_date(self, now: float) -> None:
+    def _check_dates(self, now: float) -> None:
         """Fail the job if its end date has passed, or if it has not begun in time."""
         unix_s = self._context.unix_s(now)
         if not (why := over_because(self._job, self._value, unix_s)):
@@ -247,7 +237,7 @@ class Aggregator:
         elif self.phase in ("securing", "committing"):
             self._later("date", now + RETRY_MAX_S)
         else:
-            self._commit(fail(why, self.epoch, self._outbox.operation()), now)
+            self._fail_job(why, now)
 
     def _collect_round(self, now: float) -> None:
         self.phase = "collecting"
@@ -285,10 +275,12 @@ class Aggregator:
 
     def _evaluations_stored(self) -> Digest | None:
         """Store each site's evaluation of the result; None if there is none, or it is too large to read."""
-        told = sorted(self._evaluation.told.items())
-        data = pack(SiteEvaluations(self._job.id, tuple(SiteEvaluation(*one) for one in told)))
-        if not told or len(data) > MESH_BODY_BYTES_MAX:
-            return None
+        by_site = sorted(self._evaluation.by_site.items())
+        data = pack(SiteEvaluations(self._job.id, tuple(SiteEvaluation(*one) for one in by_site)))
+        return self._store(data) if by_site and len(data) <= MESH_BODY_BYTES_MAX else None
+
+    def _store(self, data: bytes) -> Digest:
+        """Store a small blob that the next commit names."""
         digest = blob_digest(data)
         self._blob_pins.promise(digest)
         self._outbox.emit(StoreBytes(digest, data), Label(digest, self._job.residency))
@@ -296,7 +288,7 @@ class Aggregator:
 
     def _between_rounds(self, plan: Plan, now: float) -> None:
         """In a region: adopt the newest parameters of the whole job, go on alone, or wait."""
-        value, whole = self._value, self._whole
+        value, whole = self._value, self._whole_job
         assert whole is not None, "only a region waits between rounds"
         self.phase = "waiting"
         self._cohort.open(now)
@@ -320,12 +312,12 @@ class Aggregator:
             if (at := whole.alone_at(value)) != NEVER:
                 self._later("alone", at)
 
-    def whole_moved(self, now: float) -> None:
+    def whole_job_moved(self, now: float) -> None:
         """Handle news of the whole job; only for a region's aggregator."""
-        if self._whole is None or self.phase not in ("waiting", "collecting"):
+        if self._whole_job is None or self.phase not in ("waiting", "collecting"):
             return
         is_collecting = self.phase == "collecting"
-        plan = self._whole.plan(self._value, now, is_collecting=is_collecting)
+        plan = self._whole_job.plan(self._value, now, is_collecting=is_collecting)
         if not is_collecting or plan == "adopt":
             self.begin(self._value, now)
 
@@ -404,7 +396,7 @@ class Aggregator:
         """Handle the arrival of an update or of the parameters."""
         self._range_coordinator.blob_arrived(digest, now)
         if self.phase == "waiting":
-            self.whole_moved(now)
+            self.whole_job_moved(now)
             return
         self._cohort.blob_arrived(digest, now)
         if digest in self._base():
@@ -454,7 +446,7 @@ class Aggregator:
             self.waiting_for = "the committee, which must confirm that this site still aggregates"
             self._read_again(now)
             return
-        if self._cohort.refuse(self._cohort.cut_otherwise(status.fetched), "cut otherwise"):
+        if self._cohort.refuse(self._cohort.differently_cut(status.fetched), "cut otherwise"):
             self._consider(now)
             return
         self._cohort.closed(status, now)
@@ -471,7 +463,7 @@ class Aggregator:
                 again_at = ask_at
             else:
                 for site in self._cohort.training_progress.to_ask(status.open, now):
-                    self._ask_how_far(site)
+                    self._ask_for_progress(site)
             if now >= status.close_at and self._cohort.have_most_data(status, now):
                 self.waiting_for += ", which still train on most of the data"
                 again_at = now + ASK_EVERY_S
@@ -482,9 +474,9 @@ class Aggregator:
     def advanced(self, event: Advanced, now: float) -> None:
         """Note the progress of this site's own trainer."""
         if event.round == self._value.round + 1:
-            self._cohort.training_progress.told(self._me, event.samples, event.done, now)
+            self._cohort.training_progress.reported(self._me, event.samples, event.done, now)
 
-    def told(self) -> mesh_calls.CohortReport:
+    def report(self) -> mesh_calls.CohortReport:
         """The participants of the open round, for operators at other sites; those with trouble come first."""
         entries = sorted(self.entries.values(), key=lambda one: _WORST_FIRST.index(one.state))
         return mesh_calls.CohortReport(
@@ -495,12 +487,12 @@ class Aggregator:
             self.waiting_for[:400],
         )
 
-    def _ask_how_far(self, site: SiteId) -> None:
+    def _ask_for_progress(self, site: SiteId) -> None:
         begun = self._begun
 
         def answered(reply: Reply | None, now: float) -> None:
             if begun == self._begun and isinstance(reply, NoticeReply) and reply.samples:
-                self._cohort.training_progress.told(site, reply.samples, reply.done, now)
+                self._cohort.training_progress.reported(site, reply.samples, reply.done, now)
 
         if site != self._me and site in self._context.alive():  # regions answer otherwise
             self._outbox.ask(site, self._notice(self._value), INVITE_TIMEOUT_S, answered)
@@ -510,9 +502,9 @@ class Aggregator:
         why = self._stalled_round.hopeless_because(
             self.entries.values(), context.alive(), now, is_anyone_away=context.is_anyone_away()
         )
-        if why and self._whole is None:
+        if why and self._whole_job is None:
             reason = f"round {self._value.round + 1} has {have}: {why}"
-            self._commit(fail(reason, self.epoch, self._outbox.operation()), now)
+            self._fail_job(reason, now)
 
     def _read_again(self, now: float) -> None:
         """Read the register: this process may have stood still while another site claimed the next epoch."""
@@ -621,19 +613,17 @@ class Aggregator:
             value.above.round + 1 if value.above is not None and not value.alone else 0,
             self.left_out,
         )  # fmt: skip
-        metrics = () if self._whole else _of_base(content)
+        metrics = () if self._whole_job else _of_base(content)
         data = pack(content)
         if len(data) > MESH_BODY_BYTES_MAX:  # no site could read it: many sites, many metrics
             entries = tuple(replace(entry, metrics=()) for entry in content.entries)
             content = replace(content, entries=entries)
             data = pack(content)
-        digest = blob_digest(data)
+        digest = self._store(data)
         self._made = (digest, content)
-        self._blob_pins.promise(digest)
-        self._outbox.emit(StoreBytes(digest, data), Label(digest, self._job.residency))
         change = commit_round(
             round_, parameters, digest, self.epoch, operation,
-            rounds=self._job.rounds, has_end=self._whole is None, base=value.parameters,
+            rounds=self._job.rounds, has_end=self._whole_job is None, base=value.parameters,
             carried=kept, samples=sum(one.offer.samples for one in self._counted),
             metrics=metrics, best_by=self._job.best,
         )  # fmt: skip
@@ -671,19 +661,14 @@ class Aggregator:
         if self._failures < FAILURES_MAX:
             self._later("work", now + RETRY_S * 2**self._failures)
             return
-        is_hopeless = self.phase == "initialising" and (
-            self.epoch >= BARREN_EPOCHS_MAX or self._resignations >= FAILURES_MAX
-        )
-        if is_unable:
-            is_hopeless = False  # the other sites decide that
         if self.phase == "exporting":
             self._not_exported_because = not_published(self._job.id, reason)
             self._finish(now)
             return
-        if is_hopeless:
-            self._commit(
-                fail(f"initialisation: {reason}", self.epoch, self._outbox.operation()), now
-            )
+        is_last_try = self.epoch >= FAILED_EPOCHS_MAX or self._resignations >= FAILURES_MAX
+        # If this site is unable, the other sites decide whether the job fails.
+        if self.phase == "initialising" and is_last_try and not is_unable:
+            self._fail_job(f"initialisation: {reason}", now)
             return
         task = "make the first parameters" if self.phase == "initialising" else "average the round"
         self.phase = "resigned"
@@ -697,7 +682,7 @@ class Aggregator:
     def _no_successor(self, why: str, now: float) -> None:
         """Fail the job: no site can begin it."""
         if self.phase == "resigned":
-            self._commit(fail(why, self.epoch, self._outbox.operation()), now)
+            self._fail_job(why, now)
 
     def _work_again(self, now: float) -> None:
         assert self._work is not None, "only work that has failed is repeated"
@@ -731,6 +716,9 @@ class Aggregator:
             "committing", change, keepers, now,
         )  # fmt: skip
         self._propose(now, is_retry=False)
+
+    def _fail_job(self, reason: str, now: float) -> None:
+        self._commit(fail(reason, self.epoch, self._outbox.operation()), now)
 
     def _propose(self, now: float, *, is_retry: bool) -> None:
         change, keepers = self._change, self._keepers
@@ -792,9 +780,9 @@ class Aggregator:
         for timer, at in list(self._timers.items()):
             if now >= at and self._timers.get(timer) == at:
                 del self._timers[timer]
-                self._ring(timer, now)
+                self._on_timer(timer, now)
 
-    def _ring(self, timer: Timer, now: float) -> None:
+    def _on_timer(self, timer: Timer, now: float) -> None:
         match timer:
             case "invite":
                 self.invite(now)
@@ -805,7 +793,7 @@ class Aggregator:
                 if self._has_base(now):
                     self._base_arrived(now)
             case "adopt" | "alone":
-                self.whole_moved(now)
+                self.whole_job_moved(now)
             case "work":
                 self._work_again(now)
             case "begin":
@@ -813,7 +801,7 @@ class Aggregator:
             case "commit":
                 self._propose(now, is_retry=True)
             case "date":
-                self._look_at_the_date(now)
+                self._check_dates(now)
 
     def wake_at(self) -> float:
         """When something is due next."""

@@ -1,4 +1,4 @@
-"""Decides when this site claims the next epoch, to become the job's aggregator.
+"""Decides when this site claims the next epoch to become the job's aggregator, or asks others to.
 
 Claims are ordered by rendezvous hashing and staggered, so that normally one site proposes; nothing breaks when
 several do. The committee comes first (its sites are the steadiest, and hold the parameters), then everyone else. If
@@ -13,21 +13,21 @@ a site that is cut off from a living aggregator first asks sites that it can rea
 is gone, and this site claims.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 
 from agent.election.candidate_order import Candidate, claim_order, stagger_s
-from agent.federation.effect_queue import JobContext, Outbox
+from agent.federation.effect_queue import JobEnv
 from agent.federation.job_register import Outcome, Register
 from agent.federation.job_register_transitions import JobValue, claim
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.wire.catalog_documents import Job
+from agent.training.code_report_filter import NEEDS_DATA
 from agent.wire.mesh_calls import Declined, Done, Reply, TakeOver
 
 CLAIM_RTT_S = 0.1
 """Stagger between claim ranks where no round-trip time is known: two round trips of a WAN."""
-BARREN_PAUSE_S = 1.0
-BARREN_PAUSE_MAX_S = 60.0
+IDLE_EPOCH_PAUSE_S = 1.0
+IDLE_EPOCH_PAUSE_MAX_S = 60.0
 CUT_OFF_PAUSE_S = 1.0
 """Extra pause of a site that cannot call every living site."""
 TAKE_OVER_S = 10.0
@@ -46,26 +46,27 @@ UNABLE = "this site cannot begin the job: "
 UNABLE_S = 60.0
 """After failing to make a job's first parameters, a site leaves that to others for this long."""
 
+SEARCHES_MAX = 4
+FAULTS_SHOWN_MAX = 3
+SEARCH_PAUSE_S = 1.0
+"""Pause before asking again: the others may first have to read which site aggregates now, and a site that has just
+started knows few others."""
+
 
 class AggregatorClaim:
     """Schedules and makes this site's claims of one job."""
 
     def __init__(
-        self,
-        job: Job,
-        me: SiteId,
-        outbox: Outbox,
-        context: JobContext,
-        register: Register,
-        settled: Callable[[Outcome, float], None],
+        self, env: JobEnv, register: Register, settled: Callable[[Outcome, float], None]
     ) -> None:
         """``settled`` is called with the outcome of each claim."""
-        self._job, self._me, self._outbox, self._context = job, me, outbox, context
+        self._job, self._me, self._outbox, self._context = env
         self._register, self._settled = register, settled
         self._at = NEVER
         self.is_under_way = self.is_paused = False
-        self._barren = 0
-        self._requests = TakeoverRequests(job, me, outbox, context)
+        self._idle_epochs = 0
+        """Epochs in a row in which the job made no progress."""
+        self._requests = TakeoverRequests(env)
         self._asking: tuple[int, ...] | None = None
         """Progress of the register when this site began to ask others to take over."""
         self._is_asked = False
@@ -126,7 +127,9 @@ class AggregatorClaim:
             return may
         pause_s = 0.0
         if has_resigned and not is_asked_by_it:
-            pause_s = min(BARREN_PAUSE_S * 2 ** min(self._barren, 10), BARREN_PAUSE_MAX_S)
+            pause_s = min(
+                IDLE_EPOCH_PAUSE_S * 2 ** min(self._idle_epochs, 10), IDLE_EPOCH_PAUSE_MAX_S
+            )
         if self._is_cut_off(value):
             pause_s += CUT_OFF_PAUSE_S
         self._is_asked = has_resigned
@@ -138,7 +141,7 @@ class AggregatorClaim:
         self._at, self._asking = NEVER, None
         self._requests.withdraw()
         has_progressed = before is None or before.achieved != value.achieved
-        self._barren = 0 if has_progressed else self._barren + 1
+        self._idle_epochs = 0 if has_progressed else self._idle_epochs + 1
 
     def stop(self) -> None:
         """Cancel the scheduled claim, as the job is over."""
@@ -209,8 +212,8 @@ class AggregatorClaim:
 class TakeoverRequests:
     """Asks other sites to take over from an aggregator that this one cannot reach."""
 
-    def __init__(self, job: Job, me: SiteId, outbox: Outbox, context: JobContext) -> None:
-        self._job, self._me, self._outbox, self._context = job, me, outbox, context
+    def __init__(self, env: JobEnv) -> None:
+        self._job, self._me, self._outbox, self._context = env
         self._epoch = -1
         self._asked: set[SiteId] = set()
         self._asking = 0
@@ -264,3 +267,88 @@ class TakeoverRequests:
             and self._context.is_callable(site)
             and self._context.may_hold(self._job, site)
         )
+
+
+class SuccessorSearch:
+    """Asks all sites at once to take over from this aggregator, which cannot make the first parameters.
+
+    The job's code may fail at one site only, for example because a column is missing there, and a site's data may be
+    unreadable. So the job ends when no site takes over. If a site gave no answer or still lacks the job's files, the
+    aggregator tries again first; also if only data are at fault, and another site's operator may still approve the code.
+    """
+
+    def __init__(self, env: JobEnv, failed: Callable[[str, float], None]) -> None:
+        """``failed(why, now)`` is called if no site can begin the job."""
+        self._job, self._me, self._outbox, self._context = env
+        self._failed = failed
+        self._epoch = self._tries = 0
+        self._own_reason = ""
+        self._search = 0
+        """Number of searches so far; replies to earlier ones are ignored."""
+        self._again_at = NEVER
+
+    def begin(self, epoch: int, fault: str, now: float, *, is_of_code: bool) -> None:
+        """Ask all sites. ``fault``: what is wrong at this site; ``is_of_code``: the job's code is the cause."""
+        self._own_reason = (CODE_FAILED if is_of_code else UNABLE) + fault
+        self._epoch, self._tries = epoch, 0
+        self._ask(now)
+
+    def stop(self) -> None:
+        """Stop asking: some site aggregates, or the job is over."""
+        self._search += 1
+        self._again_at = NEVER
+
+    def woke(self, now: float) -> None:
+        """Ask again when due."""
+        if now >= self._again_at:
+            self._ask(now)
+
+    def wake_at(self) -> float:
+        """When to ask again."""
+        return self._again_at
+
+    def _ask(self, now: float) -> None:
+        self.stop()
+        search, context = self._search, self._context
+        sites = [
+            site
+            for site in context.alive()
+            if site != self._me and context.is_callable(site) and context.may_hold(self._job, site)
+        ]
+        replies: list[Reply | None] = []
+
+        def answered(reply: Reply | None, at: float) -> None:
+            replies.append(reply)
+            if search == self._search and len(replies) == len(sites):
+                self._all_answered(replies, at)
+
+        if not sites:
+            self._all_answered((), now)
+        for site in sites:
+            self._outbox.ask(site, TakeOver(self._job.id, self._epoch), ASK_TIMEOUT_S, answered)
+
+    def _all_answered(self, replies: Sequence[Reply | None], now: float) -> None:
+        if any(isinstance(one, Done) for one in replies):
+            return  # that site claims the next epoch
+        reasons = [one.reason for one in replies if isinstance(one, Declined)]
+        self._tries += 1
+        if self._tries < SEARCHES_MAX:
+            self._again_at = now + SEARCH_PAUSE_S
+            return
+        if None in replies or STILL_FETCHING in reasons:
+            return
+        if faults := _starting_with(CODE_FAILED, (self._own_reason, *reasons)):
+            self._failed(
+                f"the job's code fails at every site that could begin the job: {faults}", now
+            )
+        elif NOT_APPROVED not in reasons and (
+            faults := _starting_with(UNABLE, (self._own_reason, *reasons))
+        ):
+            self._failed(f"no site can begin the job: {faults}", now)
+
+
+def _starting_with(kind: str, reasons: Sequence[str]) -> str:
+    """Join the distinct reasons that start with ``kind``, without that prefix."""
+    found = dict.fromkeys(one.removeprefix(kind) for one in reasons if one.startswith(kind))
+    found.pop(NEEDS_DATA, None)  # a site with data may come back
+    return "; ".join(list(found)[:FAULTS_SHOWN_MAX])

@@ -74,9 +74,9 @@ class AggregatorWatch:
         self._job, self._outbox, self._value = job, outbox, value
         self._look, self._doubt, self._resigned = look, doubt, resigned
         self._target: tuple[SiteId, int] | None = None
-        self._doubts = self._hasty = 0
+        self._doubts = self._early_answers = 0
         self._asked_at = 0.0
-        self._told: Progress | None = None
+        self._announced: Progress | None = None
 
     def watch(self, value: JobValue, now: float) -> None:
         """Watch the aggregator of ``value``, unless it is watched already."""
@@ -112,14 +112,14 @@ class AggregatorWatch:
         if isinstance(reply, Declined) and reply.reason == NO_CHANGE:
             self._doubts = 0
             if now - self._asked_at >= HELD_LEAST_S:
-                self._hasty = 0
+                self._early_answers = 0
                 self.watch(value, now)
             else:
-                self._look(now, min(PAUSE_S * 2**self._hasty, PAUSE_MAX_S))
-                self._hasty = min(self._hasty + 1, 16)
-        elif isinstance(reply, Done) and self._told != value.progress:
+                self._look(now, min(PAUSE_S * 2**self._early_answers, PAUSE_MAX_S))
+                self._early_answers = min(self._early_answers + 1, 16)
+        elif isinstance(reply, Done) and self._announced != value.progress:
             # A second answer about the same state brings nothing new to read: fall through and pause.
-            self._doubts, self._told = 0, value.progress
+            self._doubts, self._announced = 0, value.progress
             self._look(now, 0.0)
         else:
             self._look(now, min(PAUSE_S * 2**self._doubts, PAUSE_MAX_S))

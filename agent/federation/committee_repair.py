@@ -12,9 +12,11 @@ survivors are asked for what they have accepted, and all must answer.
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
 from agent.election.committee_reconfiguration import CommitteeRoster, KnownCommittee, Voters
-from agent.federation.effect_queue import JobContext, Outbox, sources
+from agent.federation.blob_pins import KEEP_TIMEOUT_S
+from agent.federation.effect_queue import JobEnv, sources
 from agent.federation.events import FetchBlob, Label
 from agent.federation.job_register import Committed, Outcome, Register
 from agent.federation.job_register_transitions import (
@@ -29,10 +31,8 @@ from agent.federation.job_register_transitions import (
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.wire.catalog_documents import Job
 from agent.wire.mesh_calls import Done, Keep, Read, ReadReply, Reply
 
-KEEP_TIMEOUT_S = 20.0
 READ_TIMEOUT_S = 5.0
 RETRY_S = 1.0
 RETRY_MAX_S = 60.0
@@ -50,16 +50,10 @@ class CommitteeChange:
     """One site's changes of one job's committee; one at a time."""
 
     def __init__(
-        self,
-        job: Job,
-        me: SiteId,
-        outbox: Outbox,
-        context: JobContext,
-        register: Register,
-        adopt: Callable[[JobValue, float], None],
+        self, env: JobEnv, register: Register, adopt: Callable[[JobValue, float], None]
     ) -> None:
         """``adopt`` is called with every value that a change was committed with."""
-        self._job, self._me, self._outbox, self._context = job, me, outbox, context
+        self._job, self._me, self._outbox, self._context = env
         self._register, self._adopt = register, adopt
         self.trouble = ""
         """Why the last change has not been made; empty while all goes well."""
@@ -95,13 +89,13 @@ class CommitteeChange:
                 self._after_keeping(by, value, release_member(kept, operation), now)
             return
         if wanted is None and is_aggregator:
-            wanted = self._of_one_that_is_gone(roster)
+            wanted = self._replacement_of_revoked(roster)
         if wanted is not None:
             kept, operation = frozenset(value.blobs), self._outbox.operation()
             change = replace_member(self._job, wanted.gone, wanted.by, kept, operation)
             self._after_keeping(wanted.by, value, change, now)
 
-    def _of_one_that_is_gone(self, roster: CommitteeRoster) -> MemberReplacement | None:
+    def _replacement_of_revoked(self, roster: CommitteeRoster) -> MemberReplacement | None:
         gone = next((s for s in roster.members if self._context.is_gone(s)), None)
         if gone is None:
             return None
@@ -148,21 +142,18 @@ class CommitteeChange:
         answers: dict[SiteId, ReadReply] = {}
         others = [site for site in survivors if site != self._me]
 
-        def taker(site: SiteId) -> Callable[[Reply | None, float], None]:
-            def take(reply: Reply | None, at: float) -> None:
-                if isinstance(reply, ReadReply):
-                    answers[site] = reply
-                    if len(answers) == len(others):
-                        self._is_busy = False
-                        self._take_over(members, value, tuple(answers.values()), at)
-                else:
+        def answered(site: SiteId, reply: Reply | None, at: float) -> None:
+            if isinstance(reply, ReadReply):
+                answers[site] = reply
+                if len(answers) == len(others):
                     self._is_busy = False
-                    self.trouble = "a survivor of the committee does not answer"
-
-            return take
+                    self._take_over(members, value, tuple(answers.values()), at)
+            else:
+                self._is_busy = False
+                self.trouble = "a survivor of the committee does not answer"
 
         for site in others:
-            self._outbox.ask(site, Read(self._job.id), READ_TIMEOUT_S, taker(site))
+            self._outbox.ask(site, Read(self._job.id), READ_TIMEOUT_S, partial(answered, site))
         if not others:
             self._is_busy = False
             self._take_over(members, value, (), now)
@@ -243,24 +234,21 @@ class CommitteeChange:
             return
         self._is_busy = True
 
-        def taker(site: SiteId) -> Callable[[Reply | None, float], None]:
-            def take(reply: Reply | None, at: float) -> None:
-                had, is_last = voters.have(keepers), waiting == {site}
-                waiting.discard(site)
-                if isinstance(reply, Done):
-                    keepers.add(site)
-                if voters.have(keepers) and not had:
-                    self._is_busy = False
-                    then(at)
-                elif is_last and not voters.have(keepers):
-                    self._is_busy = False
-                    self.trouble = "a majority of the new committee does not keep what is named"
-
-            return take
+        def answered(site: SiteId, reply: Reply | None, at: float) -> None:
+            had, is_last = voters.have(keepers), waiting == {site}
+            waiting.discard(site)
+            if isinstance(reply, Done):
+                keepers.add(site)
+            if voters.have(keepers) and not had:
+                self._is_busy = False
+                then(at)
+            elif is_last and not voters.have(keepers):
+                self._is_busy = False
+                self.trouble = "a majority of the new committee does not keep what is named"
 
         for site in sorted(waiting):
             message = Keep(self._job.id, tuple(sorted(best.blobs)))
-            self._outbox.ask(site, message, KEEP_TIMEOUT_S, taker(site))
+            self._outbox.ask(site, message, KEEP_TIMEOUT_S, partial(answered, site))
 
     # --- the register ----------------------------------------------------------------------------
     def _change(

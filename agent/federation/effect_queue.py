@@ -5,7 +5,7 @@ in the same single-threaded step as everything else.
 """
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from agent.federation.events import Ask, JobEffect
 from agent.foundation.ids import Digest, SiteId
@@ -141,3 +141,13 @@ class Outbox:
         """The effects of this step, in order; empties the outbox."""
         effects, self._effects = self._effects, []
         return effects
+
+
+class JobEnv(NamedTuple):
+    """What every part of a job's machine works with."""
+
+    job: Job
+    """The job, or a region's part of it."""
+    me: SiteId
+    outbox: Outbox
+    context: JobContext

@@ -9,12 +9,11 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Annotated
 
-from agent.federation.effect_queue import JobContext, Outbox
+from agent.federation.effect_queue import JobEnv
 from agent.federation.events import Evaluate, FetchBlob, Label, Metrics
 from agent.federation.metric_averaging import combine_metrics, finite
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.wire.catalog_documents import Job
 from agent.wire.membership_records import Site
 from agent.wire.mesh_calls import JobName, Notice, NoticeReply, Reply
 from agent.wire.mesh_calls import Metrics as SentMetrics
@@ -47,12 +46,9 @@ class SiteEvaluations:
 class Evaluator:
     """Evaluates parameters on this site's hold-out when the aggregator asks for it."""
 
-    def __init__(
-        self, job: Job, outbox: Outbox, context: JobContext,
-        sources: Callable[[], tuple[SiteId, ...]],
-    ) -> None:  # fmt: skip
+    def __init__(self, env: JobEnv, sources: Callable[[], tuple[SiteId, ...]]) -> None:
         """``sources`` returns the sites that may have the parameters."""
-        self._job, self._outbox, self._context = job, outbox, context
+        self._job, _, self._outbox, self._context = env
         self._sources = sources
         self._parameters: Digest | None = None
         self._is_fetching = False
@@ -94,12 +90,9 @@ class Evaluator:
 class EvaluationRequests:
     """Asks all sites to evaluate parameters, and combines their metrics; for the aggregator."""
 
-    def __init__(
-        self, job: Job, me: SiteId, outbox: Outbox, context: JobContext, own: Evaluator,
-        done: Callable[[float], None],
-    ) -> None:  # fmt: skip
+    def __init__(self, env: JobEnv, own: Evaluator, done: Callable[[float], None]) -> None:
         """``own``: this site's evaluator. ``done`` is called once for each ``begin``, when all have answered."""
-        self._job, self._me, self._outbox, self._context = job, me, outbox, context
+        self._job, self._me, self._outbox, self._context = env
         self._own, self._done = own, done
         self.metrics: Metrics | None = None
         """None until all sites have answered."""
@@ -109,7 +102,7 @@ class EvaluationRequests:
         """Sites that are asked, and when to ask them next."""
         self._pauses_s: dict[SiteId, float] = {}
         self._silent: dict[SiteId, int] = {}
-        self.told: dict[SiteId, Metrics] = {}
+        self.by_site: dict[SiteId, Metrics] = {}
         """The metrics that each site has reported."""
 
     @property
@@ -128,7 +121,7 @@ class EvaluationRequests:
     def stop(self) -> None:
         """Drop all requests."""
         self.metrics, self._notice, self._until = None, None, NEVER
-        self._open, self._pauses_s, self._silent, self.told = {}, {}, {}, {}
+        self._open, self._pauses_s, self._silent, self.by_site = {}, {}, {}, {}
 
     def woke(self, now: float) -> None:
         """Ask the sites that are due; end when none is left or the time is up."""
@@ -139,8 +132,8 @@ class EvaluationRequests:
             self._ask(site, self._notice, now)
         if not self._open or now >= self._until:
             self._open = {}
-            found = combine_metrics((0, dict(one), False) for one in self.told.values()).metrics
-            self.metrics = (*found, ("sites", float(len(self.told)))) if found else ()
+            found = combine_metrics((0, dict(one), False) for one in self.by_site.values()).metrics
+            self.metrics = (*found, ("sites", float(len(self.by_site)))) if found else ()
             self._done(now)
 
     def wake_at(self) -> float:
@@ -169,7 +162,7 @@ class EvaluationRequests:
         if isinstance(reply, NoticeReply) and not reply.is_evaluating:
             del self._open[site]
             if reply.metrics:
-                self.told[site] = reply.metrics
+                self.by_site[site] = reply.metrics
         elif not is_there and is_hopeless:
             del self._open[site]
         else:

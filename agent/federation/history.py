@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from agent.federation.effect_queue import JobContext, Outbox
+from agent.federation.effect_queue import JobEnv
 from agent.federation.events import FetchBlob, ForgetBlob, Label, Persist, ReadBlob
 from agent.federation.job_register_transitions import ENDED, Contributions, JobValue, blob_digest
 from agent.federation.metric_averaging import RoundMetrics, combine_metrics
@@ -120,17 +120,15 @@ class RoundHistory:
 
     def __init__(
         self,
-        job: Job,
-        outbox: Outbox,
-        context: JobContext,
+        env: JobEnv,
         sources: Callable[[], tuple[SiteId, ...]],
         settled: Callable[[Contributions], None],
     ) -> None:
         """``settled`` is called once for each round whose contributions have become known."""
-        self._job, self._outbox, self._context = job, outbox, context
+        self._job, _, self._outbox, self._context = env
         self._sources, self._settled = sources, settled
         self._rounds: dict[int, CommittedRound | RoundSummary] = {}
-        self._outlined = 0
+        self._summarised = 0
         """Rounds up to this one are kept as summaries."""
         self.names: set[Digest] = set()
         """Digests of the contributions of all rounds known here."""
@@ -185,7 +183,7 @@ class RoundHistory:
         for number in [number for number in self._rounds if number > value.round]:
             self.names.discard(self._rounds.pop(number).contributions)
         self._head, self._complete, self._seeking = None, 0, None
-        self._outlined = min(self._outlined, value.round)
+        self._summarised = min(self._summarised, value.round)
         self._is_doubted, self._retry_at = True, NEVER
 
     def give_up(self) -> None:
@@ -236,14 +234,14 @@ class RoundHistory:
         self._settled(content)
         self._seek_gap()
         if not self._job.regions:  # a region that was cut off for long needs all rounds since
-            self._let_go(self._complete - self._job.staleness_max - ROUNDS_BACK)
+            self._summarise_until(self._complete - self._job.staleness_max - ROUNDS_BACK)
 
-    def let_go(self) -> None:
+    def summarise(self) -> None:
         """Keep only summaries of all rounds: the job is over, and its machine no longer needs the lists."""
-        self._let_go(max(self._rounds, default=0))
+        self._summarise_until(max(self._rounds, default=0))
 
-    def _let_go(self, until: int) -> None:
-        for number in range(self._outlined + 1, until + 1):
+    def _summarise_until(self, until: int) -> None:
+        for number in range(self._summarised + 1, until + 1):
             known, before = self._rounds.get(number), self._rounds.get(number - 1)
             if not isinstance(known, CommittedRound):
                 continue
@@ -253,7 +251,7 @@ class RoundHistory:
             self._rounds[number] = RoundSummary(
                 number, known.contributions, previous, known.round_metrics
             )
-        self._outlined = max(self._outlined, until)
+        self._summarised = max(self._summarised, until)
 
     def blob_arrived(self, digest: Digest, _now: float) -> None:
         """Read the contributions once they are here."""

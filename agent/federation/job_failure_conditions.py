@@ -95,10 +95,10 @@ class StalledRound:
             patience_s = AWAY_S if is_anyone_away or may_approve else GIVEN_UP_S
         if now - self._since < patience_s:
             return ""
-        return _told(Counter(entry.reason for entry in given_up))
+        return _summary(Counter(entry.reason for entry in given_up))
 
 
-def _told(reasons: Mapping[str, int]) -> str:
+def _summary(reasons: Mapping[str, int]) -> str:
     """How many sites gave up for which reasons, the most frequent first."""
     ranked = sorted(reasons.items(), key=lambda one: (-one[1], one[0]))
     parts = [

@@ -8,6 +8,7 @@ import contextlib
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from random import Random
 
 from agent.election.acceptor import Acceptor, PersistThenReply
@@ -48,7 +49,7 @@ Report = CommitteeRoster | mesh_calls.Buried | JobValue
 RegisterRow = Mapping[str, Scalar]
 ASK_TIMEOUT_S = 2.0
 CHANGES_REMEMBERED = 256
-TELLERS_MIN = 2
+REPORTERS_MIN = 2
 ANSWERS_MIN = 20
 """Reports needed if only one site makes them: at least half a minute in which no member answers."""
 RUNNING_ANSWERS_MIN = 3
@@ -92,15 +93,15 @@ class Register:
         row: RegisterRow | None,
         barred_because: str = "",
         buried: Callable[[mesh_calls.Buried, float], None] = lambda _told, _now: None,
-        told: Callable[[JobValue, float], None] = lambda _value, _now: None,
+        reported: Callable[[JobValue, float], None] = lambda _value, _now: None,
     ) -> None:
         """``row``: this site's durable acceptor state, None if it never voted for the job.
 
         ``barred_because``: why this site may not vote at all (it may have forgotten a promise).
-        ``buried`` is called when other sites report that only a tombstone is left of the job; ``told`` when they
+        ``buried`` is called when other sites report that only a tombstone is left of the job; ``reported`` when they
         report a committed value.
         """
-        self._buried, self._told_of = buried, told
+        self._buried, self._reported = buried, reported
         self._barred_because = barred_because[:400]
         self._known = pinned(job.committee)
         self._job, self._me, self._boot_epoch = job, me, boot_epoch
@@ -122,7 +123,7 @@ class Register:
         """Durations of the last changes that this site had committed, in seconds."""
         self._unsaved: dict[int, PersistThenReply] = {}
         self._own_votes: dict[int, int] = {}
-        self._mute = ""
+        self._cannot_propose_because = ""
         self._highest = self._acceptor.state.promised.number
 
     @property
@@ -184,8 +185,8 @@ class Register:
                 site is asked, whatever a value says.
             after: highest ballot number seen elsewhere.
         """
-        if self._mute:
-            then(NoMajority(self._mute), now)
+        if self._cannot_propose_because:
+            then(NoMajority(self._cannot_propose_because), now)
             return
         proposer = Proposer(
             job=self._job.id, committee=self._job.committee, me=self._me,
@@ -207,16 +208,21 @@ class Register:
         answer = self._acceptor.step(call, sender)
         if answer.writes:
             self._save(answer)
-        known, reply = self._newest(), answer.reply
-        if isinstance(reply, mesh_calls.ReadReply) and known.generation:
+        reply = answer.reply
+        if not isinstance(reply, mesh_calls.ReadReply):
+            return reply
+        if (known := self._newest()).generation:
             reply = replace(
                 reply, generation=known.generation, members=known.members, others=known.others
             )
-        if isinstance(reply, mesh_calls.ReadReply):
+        if self._end is not None:
             reply = replace(reply, end=self._end)
-        if isinstance(reply, mesh_calls.ReadReply) and isinstance(call, mesh_calls.Read):
-            wanted = self._committed if call.wants_committed else None
-            reply = replace(reply, committed=None if wanted is None else encode_value(wanted))
+        if (
+            isinstance(call, mesh_calls.Read)
+            and call.wants_committed
+            and self._committed is not None
+        ):
+            reply = replace(reply, committed=encode_value(self._committed))
         return reply
 
     def _newest(self) -> CommitteeRoster:
@@ -264,13 +270,13 @@ class Register:
 
     def bar(self, reason: str) -> None:
         """Vote and propose no more: another process votes and proposes under this identity too."""
-        self._barred_because = self._mute = reason[:400]
+        self._barred_because = self._cannot_propose_because = reason[:400]
 
     def follow(self, value: JobValue) -> None:
         """Remember the committed ``value``, to tell it to sites that reach no majority."""
         self._committed = value
 
-    def hush(self, value: JobValue | None) -> None:
+    def end(self, value: JobValue | None) -> None:
         """End all conversations, as the job is over with ``value``; this site goes on voting."""
         if value is not None and value.state in ENDED:
             self._end = encode_value(value)
@@ -298,7 +304,9 @@ class Register:
                 case Ask(site, call) if site == self._me:
                     self._ask_myself(number, call, now)
                 case Ask(site, call):
-                    self._outbox.ask(site, call, ASK_TIMEOUT_S, self._taker(number, site))
+                    self._outbox.ask(
+                        site, call, ASK_TIMEOUT_S, partial(self._replied, number, site)
+                    )
                 case Decided(value, ballot):
                     if ballot is not None:
                         self._highest = max(self._highest, ballot.number)
@@ -311,18 +319,15 @@ class Register:
                 case NoQuorum(reason) | OutcomeUnknown(reason):
                     self._close(number, NoMajority(reason), now)
 
-    def _taker(self, number: int, site: SiteId) -> Callable[[mesh_calls.Reply | None, float], None]:
-        return lambda reply, now: self._replied(number, site, reply, now)
-
     def ask_for_report(self, site: SiteId, now: float) -> None:
         """Ask ``site`` who holds the register and what it holds, since no majority answers."""
         self.hear(self._me, self._newest(), now)
         self._outbox.ask(
             site, mesh_calls.Read(self._job.id, wants_committed=True), ASK_TIMEOUT_S,
-            lambda reply, now: self._told(site, reply, now, is_answer=True),
+            lambda reply, now: self._take_report(site, reply, now, is_answer=True),
         )  # fmt: skip
 
-    def _told(
+    def _take_report(
         self, site: SiteId, reply: mesh_calls.Reply | None, now: float, *, is_answer: bool = False
     ) -> None:
         if isinstance(reply, mesh_calls.ReadReply) and reply.committed is not None:
@@ -339,7 +344,9 @@ class Register:
         elif isinstance(reply, mesh_calls.Buried) and reply.job == self._job.id:
             self.hear(site, reply, now, is_answer=is_answer)
 
-    def hear(self, teller: SiteId, report: Report, now: float, *, is_answer: bool = False) -> None:
+    def hear(
+        self, reporter: SiteId, report: Report, now: float, *, is_answer: bool = False
+    ) -> None:
         """Take a report about the register: who holds it, what it holds, or how the job has ended.
 
         A member of the committee is believed about the value. Any other report needs two sites that agree: a single
@@ -347,7 +354,7 @@ class Register:
         repeat its report for long while no member answers.
 
         Args:
-            teller: the site that reports.
+            reporter: the site that reports.
             report: what it says.
             now: monotonic time, seconds.
             is_answer: this site had asked for it, since no majority answered.
@@ -356,28 +363,28 @@ class Register:
             not report.is_sound or report.generation <= self._known.roster.generation
         ):
             return
-        last, answers = self._heard.pop(teller, (report, 0))
+        last, answers = self._heard.pop(reporter, (report, 0))
         answers = is_answer + (answers if last == report else 0)
-        self._heard[teller] = report, answers
+        self._heard[reporter] = report, answers
         alike = sum(one == report for one, _ in self._heard.values())
-        is_holder = not isinstance(report, CommitteeRoster) and teller in self.voters().everyone
+        is_holder = not isinstance(report, CommitteeRoster) and reporter in self.voters().everyone
         is_running = isinstance(report, JobValue) and report.state not in ENDED
         answers_min = RUNNING_ANSWERS_MIN if is_running else ANSWERS_MIN
-        if is_holder or alike >= TELLERS_MIN or answers >= answers_min:
+        if is_holder or alike >= REPORTERS_MIN or answers >= answers_min:
             self._heard.clear()
             if isinstance(report, CommitteeRoster):
                 self.learn(report)
             elif isinstance(report, mesh_calls.Buried):
                 self._buried(report, now)
             else:
-                self._told_of(report, now)
+                self._reported(report, now)
         elif len(self._heard) > HEARD_MAX:
             del self._heard[next(iter(self._heard))]
 
     def _replied(
         self, number: int, site: SiteId, reply: mesh_calls.Reply | None, now: float
     ) -> None:
-        self._told(site, reply, now)
+        self._take_report(site, reply, now)
         if isinstance(reply, mesh_calls.Buried):
             reply = None
         if (conversation := self._conversations.get(number)) is not None:

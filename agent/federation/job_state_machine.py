@@ -8,12 +8,12 @@ The site that holds the epoch runs ``Aggregator``; every site runs ``Participant
 A finished job costs nothing: no packet, no timer.
 """
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from random import Random
 from typing import assert_never
 
 from agent.election.committee_reconfiguration import CommitteeRoster
-from agent.federation.aggregator import Aggregator
+from agent.federation.aggregator import Aggregator, SharedParts
 from agent.federation.aggregator_takeover import (
     NOT_KNOWN,
     NOT_REACHED,
@@ -29,7 +29,7 @@ from agent.federation.aggregator_watch import (
 )
 from agent.federation.blob_pins import BlobPins
 from agent.federation.committee_repair import CommitteeChange, MemberReplacement
-from agent.federation.effect_queue import BlobListener, JobContext, Outbox, sources
+from agent.federation.effect_queue import BlobListener, JobContext, JobEnv, Outbox, sources
 from agent.federation.evaluation import Evaluator
 from agent.federation.events import (
     Advanced,
@@ -63,14 +63,13 @@ from agent.federation.events import (
     WorkFailed,
     finished,
 )
-from agent.federation.history import CommittedRound, RoundHistory, tries_max
-from agent.federation.job_register import Committed, Outcome, Register
+from agent.federation.history import CommittedRound, RoundHistory, RoundSummary, tries_max
+from agent.federation.job_register import Committed, Outcome, Register, RegisterRow
 from agent.federation.job_register_transitions import ENDED, Contributions, JobValue
-from agent.federation.participant import Participant
+from agent.federation.participant import Participant, Update
 from agent.federation.region import RegionPlace, region_of
 from agent.federation.region_job_bridge import RegionDelegate, WholeJobLink
-from agent.federation.restored_job_data import References, Restored, references
-from agent.federation.sharded_averaging_worker import RangeWorker
+from agent.federation.sharded_averaging import RangeWorker
 from agent.federation.submitted_file_fetch import BaseCopy, CodeCopy, WheelsCopy
 from agent.federation.time_left import TimeLeft
 from agent.federation.tombstone import ended
@@ -95,6 +94,28 @@ READ_PAUSE_S = 0.05
 """Pause before a read that was requested while another was running, because changes come in bursts."""
 
 
+@dataclass(frozen=True, slots=True)
+class Restored:
+    """What this site's database holds of a job."""
+
+    value: JobValue | None = None
+    register: RegisterRow | None = None
+    update: Update | None = None
+    rounds: tuple[CommittedRound | RoundSummary, ...] = ()
+    barred_because: str = ""
+    """Why this site may not vote; empty if it may."""
+
+
+@dataclass(frozen=True, slots=True)
+class References:
+    """Blobs that matter to a job at one site."""
+
+    needed: frozenset[Digest]
+    """Blobs that have to stay here, whatever copies other sites have."""
+    named: frozenset[Digest]
+    """Blobs that the history of an ended job names: other sites may ask for them."""
+
+
 class JobMachine:
     """The state machine of one job at one site (``Machine[JobEvent, JobEffect]``)."""
 
@@ -116,6 +137,7 @@ class JobMachine:
         """
         place = place or RegionPlace()
         self.job, self._me, self._outbox, self._context = job, me, outbox, context
+        env = JobEnv(job, me, outbox, context)
         self._rng, self._began_at = rng, now
         self.value: JobValue | None = restored.value
         has_ended = restored.value is not None and restored.value.state in ENDED
@@ -124,8 +146,8 @@ class JobMachine:
             job, me, boot_epoch, outbox, rng, restored.register, restored.barred_because,
             self._on_tombstone, self._adopt,
         )  # fmt: skip
-        self._blob_pins = BlobPins(job, me, outbox, context, lambda: self.value)
-        self.history = RoundHistory(job, outbox, context, self._sources, self._on_settled)
+        self._blob_pins = BlobPins(env, lambda: self.value)
+        self.history = RoundHistory(env, self._sources, self._on_settled)
         listener = OfferListener(self._collect, self._refresh)
         region = region_of(job, place.region)
         is_held = context.is_held
@@ -138,23 +160,28 @@ class JobMachine:
             )
         else:
             self.participant = Participant(
-                job, me, outbox, context, self._sources, listener, self._on_withdrawn,
-                self.history.content,
-            )  # fmt: skip
+                env, self._sources, listener, self._on_withdrawn, self.history.content
+            )
         self.participant.is_paused = job.is_paused
         if restored.value is not None:
             self.register.learn(restored.value.roster)
             self.register.follow(restored.value)
-        self.range_worker = RangeWorker(job, me, outbox, context)
-        self._evaluator = Evaluator(job, outbox, context, self._sources)
-        self.committee_change = CommitteeChange(
-            job, me, outbox, context, self.register, self._adopt
+        self.range_worker = RangeWorker(env)
+        self._evaluator = Evaluator(env, self._sources)
+        self._shared_parts = SharedParts(
+            self.register,
+            self._blob_pins,
+            self.history,
+            self.range_worker,
+            self._evaluator,
+            self.whole,
         )
+        self.committee_change = CommitteeChange(env, self.register, self._adopt)
         self._submitted = [
-            kind(job, me, outbox, context, rng, self._sources_of_submitted, self._refresh)
+            kind(env, rng, self._sources_of_submitted, self._refresh)
             for kind in (CodeCopy, BaseCopy, WheelsCopy)
         ]
-        self._claims = AggregatorClaim(job, me, outbox, context, self.register, self._on_claimed)
+        self._claims = AggregatorClaim(env, self.register, self._on_claimed)
         self._watching = AggregatorWatch(
             job,
             outbox,
@@ -186,8 +213,8 @@ class JobMachine:
         if value is not None:
             blobs += sorted(value.named)
         self._outbox.emit(*(Label(blob, self.job.residency) for blob in blobs))
-        whole = (one.content for one in restored.rounds if isinstance(one, CommittedRound))
-        self._blob_pins.restore(value, whole)
+        contents = (one.content for one in restored.rounds if isinstance(one, CommittedRound))
+        self._blob_pins.restore(value, contents)
         if value is not None:
             self.range_worker.moved(value, self._began_at)
             self.history.follow(value)
@@ -200,7 +227,7 @@ class JobMachine:
             one.seek(now)
 
     # --- the machine -----------------------------------------------------------------------------
-    def step(self, event: JobEvent, now: float) -> list[JobEffect]:  # noqa: C901, PLR0912 - one case an event
+    def step(self, event: JobEvent, now: float) -> list[JobEffect]:  # noqa: C901, PLR0912, PLR0915 - one case an event
         """Take one event; effects in order, ``Persist`` before what depends on it."""
         match event:
             case Called():
@@ -220,8 +247,17 @@ class JobMachine:
                 self.history.blob_read(digest, data, now)
                 for copy in self._submitted:
                     copy.blob_read(digest, data, now)
-            case Trained() | Advanced() | AttemptEnded() | Evaluated():
-                self._trainer_said(event, now)
+            case Trained():
+                self.participant.trained(event, now)
+            case Advanced():
+                self.participant.advanced(event)
+                self.time_left.advanced(event, now)
+                if self.aggregation is not None:
+                    self.aggregation.advanced(event, now)
+            case AttemptEnded():
+                self.participant.attempt_ended(event, now)
+            case Evaluated(parameters, metrics):
+                self._evaluator.evaluated(parameters, metrics)
             case WorkDone():
                 self._work_done(event, now)
             case WorkFailed():
@@ -235,7 +271,7 @@ class JobMachine:
                 if not self.is_over:
                     self.committee_change.recover(survivors, members, self.value, now)
             case FromWhole() | FromRegion() | LookAgain():
-                self._told(event, now)
+                self._on_news(event, now)
             case Cancelled():
                 self.job = replace(self.job, is_cancelled=True)
                 self._end(now)
@@ -255,22 +291,6 @@ class JobMachine:
             for effect in self._outbox.take()
             if not isinstance(effect, ForgetBlob) or not self.needs(effect.digest)
         ]
-
-    def _trainer_said(
-        self, event: Trained | Advanced | AttemptEnded | Evaluated, now: float
-    ) -> None:
-        match event:
-            case Trained():
-                self.participant.trained(event, now)
-            case Advanced():
-                self.participant.advanced(event)
-                self.time_left.advanced(event, now)
-                if self.aggregation is not None:
-                    self.aggregation.advanced(event, now)
-            case AttemptEnded():
-                self.participant.attempt_ended(event, now)
-            case Evaluated(parameters, metrics):
-                self._evaluator.evaluated(parameters, metrics)
 
     def _work_done(self, done: WorkDone, now: float) -> None:
         token, made = done.token, self.aggregation
@@ -325,13 +345,18 @@ class JobMachine:
         """
         needed = self._blob_pins.kept() | self.participant.kept | self.range_worker.kept
         needed |= set() if self.is_over else self.participant.training_from
-        values = (self.value, self.register.accepted())
-        submitted = {one.digest for one in self._submitted if one.digest is not None}
+        named = {one.digest for one in self._submitted if one.digest is not None}
         keepers = () if self.value is None else (self.value.aggregator, *self.holders)
         if self.is_over and self._me not in keepers:
             # These files can be large, and only a later export needs them.
-            submitted -= {Digest(self.job.base), Digest(self.job.wheels)}
-        return references(needed, values, self.history, submitted, is_over=self.is_over)
+            named -= {Digest(self.job.base), Digest(self.job.wheels)}
+        named |= {one.contributions for one in self.history.rounds.values()} | self.history.sought()
+        for value in (self.value, self.register.accepted()):
+            if value is not None:
+                named |= value.named
+        if self.is_over:
+            return References(frozenset(needed), frozenset(named - needed))
+        return References(frozenset(needed | named), frozenset())
 
     def wake_at(self) -> float:
         """When any part is due next."""
@@ -498,7 +523,7 @@ class JobMachine:
             self._outbox.emit(finished(self.job, self.value))
 
     def _end_parts(self, now: float) -> None:
-        self.register.hush(self.value)
+        self.register.end(self.value)
         self.range_worker.end(now)
         for one in self._submitted:
             one.end()
@@ -510,15 +535,15 @@ class JobMachine:
         """Whether the job is over here, and nothing is missing or under way any more."""
         return self.is_over and self._has_tidied and self.wake_at() == NEVER
 
-    def _on_tombstone(self, told: mesh_calls.Buried, now: float) -> None:
+    def _on_tombstone(self, buried: mesh_calls.Buried, now: float) -> None:
         """End the job as a tombstone says; rounds that are not known here are lost."""
         if self.is_over:
             return
-        if told.end == "cancelled":
+        if buried.end == "cancelled":
             self.job = replace(self.job, is_cancelled=True)
         else:
-            is_all = len(self.history.rounds) >= told.round
-            value = ended(told, self.value, self.job.id, self._me, has_history=is_all)
+            is_all = len(self.history.rounds) >= buried.round
+            value = ended(buried, self.value, self.job.id, self._me, has_history=is_all)
             self._note(value, "told by a tombstone")
         self.history.give_up()
         self._end(now)
@@ -532,7 +557,7 @@ class JobMachine:
             self.participant.give_up()
             named = {counted.previous for counted in self.history.rounds.values()}
             self._blob_pins.end(named, has_result=self.whole is None)
-            self.history.let_go()
+            self.history.summarise()
 
     # --- regions ---------------------------------------------------------------------------------
     @property
@@ -546,7 +571,7 @@ class JobMachine:
             and self._me not in self.holders
         )
 
-    def _told(self, news: FromWhole | FromRegion | LookAgain, now: float) -> None:
+    def _on_news(self, news: FromWhole | FromRegion | LookAgain, now: float) -> None:
         """Take news from the other machine: the region's, or the whole job's."""
         delegate, was_passive = self.participant, self._is_passive
         if isinstance(news, FromWhole):
@@ -556,9 +581,9 @@ class JobMachine:
             if news.is_over:
                 self._end(now)
             elif self.aggregation is not None:
-                self.aggregation.whole_moved(now)
+                self.aggregation.whole_job_moved(now)
         elif isinstance(delegate, RegionDelegate) and self.is_over:
-            delegate.say_that_it_is_over()
+            delegate.tell_of_end()
         elif isinstance(news, LookAgain):
             self._look(now, LOOK_AGAIN_S)
         elif isinstance(delegate, RegionDelegate):
@@ -593,11 +618,8 @@ class JobMachine:
             return
         if outcome.is_ours and value.aggregator == self._me:
             self._drop_aggregation()
-            self.aggregation = Aggregator(
-                self.job, self._me, self._outbox, self._context, self.register,
-                self._blob_pins, self._adopt, self.history, newest, self.range_worker, self._evaluator,
-                self.whole,
-            )  # fmt: skip
+            env = JobEnv(self.job, self._me, self._outbox, self._context)
+            self.aggregation = Aggregator(env, self._shared_parts, newest, self._adopt)
             self._claims.stop()
             self._outbox.emit(Doubt(self._me))
             self.aggregation.begin(newest, now)
@@ -653,51 +675,46 @@ class JobMachine:
             self._claims.consider(value, now)
 
     # --- calls from other sites ------------------------------------------------------------------
-    def _called(self, event: Called, now: float) -> None:
+    def _called(self, event: Called, now: float) -> None:  # noqa: C901, PLR0912 - one case a call
         call, sender, message = event.call, event.sender, event.message
+        reply: mesh_calls.Reply | None = None  # None: the part that takes the call answers it
         match message:
             case mesh_calls.Prepare() | mesh_calls.Accept() | mesh_calls.Read():
-                self._outbox.emit(SendReply(call, self._vote(sender, message)))
+                reply = self._vote(sender, message)
             case mesh_calls.Notice():
                 self._noticed(call, sender, message, now)
-            case mesh_calls.Offer() | mesh_calls.TakeOver() | mesh_calls.CohortWanted():
-                self._outbox.emit(SendReply(call, self._answer_of_aggregator(sender, message, now)))
-            case mesh_calls.Withdraw():
-                self._withdrawing(call, sender, message, now)
+            case mesh_calls.Offer():
+                reply = self._collect(sender, message, now)
+            case mesh_calls.TakeOver():
+                reply = self._asked_to_take_over(sender, message, now)
+            case mesh_calls.CohortWanted() if self.aggregation is not None:
+                reply = self.aggregation.report()
+            case mesh_calls.Withdraw() if (
+                self.aggregation and self.aggregation.epoch == message.epoch
+            ):
+                self.aggregation.withdrawn(sender, message, now)
+                reply = mesh_calls.Done()
+            case mesh_calls.CohortWanted() | mesh_calls.Withdraw():
+                reply = mesh_calls.Declined(NOT_THE_AGGREGATOR)
             case mesh_calls.Keep() if self.is_over:  # its aggregator has not heard of the end
-                self._outbox.emit(SendReply(call, mesh_calls.Declined(ENDED_HERE)))
+                reply = mesh_calls.Declined(ENDED_HERE)
             case mesh_calls.Keep():
                 self._blob_pins.keep(call, sender, message)
             case mesh_calls.Watch():
-                self._watched(call, message, now)
+                reply = self._watched(call, message, now)
             case mesh_calls.SumRange():
                 self.range_worker.called(call, sender, message, now)
             case _:
-                self._outbox.emit(SendReply(call, mesh_calls.Declined("not a call about a job")))
-
-    def _answer_of_aggregator(
-        self,
-        sender: SiteId,
-        message: mesh_calls.Offer | mesh_calls.TakeOver | mesh_calls.CohortWanted,
-        now: float,
-    ) -> mesh_calls.Reply:
-        """Answer a call that is meant for the aggregator."""
-        match message:
-            case mesh_calls.Offer():
-                return self._collect(sender, message, now)
-            case mesh_calls.TakeOver():
-                return self._asked_to_take_over(sender, message, now)
-            case mesh_calls.CohortWanted() if self.aggregation is not None:
-                return self.aggregation.told()
-            case _:
-                return mesh_calls.Declined(NOT_THE_AGGREGATOR)
+                reply = mesh_calls.Declined("not a call about a job")
+        if reply is not None:
+            self._outbox.emit(SendReply(call, reply))
 
     def _vote(
         self, sender: SiteId, message: mesh_calls.Prepare | mesh_calls.Accept | mesh_calls.Read
     ) -> mesh_calls.Reply:
         if self.job.is_cancelled:
             # The caller does not know of the cancellation, or has a newer document that lacks it.
-            return tombstone_of(self.value, is_cancelled=True).told(self.job.id)
+            return tombstone_of(self.value, is_cancelled=True).reply(self.job.id)
         return self.register.called(sender, message)
 
     def _noticed(self, call: int, sender: SiteId, notice: mesh_calls.Notice, now: float) -> None:
@@ -726,22 +743,12 @@ class JobMachine:
         if news > known or (news == known and (value is None or value.is_between_rounds)):
             self._refresh(now)
 
-    def _withdrawing(
-        self, call: int, sender: SiteId, message: mesh_calls.Withdraw, now: float
-    ) -> None:
-        if self.aggregation is None or self.aggregation.epoch != message.epoch:
-            self._outbox.emit(SendReply(call, mesh_calls.Declined(NOT_THE_AGGREGATOR)))
-            return
-        self.aggregation.withdrawn(sender, message, now)
-        self._outbox.emit(SendReply(call, mesh_calls.Done()))
-
-    def _watched(self, call: int, watch: mesh_calls.Watch, now: float) -> None:
+    def _watched(self, call: int, watch: mesh_calls.Watch, now: float) -> mesh_calls.Reply | None:
         resigned = None if self.aggregation is None else self.aggregation.resigned_because(now)
         reply = answer(watch, self.value, resigned, is_over=self.is_over)
         if reply is None:
             self._watchers.hold(call, now)
-        else:
-            self._outbox.emit(SendReply(call, reply))
+        return reply
 
     def _asked_to_take_over(
         self, sender: SiteId, message: mesh_calls.TakeOver, now: float

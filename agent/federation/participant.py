@@ -9,7 +9,7 @@ import json
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from agent.federation.effect_queue import JobContext, Outbox
+from agent.federation.effect_queue import JobEnv
 from agent.federation.events import (
     Advanced,
     AttemptEnded,
@@ -35,7 +35,6 @@ from agent.foundation.database_write_requests import Put, Scalar
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.update_ranges import parts_of
-from agent.wire.catalog_documents import Job
 from agent.wire.mesh_calls import Done, Offer, Reply, Withdraw
 
 EARLIER_MAX = 8
@@ -67,10 +66,7 @@ class Participant:
 
     def __init__(
         self,
-        job: Job,
-        me: SiteId,
-        outbox: Outbox,
-        context: JobContext,
+        env: JobEnv,
         sources: Callable[[], tuple[SiteId, ...]],
         listener: OfferListener,
         withdraw: Callable[[SiteId, Withdraw, float], None],
@@ -80,9 +76,9 @@ class Participant:
 
         ``known`` returns what a committed round counted, or None if this site has not read it.
         """
-        self._job, self._me, self._outbox, self._context = job, me, outbox, context
+        self._job, self._me, self._outbox, self._context = env
         self._sources, self._withdraw, self._known = sources, withdraw, known
-        self._update_offer = UpdateOffer(me, outbox, listener, self.follow)
+        self._update_offer = UpdateOffer(env.me, env.outbox, listener, self.follow)
         self.update: Update | None = None
         self._activity = "waiting"
         self._earlier: dict[int, Update] = {}
@@ -95,7 +91,7 @@ class Participant:
         self.trouble = ""
         """The last error, for people at this site; it stays when the job is over."""
         self._withdrawn: tuple[int, int] | None = None
-        self._is_telling = False
+        self._is_withdrawing = False
         self._again_at = NEVER
         self._value: JobValue | None = None
         self._is_over = self._is_stopping = False
@@ -128,8 +124,8 @@ class Participant:
 
     def _is_here(self, update: Update) -> bool:
         """Whether other sites can fetch the update: they cannot if its parts are missing, or not known."""
-        is_whole = bool(update.parts) == (parts_of(self._job) > 1)
-        return is_whole and all(map(self._context.is_held, update.blobs))
+        has_parts_as_expected = bool(update.parts) == (parts_of(self._job) > 1)
+        return has_parts_as_expected and all(map(self._context.is_held, update.blobs))
 
     def restore(self, update: Update) -> None:
         """Take the open update from this site's database at start."""
@@ -166,7 +162,7 @@ class Participant:
         self._update_offer.follow(value)
         if self.is_paused:
             self._is_stopping = self._training is not None
-        if (idle := self._idle_as(value)) or value.parameters is None:
+        if (idle := self._idle_because(value)) or value.parameters is None:
             self._activity = idle
             return
         update = self.update
@@ -188,7 +184,7 @@ class Participant:
         else:
             self._give_up(value, now)
 
-    def _idle_as(self, value: JobValue) -> str:
+    def _idle_because(self, value: JobValue) -> str:
         """Why this site has nothing to do, for people; empty if it trains or offers."""
         if value.state != "running" or value.parameters is None:
             return value.state
@@ -306,7 +302,7 @@ class Participant:
     def _give_up(self, value: JobValue, now: float) -> None:
         """Tell each epoch's aggregator that this site will have no update for the round."""
         key = (value.epoch, value.round)
-        if self._withdrawn == key or self._is_telling:
+        if self._withdrawn == key or self._is_withdrawing:
             return
         self._activity = f"gave up: {self._reason}"[:400]
         message = Withdraw(
@@ -316,10 +312,10 @@ class Participant:
             self._withdrawn = key
             self._withdraw(self._me, message, now)
             return
-        self._is_telling = True
+        self._is_withdrawing = True
 
         def answered(reply: Reply | None, at: float) -> None:
-            self._is_telling = False
+            self._is_withdrawing = False
             if isinstance(reply, Done):
                 self._withdrawn = key
             if not self._is_over:

@@ -45,7 +45,7 @@ class WholeJobLink:
         self._staleness_max, self._alone_max = job.staleness_max, job.local_rounds_max
         self._parent, self._outbox = parent, outbox
         self.news: FromWhole | None = None
-        self._told: FromRegion | None = None
+        self._last_news: FromRegion | None = None
 
     def tell(
         self,
@@ -69,8 +69,8 @@ class WholeJobLink:
         is_here = all(context.is_held(blob) for blob in blobs)
         found = None if first is None else first.round_metrics
         news = FromRegion(value, speaks, is_here, () if found is None else found.metrics)
-        if news != self._told:
-            self._told = news
+        if news != self._last_news:
+            self._last_news = news
             self._outbox.emit(Tell(self._parent, news))
 
     def look_again(self) -> None:
@@ -157,7 +157,7 @@ class RegionDelegate:
         self._is_here = False
         self._metrics: Metrics = ()
         self._silent_since: float | None = None
-        self._told: FromWhole | None = None
+        self._last_news: FromWhole | None = None
 
     @property
     def activity(self) -> str:
@@ -169,7 +169,7 @@ class RegionDelegate:
     def from_region(self, event: FromRegion, now: float) -> None:
         """The region's register has moved, or another site aggregates it now."""
         if event.speaks and not self.speaks:
-            self._told = None
+            self._last_news = None
         self._region, self.speaks, self._metrics = event.value, event.speaks, event.metrics
         self._is_here = event.is_here
         if self._value is not None:
@@ -210,12 +210,12 @@ class RegionDelegate:
         """The whole job is over."""
         self._value = value if value is not None else self._value
         self._update_offer.end()
-        self.say_that_it_is_over()
+        self.tell_of_end()
 
     def give_up(self) -> None:
         """Do nothing: a delegate has no update of its own."""
 
-    def say_that_it_is_over(self) -> None:
+    def tell_of_end(self) -> None:
         """Tell the region's machine that the whole job is over."""
         self._outbox.emit(Tell(self._region_job, FromWhole(self._value, 0, None, (), is_over=True)))
 
@@ -226,8 +226,8 @@ class RegionDelegate:
         region, value = self._region, self._value
         counted = None if region is None or value is None else self._counted(region, value)
         news = FromWhole(value, counted or 0, self._silent_since, self._sources())
-        if news != self._told:
-            self._told = news
+        if news != self._last_news:
+            self._last_news = news
             self._outbox.emit(Tell(self._region_job, news))
 
     # --- offers ----------------------------------------------------------------------------------

@@ -114,7 +114,7 @@ class TrainingProgress:
         self._asked_at |= dict.fromkeys(due, now)
         return due
 
-    def told(self, site: SiteId, samples: int, done: float, now: float) -> None:
+    def reported(self, site: SiteId, samples: int, done: float, now: float) -> None:
         """Note a site's answer; ``done`` is the share of its steps that are done."""
         known = self._known.get(site)
         if known is None or done != known.done:

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from random import Random
 from typing import ClassVar
 
-from agent.federation.effect_queue import JobContext, Outbox
+from agent.federation.effect_queue import JobEnv
 from agent.federation.events import FetchBlob, Label, ReadBlob
 from agent.foundation.errors import Malformed
 from agent.foundation.file_signatures import ZIP
@@ -35,18 +35,15 @@ class SubmittedCopy(ABC):
 
     def __init__(
         self,
-        job: Job,
-        me: SiteId,
-        outbox: Outbox,
-        context: JobContext,
+        env: JobEnv,
         rng: Random,
         sources: Callable[[], tuple[SiteId, ...]],
         arrived: Callable[[float], None],
     ) -> None:
         """``sources``: sites that may have it; ``arrived`` is called once it is here and was read."""
-        self._job, self._me, self._outbox, self._context, self._rng = job, me, outbox, context, rng
-        self._sources, self._arrived = sources, arrived
-        self.digest = Digest(named) if (named := self.named(job)) else None
+        self._job, self._me, self._outbox, self._context = env
+        self._rng, self._sources, self._arrived = rng, sources, arrived
+        self.digest = Digest(named) if (named := self.named(env.job)) else None
         self._was_read = self._is_over = False
         self._is_sought = False
         """A fetch or a read of it is under way."""

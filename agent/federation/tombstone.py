@@ -40,7 +40,7 @@ class Tombstone:
     model_bytes: int
     """Size of the exported model; 0 if ``result`` is not one."""
 
-    def told(self, job: str) -> Buried:
+    def reply(self, job: str) -> Buried:
         """The reply to calls about the job."""
         return Buried(job, self.end, self.round, self.result, self.model_bytes)
 
@@ -71,24 +71,24 @@ def of(value: JobValue | None, *, is_cancelled: bool) -> Tombstone:
 
 
 def ended(
-    told: Buried, known: JobValue | None, job: JobId, me: SiteId, *, has_history: bool
+    buried: Buried, known: JobValue | None, job: JobId, me: SiteId, *, has_history: bool
 ) -> JobValue:
     """The value of a job that finished or failed, as far as a tombstone tells.
 
     Args:
-        told: the reply of a site that has a tombstone; the job was not cancelled.
+        buried: the reply of a site that has a tombstone; the job was not cancelled.
         known: the newest value that was read here.
         job: the job's id.
         me: named as the aggregator if no value was read here.
         has_history: all rounds are known here; else the value names none, as no site keeps them.
     """
-    assert told.end != "cancelled", "a cancelled job's register has not ended"
+    assert buried.end != "cancelled", "a cancelled job's register has not ended"
     base = known or JobValue(job, 1, me, 0, None, None, "failed", None, 0, "", ())
-    is_model = told.model_bytes > 0
+    is_model = buried.model_bytes > 0
     return replace(
-        base, state=told.end, round=told.round,
-        parameters=base.parameters if is_model else told.result,
-        exported=told.result if is_model else None, exported_bytes=told.model_bytes,
+        base, state=buried.end, round=buried.round,
+        parameters=base.parameters if is_model else buried.result,
+        exported=buried.result if is_model else None, exported_bytes=buried.model_bytes,
         contributions=base.contributions if has_history else None, carried=None,
     )  # fmt: skip
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from agent.federation.blob_pins import BlobPins
-from agent.federation.effect_queue import JobContext, Outbox
+from agent.federation.effect_queue import JobEnv
 from agent.federation.events import Doubt, FetchBlob, Progressed
 from agent.federation.job_register_transitions import (
     LEFT_OUT_MAX,
@@ -27,7 +27,6 @@ from agent.federation.update_weighting import CountedUpdate, late_by
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.update_ranges import parts_of
-from agent.wire.catalog_documents import Job
 from agent.wire.mesh_calls import NoticeReply, Offer, OfferReply, Reply, UpdateParts
 from agent.wire.messagepack_codec import pack
 
@@ -90,17 +89,16 @@ class Cohort:
     """Collects the updates of one round after the other."""
 
     def __init__(
-        self, job: Job, me: SiteId, outbox: Outbox, context: JobContext, blob_pins: BlobPins,
-        known: Callable[[int], Contributions | None],
-    ) -> None:  # fmt: skip
+        self, env: JobEnv, blob_pins: BlobPins, known: Callable[[int], Contributions | None]
+    ) -> None:
         """``known`` returns what a committed round counted, or None if this site has not read it."""
-        self._job, self._me, self._outbox = job, me, outbox
-        self._context, self._blob_pins, self._known = context, blob_pins, known
-        self._regions = {region.name: region_id(region.name) for region in job.regions}
+        self._job, self._me, self._outbox, self._context = env
+        self._blob_pins, self._known = blob_pins, known
+        self._regions = {region.name: region_id(region.name) for region in env.job.regions}
         self.entries: dict[SiteId, CohortMember] = {}
         """By site; by ``region.region_id`` for a region."""
         self._paces = SitePaces()
-        self.training_progress = TrainingProgress(job.round_timeout_s)
+        self.training_progress = TrainingProgress(env.job.round_timeout_s)
         self.opened_at = 0.0
         self._arrived_s: list[float] = []
         self._refetch: dict[SiteId, float] = {}
@@ -198,12 +196,14 @@ class Cohort:
 
     def refuse(self, updates: Collection[Digest], reason: str) -> bool:
         """Leave out updates that no mean can be made with; return whether any was to be counted."""
-        guilty = [one for one in self.entries.values() if one.offer and one.offer.update in updates]
-        for entry in guilty:
+        refused = [
+            one for one in self.entries.values() if one.offer and one.offer.update in updates
+        ]
+        for entry in refused:
             entry.state, entry.reason = "withdrawn", f"update refused: {reason}"[:400]
-        return bool(guilty)
+        return bool(refused)
 
-    def cut_otherwise(self, places: Collection[SiteId]) -> set[Digest]:
+    def differently_cut(self, places: Collection[SiteId]) -> set[Digest]:
         """Updates whose number of parts differs from that of most, because their files differ in size."""
         offers = {p: offer for p in places if (offer := self.entries[p].offer) is not None}
         own = offers.get(self._me)

@@ -20,10 +20,9 @@ from agent.federation import events as job_events
 from agent.federation.events import JobEffect, JobEvent
 from agent.federation.history import read_back
 from agent.federation.job_register_transitions import Contributions, JobValue
-from agent.federation.job_state_machine import JobMachine
+from agent.federation.job_state_machine import JobMachine, Restored
 from agent.federation.participant import Update
 from agent.federation.region import regional
-from agent.federation.restored_job_data import Restored
 from agent.federation.tombstone import TABLE, Tombstone
 from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import Digest, JobId, SiteId

@@ -101,7 +101,7 @@ def handed_over(site_jobs: SiteJobs, event: JobEvent, job: JobId, now: float) ->
             if name in site_jobs.machines:
                 effects = site_jobs.step(name, event, now)
             else:
-                effects = [job_events.SendReply(call, stone.told(name) if stone else unknown)]
+                effects = [job_events.SendReply(call, stone.reply(name) if stone else unknown)]
         case job_events.Replied():
             effects = site_jobs.replied(event, now)
         case job_events.Persisted(token):

@@ -15,9 +15,8 @@ from agent.election.committee_selection import Seat, choose_substitute
 from agent.federation import effect_queue, tombstone
 from agent.federation import events as job_events
 from agent.federation.events import JobEffect, JobEvent
-from agent.federation.job_state_machine import JobMachine
+from agent.federation.job_state_machine import JobMachine, Restored
 from agent.federation.region import RegionContext, RegionPlace, region_of, regional
-from agent.federation.restored_job_data import Restored
 from agent.federation.tombstone import Tombstone
 from agent.foundation.database_write_requests import Write
 from agent.foundation.errors import NotFound

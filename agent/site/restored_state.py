@@ -8,7 +8,7 @@ from packaging.tags import Tag
 from agent.catalog.deployment_site_matching import Abilities
 from agent.catalog.rollout import RolloutState
 from agent.distribution.retention import UNNAMED_S
-from agent.federation.restored_job_data import Restored
+from agent.federation.job_state_machine import Restored
 from agent.federation.tombstone import Tombstone
 from agent.foundation.ids import Digest, JobId
 from agent.site.model_load_overrides import ModelOverride

@@ -491,7 +491,7 @@ class Site:
                 self._outbox.append(SendReply(event.call, Declined("this site cannot do that")))
             case _:
                 if (stone := self.site_jobs.tombstone(JobId(message.job))) is not None:
-                    self._outbox.append(SendReply(event.call, stone.told(message.job)))
+                    self._outbox.append(SendReply(event.call, stone.reply(message.job)))
                     return
                 if message.job not in self.site_jobs.machines:
                     self._outbox.append(

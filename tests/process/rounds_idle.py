@@ -6,7 +6,7 @@ from random import Random
 from agent.federation.effect_queue import JobContext
 from agent.federation.events import ViewChanged
 from agent.federation.job_register_transitions import JobValue, encode_value
-from agent.federation.restored_job_data import Restored
+from agent.federation.job_state_machine import Restored
 from agent.foundation.database_write_requests import Scalar
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER

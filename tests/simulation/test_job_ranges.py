@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from agent.federation.aggregator import Aggregator
-from agent.federation.sharded_averaging_coordinator import RangeCoordinator, RangesEnded
+from agent.federation.sharded_averaging import RangeCoordinator, RangesEnded
 from agent.simulation.job_checks import contents
 from agent.simulation.job_fleet import JobScenario
 from agent.simulation.job_world import simulate

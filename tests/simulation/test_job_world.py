@@ -17,13 +17,13 @@ from agent.federation import update_weighting as counting_module
 from agent.federation.aggregator import Aggregator
 from agent.federation.aggregator_takeover import AggregatorClaim
 from agent.federation.aggregator_watch import AggregatorWatch
+from agent.federation.blob_pins import Replication
 from agent.federation.committee_repair import CommitteeChange
 from agent.federation.effect_queue import Outbox
 from agent.federation.history import RoundHistory
 from agent.federation.job_register_transitions import Change, JobValue, State, decode
 from agent.federation.job_state_machine import JobMachine
 from agent.federation.participant import Participant, Update
-from agent.federation.quorum_replication import Replication
 from agent.federation.region_job_bridge import RegionDelegate
 from agent.federation.update_collection import Cohort, CohortMember
 from agent.federation.update_submission import UpdateOffer

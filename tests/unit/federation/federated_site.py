@@ -14,8 +14,7 @@ from agent.federation.job_register_transitions import (
     JobValue,
     blob_digest,
 )
-from agent.federation.job_state_machine import JobMachine
-from agent.federation.restored_job_data import Restored
+from agent.federation.job_state_machine import JobMachine, Restored
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.wire.catalog_documents import Job

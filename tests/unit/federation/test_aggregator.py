@@ -25,16 +25,18 @@ from agent.federation.aggregator import (
     RESIGNED_S,
     STUCK_S,
     Aggregator,
+    SharedParts,
     not_published,
 )
 from agent.federation.blob_pins import BlobPins
+from agent.federation.effect_queue import JobEnv
 from agent.federation.evaluation import Evaluator
 from agent.federation.events import Aggregate, Export, FetchBlob, Initialise
 from agent.federation.history import RoundHistory
 from agent.federation.job_register import Register
 from agent.federation.job_register_transitions import Contribution, Contributions, JobValue
 from agent.federation.round_deadline import SLACK_S
-from agent.federation.sharded_averaging_worker import RangeWorker
+from agent.federation.sharded_averaging import RangeWorker
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.trainer_messages import SILENCE_S_MIN
@@ -71,21 +73,14 @@ class Bench:
         self.recorded: list[Contributions] = []
         self.replies: dict[SiteId, NoticeReply] = {}
         """Answers of these sites when they are asked for their progress."""
-        blob_pins = BlobPins(self.job, ME, self.outbox, self.around, lambda: self.value)
-        self.history = RoundHistory(
-            self.job, self.outbox, self.around, lambda: (ANNA,), self.recorded.append
-        )
-        self.aggregation = Aggregator(
-            self.job, ME, self.outbox, self.around, self.register, blob_pins,
-            lambda v, _: self.adopted.append(v), self.history, self.value,
-            self._range_worker(), Evaluator(self.job, self.outbox, self.around, lambda: (ANNA,)),
-        )  # fmt: skip
+        env = JobEnv(self.job, ME, self.outbox, self.around)
+        self.history = RoundHistory(env, lambda: (ANNA,), self.recorded.append)
+        range_worker = RangeWorker(env)
+        range_worker.moved(self.value, 0.0)
+        blob_pins, evaluator = BlobPins(env, lambda: self.value), Evaluator(env, lambda: (ANNA,))
+        parts = SharedParts(self.register, blob_pins, self.history, range_worker, evaluator)
+        self.aggregation = Aggregator(env, parts, self.value, lambda v, _: self.adopted.append(v))
         self.aggregation.begin(self.value, 0.0)
-
-    def _range_worker(self) -> RangeWorker:
-        made = RangeWorker(self.job, ME, self.outbox, self.around)
-        made.moved(self.value, 0.0)
-        return made
 
     def phase(self) -> str:
         """Read anew each time: it changes under the calls between two looks."""
@@ -176,7 +171,7 @@ def test_a_straggler_with_most_of_the_data_is_waited_for_while_it_gets_on() -> N
 def test_who_is_awaited_is_told_to_people_at_other_sites() -> None:
     bench = Bench()
     bench.aggregation.withdrawn(ANNA, Withdraw(JOB, 1, 1, "AttemptFailed"), 1.0)
-    told = bench.aggregation.told()
+    told = bench.aggregation.report()
     assert [(one.site, one.state, one.reason) for one in told.members[:2]] == [
         (ANNA, "withdrawn", "AttemptFailed"), (ME, "training", ""),
     ]  # fmt: skip

@@ -15,6 +15,7 @@ from federated_site import (
 )
 
 from agent.federation.blob_pins import GUESTS_MAX, KEEPING_MAX, BlobPins
+from agent.federation.effect_queue import JobEnv
 from agent.federation.events import FetchBlob, ForgetBlob, Label
 from agent.federation.job_register_transitions import JobValue
 from agent.wire.mesh_calls import Declined, Done, Keep
@@ -24,7 +25,7 @@ class Bench:
     def __init__(self) -> None:
         self.outbox, self.around = new_outbox(), Around(ANNA)
         self.value: JobValue | None = value()
-        self.blob_pins = BlobPins(job(), ME, self.outbox, self.around, lambda: self.value)
+        self.blob_pins = BlobPins(JobEnv(job(), ME, self.outbox, self.around), lambda: self.value)
 
     def move(self, held: JobValue) -> set[bytes]:
         self.value = held

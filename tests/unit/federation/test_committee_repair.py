@@ -7,6 +7,7 @@ from federated_site import ANNA, BERT, CARL, ME, Around, asked, digest, job, new
 
 from agent.election.committee_reconfiguration import CommitteeRoster
 from agent.federation.committee_repair import RETRY_S, CommitteeChange, MemberReplacement
+from agent.federation.effect_queue import JobEnv
 from agent.federation.events import Ask, FetchBlob, JobEffect, Label, Persist
 from agent.federation.job_register import Register
 from agent.federation.job_register_transitions import (
@@ -47,9 +48,10 @@ class Bench:
         self.register = Register(THE_JOB, ME, 1, self.outbox, Random(1), None)
         self.adopted: list[JobValue] = []
         self.committee_change = CommitteeChange(
-            THE_JOB, ME, self.outbox, self.around, self.register,
+            JobEnv(THE_JOB, ME, self.outbox, self.around),
+            self.register,
             lambda value, _now: self.adopted.append(value),
-        )  # fmt: skip
+        )
         self.held: dict[bytes, tuple[Ballot, bytes]] = {}
         for site in (ANNA, BERT):
             self.held[site] = (Ballot(1, ANNA + bytes(16)), encode_value(held))

@@ -2,6 +2,7 @@
 
 from federated_site import ANNA, BERT, JOB, ME, Around, asked, digest, job, new_outbox, of
 
+from agent.federation.effect_queue import JobEnv
 from agent.federation.evaluation import SILENT_MAX, EvaluationRequests, Evaluator
 from agent.federation.events import Evaluate, FetchBlob
 from agent.foundation.state_machine_interface import NEVER
@@ -27,10 +28,10 @@ class Bench:
     def __init__(self) -> None:
         self.outbox, self.around = new_outbox(), Around(ANNA, BERT)
         self.around.held.add(digest("p3"))
-        self.own = Evaluator(job(), self.outbox, self.around, lambda: (ANNA,))
+        self.own = Evaluator(JobEnv(job(), ME, self.outbox, self.around), lambda: (ANNA,))
         self.ended: list[float] = []
         self.all = EvaluationRequests(
-            job(), ME, self.outbox, self.around, self.own, self.ended.append
+            JobEnv(job(), ME, self.outbox, self.around), self.own, self.ended.append
         )
         self.all.begin((ANNA, BERT, ME), NOTICE, 0.0)
         effects = self.outbox.take()
@@ -89,7 +90,7 @@ def test_who_evaluates_for_ever_is_waited_for_as_long_as_a_round() -> None:
 
 def test_a_site_fetches_what_it_is_to_try_and_fetches_it_again_if_that_fails() -> None:
     around, its = Around(ANNA), new_outbox()
-    own = Evaluator(job(), its, around, lambda: (ANNA,))
+    own = Evaluator(JobEnv(job(), ME, its, around), lambda: (ANNA,))
     assert own.asked(digest("p3")) == SOON
     assert of(its.take(), FetchBlob) == [FetchBlob(digest("p3"), (ANNA,))]
     own.blob_missing(digest("p3"), 1.0)
@@ -104,5 +105,5 @@ def test_a_site_fetches_what_it_is_to_try_and_fetches_it_again_if_that_fails() -
 def test_a_site_that_takes_no_part_says_why() -> None:
     around = Around(ANNA)
     around.refuses = "no data set 'mnist' here"
-    own = Evaluator(job(), new_outbox(), around, lambda: (ANNA,))
+    own = Evaluator(JobEnv(job(), ME, new_outbox(), around), lambda: (ANNA,))
     assert own.asked(digest("p3")) == NoticeReply(participates=False, reason=around.refuses)

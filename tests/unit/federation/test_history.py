@@ -1,7 +1,8 @@
 from typing import Any
 
-from federated_site import ANNA, Around, contributions, job, new_outbox, of, value
+from federated_site import ANNA, ME, Around, contributions, job, new_outbox, of, value
 
+from agent.federation.effect_queue import JobEnv
 from agent.federation.events import FetchBlob, ForgetBlob, Persist, ReadBlob
 from agent.federation.history import (
     RETRY_AFTER_S,
@@ -30,9 +31,7 @@ class Bench:
         self.outbox, self.around = new_outbox(), Around(ANNA)
         self.settled: list[int] = []
         self.history = RoundHistory(
-            job(**terms),
-            self.outbox,
-            self.around,
+            JobEnv(job(**terms), ME, self.outbox, self.around),
             lambda: (ANNA,),
             lambda c: self.settled.append(c.round),
         )
@@ -160,8 +159,8 @@ def lived_through(bench: Bench, rounds: int) -> list[tuple[Digest, bytes, Contri
 def test_who_was_counted_is_let_go_of_when_no_update_can_be_counted_late_any_more() -> None:
     bench = Bench(rounds=40, staleness_max=2)
     made = lived_through(bench, 40)
-    let_go = [n for n, one in bench.history.rounds.items() if isinstance(one, RoundSummary)]
-    assert let_go == list(range(1, 40 - 2 - ROUNDS_BACK + 1))
+    summarise = [n for n, one in bench.history.rounds.items() if isinstance(one, RoundSummary)]
+    assert summarise == list(range(1, 40 - 2 - ROUNDS_BACK + 1))
     for number, one in bench.history.rounds.items():
         digest, _, content = made[number - 1]
         assert one.contributions == digest
@@ -170,7 +169,7 @@ def test_who_was_counted_is_let_go_of_when_no_update_can_be_counted_late_any_mor
         assert one.round_metrics == RoundMetrics(
             1, 7, 2.0, (("accuracy", 0.5), ("loss", 2.0), ("holdout", 10.0))
         )
-        assert bench.history.content(number) == (None if number in let_go else content)
+        assert bench.history.content(number) == (None if number in summarise else content)
     assert bench.history.sought() <= {digest for digest, _, _ in made}
 
 
@@ -178,7 +177,7 @@ def test_of_a_job_with_regions_it_stays_until_the_job_is_over() -> None:
     bench = Bench(rounds=40, regions=(Region("north", (ANNA,)),))
     lived_through(bench, 40)
     assert not any(isinstance(one, RoundSummary) for one in bench.history.rounds.values())
-    bench.history.let_go()
+    bench.history.summarise()
     assert all(isinstance(one, RoundSummary) for one in bench.history.rounds.values())
 
 

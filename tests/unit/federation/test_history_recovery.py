@@ -18,6 +18,7 @@ from federated_site import (
 )
 
 from agent.election.committee_reconfiguration import CommitteeRoster
+from agent.federation.effect_queue import JobEnv
 from agent.federation.events import FetchBlob
 from agent.federation.history import CommittedRound, RoundHistory
 from agent.federation.job_register import Register
@@ -34,7 +35,7 @@ def test_a_round_that_was_lost_is_not_taken_for_the_one_made_anew() -> None:
     lost, _, content = contributions(1, None, of_bert)
     anew, _, _ = contributions(1, None, of_anna, of_bert)
     out, around = new_outbox(), Around(ANNA)
-    history = RoundHistory(job(), out, around, lambda: (ANNA,), lambda _: None)
+    history = RoundHistory(JobEnv(job(), ME, out, around), lambda: (ANNA,), lambda _: None)
     history.restore(CommittedRound(lost, content))
     history.follow(value(round=1, contributions=lost))
     history.follow(value(round=1, epoch=2**20, recoveries=1, contributions=anew))

@@ -129,7 +129,7 @@ def test_a_hushed_register_starts_nothing_and_still_votes() -> None:
     bench = Bench(ANNA, BERT, ME)
     bench.register.read(0.0, bench.then)
     reads = asked(bench.save(), Read)
-    bench.register.hush(None)
+    bench.register.end(None)
     assert bench.register.wake_at() == NEVER
     bench.outbox.replied(reads[0].call, ReadReply(None, None), 0.1)
     assert bench.outcomes == []
@@ -210,12 +210,12 @@ def test_the_last_value_is_told_to_who_asks_and_believed_of_a_holder_or_of_two()
     """Any site that knows that the job is over says so, as the committee may be gone."""
     end = value(round=3, state="finished", exported=digest("model"))
     knows = Bench(ANNA, BERT)
-    knows.register.hush(end)
+    knows.register.end(end)
     told = knows.register.called(CARL, Read(job().id))
     assert isinstance(told, ReadReply)
     assert told.end == encode_value(end)
     running = Bench(ANNA, BERT)
-    running.register.hush(value(round=3))
+    running.register.end(value(round=3))
     assert running.register.called(CARL, Read(job().id)) == ReadReply(None, None)
     for tellers, is_believed in (((ANNA,), True), ((CARL,), False), ((CARL, DORA), True)):
         heard: list[JobValue] = []
@@ -224,7 +224,7 @@ def test_the_last_value_is_told_to_who_asks_and_believed_of_a_holder_or_of_two()
             heard.append(found)
 
         committee = job(committee=(ANNA, BERT))
-        site = Register(committee, ME, 1, new_outbox(), Random(1), None, told=ended)
+        site = Register(committee, ME, 1, new_outbox(), Random(1), None, reported=ended)
         for teller in tellers:
             site.hear(teller, end, 1.0)
         assert heard == ([end] if is_believed else []), tellers
@@ -267,7 +267,7 @@ def test_a_site_that_reaches_no_majority_hears_from_others_what_the_register_hol
         heard: list[JobValue] = []
         site = Register(
             job(committee=(ANNA, BERT)), ME, 1, outbox := new_outbox(), Random(1), None,
-            told=lambda found, _, heard=heard: heard.append(found),
+            reported=lambda found, _, heard=heard: heard.append(found),
         )  # fmt: skip
         for number in range(1, 4):
             site.ask_for_report(teller, float(number))

@@ -47,8 +47,8 @@ from agent.federation.events import (
 )
 from agent.federation.history import CommittedRound
 from agent.federation.job_register_transitions import JobValue, decode
+from agent.federation.job_state_machine import Restored
 from agent.federation.participant import Update
-from agent.federation.restored_job_data import Restored
 from agent.foundation.state_machine_interface import NEVER
 from agent.wire.mesh_calls import (
     Accept,

@@ -25,6 +25,7 @@ from federated_site import (
     value,
 )
 
+from agent.federation.effect_queue import JobEnv
 from agent.federation.events import (
     Ask,
     BlobArrived,
@@ -39,8 +40,8 @@ from agent.federation.events import (
 from agent.federation.history import RoundHistory
 from agent.federation.inclusion_audit import verify, verify_region
 from agent.federation.job_register_transitions import Above, Contribution, encode_value
+from agent.federation.job_state_machine import Restored
 from agent.federation.region import regional
-from agent.federation.restored_job_data import Restored
 from agent.federation.tombstone import ended
 from agent.federation.update_weighting import late_by
 from agent.foundation.ids import JobId
@@ -60,7 +61,7 @@ def recovered_history() -> tuple[RoundHistory, Contribution]:
     second, third, _ = contributions(2, anew)
     bytes_of = {lost: data, anew: more, second: third}
     out, around = new_outbox(), Around(ANNA)
-    history = RoundHistory(job(), out, around, lambda: (ANNA,), lambda _: None)
+    history = RoundHistory(JobEnv(job(), ME, out, around), lambda: (ANNA,), lambda _: None)
 
     def serve() -> None:
         while effects := out.take():

@@ -14,6 +14,7 @@ from federated_site import (
     value,
 )
 
+from agent.federation.effect_queue import JobEnv
 from agent.federation.events import (
     AttemptEnded,
     FetchBlob,
@@ -40,10 +41,12 @@ class Bench:
         self.own = OfferReply("stale")
         self.rounds: dict[int, Contributions] = {}
         self.participant = Participant(
-            job(**changes), ME, self.outbox, self.around, lambda: (ANNA,),
+            JobEnv(job(**changes), ME, self.outbox, self.around),
+            lambda: (ANNA,),
             OfferListener(lambda *_: self.own, self._refresh),
-            lambda _s, message, _n: self.withdrawn.append(message.reason), self.rounds.get,
-        )  # fmt: skip
+            lambda _s, message, _n: self.withdrawn.append(message.reason),
+            self.rounds.get,
+        )
 
     def _refresh(self, now: float) -> None:  # noqa: ARG002
         self.refreshed += 1

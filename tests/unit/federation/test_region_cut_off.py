@@ -4,6 +4,7 @@ import test_region_job_bridge as ties
 from federated_site import ANNA, BERT, JOB, ME, Around, digest, job, new_outbox, of, value
 
 from agent.federation.blob_pins import BlobPins
+from agent.federation.effect_queue import JobEnv
 from agent.federation.events import Ask, ForgetBlob, FromRegion, FromWhole, Tell
 from agent.federation.job_register_transitions import (
     Above,
@@ -75,7 +76,7 @@ def test_a_region_that_is_too_slow_keeps_no_more_than_a_few_parameters() -> None
     held: list[JobValue] = [
         value(round=0, parameters=digest("p0"), above=Above(0, 0, digest("p0"), 0))
     ]
-    blob_pins = BlobPins(job(), ME, out, around, lambda: held[0])
+    blob_pins = BlobPins(JobEnv(job(), ME, out, around), lambda: held[0])
     for whole in range(3, 300, 3):
         blob = digest(f"p{whole}")
         blob_pins.keep(whole, ANNA, Keep(JOB, (blob,)))
@@ -92,7 +93,7 @@ def test_a_region_that_is_too_slow_keeps_no_more_than_a_few_parameters() -> None
 def test_what_an_aggregator_that_lost_had_kept_goes_when_the_job_moves_on() -> None:
     around, out = Around(ANNA), new_outbox()
     held = [value(round=0)]
-    blob_pins = BlobPins(job(), ME, out, around, lambda: held[0])
+    blob_pins = BlobPins(JobEnv(job(), ME, out, around), lambda: held[0])
     for round_ in range(1, 20):
         winner, loser = digest(f"p{round_}"), digest(f"other{round_}")
         for call, blob in ((2 * round_, winner), (2 * round_ + 1, loser)):
@@ -141,8 +142,8 @@ def test_an_update_that_is_here_is_not_displaced_by_one_that_never_comes() -> No
     out, around = new_outbox(), Around(ANNA, BERT)
     around.regions = {ANNA: "north", BERT: "north"}
     wanted = job(regions=(Region("north", (ANNA,)),), staleness_max=2, local_rounds_max=2)
-    blob_pins = BlobPins(wanted, ME, out, around, lambda: None)
-    cohort = Cohort(wanted, ME, out, around, blob_pins, lambda _: None)
+    blob_pins = BlobPins(JobEnv(wanted, ME, out, around), lambda: None)
+    cohort = Cohort(JobEnv(wanted, ME, out, around), blob_pins, lambda _: None)
     cohort.open(0.0)
 
     def offer(sender: SiteId, after: int, until: int, name: str) -> str:

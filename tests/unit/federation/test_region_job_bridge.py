@@ -164,8 +164,8 @@ def test_what_was_counted_before_it_was_cut_off_is_not_offered_again() -> None:
     (offer,) = bench.speak(away)
     assert (offer.base, offer.after, offer.until) == (digest("n1"), 1, 3)
     assert bench.speak(region_value(1, 0, 0)) == [], "all of it was counted"
-    assert bench.delegate._told is not None
-    assert bench.delegate._told.settled_until == 1
+    assert bench.delegate._last_news is not None
+    assert bench.delegate._last_news.settled_until == 1
 
 
 def test_what_is_too_late_is_not_offered() -> None:

@@ -11,7 +11,7 @@ from agent.federation.events import (
     LookAgain,
     ReadBlob,
 )
-from agent.federation.restored_job_data import Restored
+from agent.federation.job_state_machine import Restored
 from agent.foundation.state_machine_interface import Woke
 from agent.training.code_bundle import CodeBundle, SourceFile
 from agent.training.parameter_header import header_of

@@ -24,7 +24,7 @@ def test_a_tombstone_takes_at_most_64_bytes_and_says_what_was_written(stone: Tom
     size = sum(len(part) for part in row.values() if isinstance(part, bytes))
     assert size <= BYTES_MAX
     assert read(row) == (key_of(JOB), stone)
-    assert REPLIES.unpack(REPLIES.pack(stone.told(JOB))) == stone.told(JOB)
+    assert REPLIES.unpack(REPLIES.pack(stone.reply(JOB))) == stone.reply(JOB)
 
 
 @pytest.mark.parametrize(

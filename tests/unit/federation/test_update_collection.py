@@ -4,6 +4,7 @@ import pytest
 from federated_site import ANNA, BERT, CARL, JOB, ME, Around, digest, job, new_outbox, of, value
 
 from agent.federation.blob_pins import BlobPins
+from agent.federation.effect_queue import JobEnv
 from agent.federation.events import Doubt, FetchBlob
 from agent.federation.region import region_id
 from agent.federation.update_collection import FETCHES_TRIED, Cohort
@@ -18,8 +19,10 @@ class Bench:
     def __init__(self, wanted: Job = WITH_A_REGION) -> None:
         self.outbox, self.around = new_outbox(), Around(ANNA, BERT, CARL)
         self.around.regions = {ANNA: "north", BERT: "north", CARL: "elsewhere"}
-        blob_pins = BlobPins(wanted, ME, self.outbox, self.around, lambda: None)
-        self.cohort = Cohort(wanted, ME, self.outbox, self.around, blob_pins, lambda _: None)
+        blob_pins = BlobPins(JobEnv(wanted, ME, self.outbox, self.around), lambda: None)
+        self.cohort = Cohort(
+            JobEnv(wanted, ME, self.outbox, self.around), blob_pins, lambda _: None
+        )
         self.cohort.open(0.0)
 
     def offer(

@@ -310,7 +310,7 @@ def remembered(node: Node) -> StoredState:
             upgrade = bytes(put.row["value"])  # type: ignore[arg-type]
         elif put.table == "register":
             registers[str(put.row["job"])] = put
-    from agent.federation.restored_job_data import Restored  # noqa: PLC0415
+    from agent.federation.job_state_machine import Restored  # noqa: PLC0415
     from agent.foundation.ids import JobId  # noqa: PLC0415
     from agent.wire.membership_records import Signed  # noqa: PLC0415
 

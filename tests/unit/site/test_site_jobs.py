@@ -8,8 +8,7 @@ from sites_of_one_cluster import NOW, Node, World, a_job
 
 from agent.federation import events as job
 from agent.federation.job_register_transitions import JobValue
-from agent.federation.job_state_machine import JobMachine
-from agent.federation.restored_job_data import Restored
+from agent.federation.job_state_machine import JobMachine, Restored
 from agent.federation.tombstone import Tombstone, key_of
 from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import Digest, JobId, SiteId

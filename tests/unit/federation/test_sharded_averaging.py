@@ -16,17 +16,20 @@ from federated_site import (
 )
 
 from agent.federation.blob_pins import BlobPins
+from agent.federation.effect_queue import JobEnv
 from agent.federation.events import AggregateRange, Ask, FetchBlob, ForgetBlob, Label
 from agent.federation.job_register_transitions import blob_digest
-from agent.federation.sharded_averaging_coordinator import (
+from agent.federation.sharded_averaging import (
+    FETCHES_MAX,
     NEXT_S,
     PAUSE_S,
     SUM_TIMEOUT_S,
     TURNS_MAX,
+    WORKS_MAX,
     RangeCoordinator,
     RangesEnded,
+    RangeWorker,
 )
-from agent.federation.sharded_averaging_worker import FETCHES_MAX, WORKS_MAX, RangeWorker
 from agent.federation.update_collection import Cohort
 from agent.federation.update_weighting import CountedUpdate
 from agent.foundation.ids import Digest, SiteId
@@ -70,7 +73,7 @@ class Site:
     def __init__(self) -> None:
         self.outbox, self.around = new_outbox(), Around(ANNA, BERT, CARL)
         self.around.held.add(digest("p0"))
-        self.range_worker = RangeWorker(job(ranges=PARTS), ME, self.outbox, self.around)
+        self.range_worker = RangeWorker(JobEnv(job(ranges=PARTS), ME, self.outbox, self.around))
         self.range_worker.moved(value(aggregator=CARL), 0.0)
         self.replies: list[Reply] = []
         self.aggregator = CARL
@@ -139,7 +142,7 @@ def test_what_cannot_be_had_or_counted_is_named() -> None:
     assert site.replies == [], "the other may be missing, too"
     site.serve(parts_of("bert")[0])
     assert site.replies == [
-        RangeNotSummed((parts_of("anna")[0],), (), "parts of updates could not be had")
+        RangeNotSummed((parts_of("anna")[0],), (), "parts of updates could not be fetched")
     ]
     assert site.forgotten() == {parts_of("bert")[0]}
     site.ask(wanted(0))
@@ -167,7 +170,7 @@ def test_older_parameters_and_the_rounds_own_are_fetched_too() -> None:
     }
     site.serve(parts_of("bert")[0], digest("old"))
     site.range_worker.blob_missing(digest("p0"), 1.0)
-    assert site.replies == [Declined("the parameters of the round could not be had")]
+    assert site.replies == [Declined("the parameters of the round could not be fetched")]
 
 
 def test_nothing_is_made_for_a_round_that_is_over_and_what_was_made_goes() -> None:
@@ -225,14 +228,16 @@ class Aggregator:
         self.outbox, self.around = new_outbox(), Around(ANNA, BERT)
         self.around.held.update((digest("p0"), *parts_of("me")))
         wanted_job = job(ranges=PARTS)
-        self.range_worker = RangeWorker(wanted_job, ME, self.outbox, self.around)
+        self.range_worker = RangeWorker(JobEnv(wanted_job, ME, self.outbox, self.around))
         self.range_worker.moved(value(aggregator=ME, round=1), 0.0)
         self.borrowed: list[Digest] = []
         self.ended: list[RangesEnded] = []
         self.sharing = RangeCoordinator(
-            wanted_job, ME, self.outbox, self.around, self.range_worker, self.borrowed.append,
+            JobEnv(wanted_job, ME, self.outbox, self.around),
+            self.range_worker,
+            self.borrowed.append,
             lambda one, _: self.ended.append(one),
-        )  # fmt: skip
+        )
         sites = {"anna": ANNA, "bert": BERT, "me": ME}
         self.counted = [
             CountedUpdate(offer(name), sites[name]) for name in names or ("anna", "bert", "me")
@@ -377,8 +382,10 @@ class Round:
     def __init__(self, **changes: object) -> None:
         self.outbox, self.around = new_outbox(), Around(ANNA, BERT)
         wanted_job = job(**({"ranges": PARTS} | changes))
-        blob_pins = BlobPins(wanted_job, ME, self.outbox, self.around, lambda: None)
-        self.cohort = Cohort(wanted_job, ME, self.outbox, self.around, blob_pins, lambda _: None)
+        blob_pins = BlobPins(JobEnv(wanted_job, ME, self.outbox, self.around), lambda: None)
+        self.cohort = Cohort(
+            JobEnv(wanted_job, ME, self.outbox, self.around), blob_pins, lambda _: None
+        )
         self.cohort.open(0.0)
 
     def take(self, one: Offer, site: SiteId = ANNA) -> str:
@@ -401,10 +408,10 @@ def test_an_update_that_is_cut_otherwise_than_the_job_says_is_not_taken() -> Non
     bench = Round()
     for site, count in ((ANNA, 3), (BERT, 3), (CARL, 2)):
         bench.take(offer(site.hex(), count), site)
-    assert bench.cohort.cut_otherwise((ANNA, BERT, CARL)) == {offer(CARL.hex(), 2).update}
+    assert bench.cohort.differently_cut((ANNA, BERT, CARL)) == {offer(CARL.hex(), 2).update}
     bench.take(offer(ME.hex(), 2), ME)
     others = {offer(site.hex(), 3).update for site in (ANNA, BERT)}
-    assert bench.cohort.cut_otherwise((ANNA, BERT, CARL, ME)) == others, "its own is right"
+    assert bench.cohort.differently_cut((ANNA, BERT, CARL, ME)) == others, "its own is right"
 
 
 def test_an_update_that_could_not_be_had_waits_until_its_site_is_seen() -> None:

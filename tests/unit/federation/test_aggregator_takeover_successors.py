@@ -9,11 +9,12 @@ from agent.federation.aggregator_takeover import (
     CODE_FAILED,
     NOT_APPROVED,
     NOT_KNOWN,
+    SEARCH_PAUSE_S,
+    SEARCHES_MAX,
     STILL_FETCHING,
     UNABLE,
 )
 from agent.federation.events import Called, Initialise, WorkFailed
-from agent.federation.initialisation_failover import AGAIN_AFTER_S, TRIES
 from agent.training.code_report_filter import NEEDS_DATA
 from agent.wire.mesh_calls import Declined, Done, Reply, TakeOver
 
@@ -29,14 +30,14 @@ def failed(cause: str, error: str = ERROR) -> Bench:
     return bench
 
 
-def answer_all(bench: Bench, *replies: Reply | None, times: int = TRIES) -> None:
+def answer_all(bench: Bench, *replies: Reply | None, times: int = SEARCHES_MAX) -> None:
     for _ in range(times):
         assert not bench.machine.is_over
         questions = asked(bench.effects, TakeOver)[-2:]
         assert {one.site for one in questions} == {ANNA, BERT}
         for question, reply in zip(questions, replies, strict=True):
             bench.reply(question, reply)
-        bench.run_to(bench.now + AGAIN_AFTER_S)
+        bench.run_to(bench.now + SEARCH_PAUSE_S)
 
 
 def test_the_job_ends_at_once_if_its_code_fails_and_no_other_site_can_begin() -> None:

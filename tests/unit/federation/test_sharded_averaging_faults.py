@@ -21,7 +21,7 @@ from federated_site import Bench as MachineBench
 from test_aggregator import Bench as AggBench
 from test_aggregator import replication
 from test_blob_pins import Bench as CustodyBench
-from test_sharded_averaging_coordinator_ranges import (
+from test_sharded_averaging import (
     PARTS,
     Aggregator,
     Round,
@@ -32,6 +32,7 @@ from test_sharded_averaging_coordinator_ranges import (
 )
 
 from agent.federation.blob_pins import GUESTS_MAX
+from agent.federation.effect_queue import JobEnv
 from agent.federation.events import (
     Aggregate,
     AggregateRange,
@@ -42,9 +43,8 @@ from agent.federation.events import (
     Label,
     SendReply,
 )
-from agent.federation.restored_job_data import Restored
-from agent.federation.sharded_averaging_coordinator import SUM_TIMEOUT_S, RangesEnded
-from agent.federation.sharded_averaging_worker import WORKS_MAX, RangeWorker
+from agent.federation.job_state_machine import Restored
+from agent.federation.sharded_averaging import SUM_TIMEOUT_S, WORKS_MAX, RangesEnded, RangeWorker
 from agent.foundation.ids import Digest
 from agent.foundation.state_machine_interface import NEVER
 from agent.wire.mesh_calls import (
@@ -115,7 +115,7 @@ def helper_without_link(ask: Any) -> Any:
     other = "anna" if ask.site == BERT else "bert"
     part = parts_of(other)[ask.message.part]
     if any(one.part == part for one in ask.message.summands):
-        return RangeNotSummed((part,), (), "parts of updates could not be had")
+        return RangeNotSummed((part,), (), "parts of updates could not be fetched")
     return RangeSummed(digest(f"good {ask.message.part} {ask.site.hex()}"))
 
 
@@ -232,7 +232,7 @@ def test_a_range_of_one_foreign_blob_does_not_open_it_to_everybody() -> None:
     outbox, around = new_outbox(), Around(ANNA, CARL)
     secret = digest("part of a job that must stay in the EU")
     around.held.update((digest("p0"), secret))
-    range_worker = RangeWorker(job(ranges=PARTS, residency=()), ME, outbox, around)
+    range_worker = RangeWorker(JobEnv(job(ranges=PARTS, residency=()), ME, outbox, around))
     range_worker.moved(value(aggregator=CARL), 0.0)
     range_worker.sum(
         CARL,
@@ -277,7 +277,7 @@ def test_one_that_is_cut_otherwise_does_not_have_the_honest_one_refused() -> Non
         bench = Round()
         bench.take(offer("honest", 3), honest)
         bench.take(offer("other", 1), other)
-        assert bench.cohort.cut_otherwise(sorted((honest, other))) == {offer("other", 1).update}
+        assert bench.cohort.differently_cut(sorted((honest, other))) == {offer("other", 1).update}
 
 
 # --- later ---------------------------------------------------------------------------------------

@@ -3,6 +3,7 @@
 from federated_site import ANNA, BERT, CARL, ME, Around, asked, job, new_outbox, site_id, value
 
 from agent.federation.aggregator_takeover import CANNOT_AGGREGATE, NOT_REACHED, TakeoverRequests
+from agent.federation.effect_queue import JobEnv
 from agent.wire.mesh_calls import Declined, Done, Reply, TakeOver
 
 DORA = site_id("dora")
@@ -12,7 +13,7 @@ ORDER = (ME, ANNA, BERT, CARL, DORA)
 class Bench:
     def __init__(self) -> None:
         self.outbox, self.around = new_outbox(), Around(ANNA, BERT, CARL, DORA)
-        self.requests = TakeoverRequests(job(), ME, self.outbox, self.around)
+        self.requests = TakeoverRequests(JobEnv(job(), ME, self.outbox, self.around))
         self.taken: list[bool] = []
 
     def ask(self, epoch: int = 1) -> None:

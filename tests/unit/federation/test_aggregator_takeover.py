@@ -4,13 +4,14 @@ from federated_site import ANNA, BERT, CARL, ME, Around, asked, job, new_outbox,
 
 from agent.election.candidate_order import stagger_s
 from agent.federation.aggregator_takeover import (
-    BARREN_PAUSE_MAX_S,
     CLAIM_RTT_S,
     CUT_OFF_PAUSE_S,
+    IDLE_EPOCH_PAUSE_MAX_S,
     NOT_REACHED,
     TAKE_OVER_S,
     AggregatorClaim,
 )
+from agent.federation.effect_queue import JobEnv
 from agent.federation.events import Persist
 from agent.federation.job_register import Committed, Outcome, Register
 from agent.foundation.state_machine_interface import NEVER
@@ -24,9 +25,10 @@ class Bench:
         self.register = Register(the_job, ME, 1, self.outbox, Random(1), None)
         self.outcomes: list[Outcome] = []
         self.claims = AggregatorClaim(
-            the_job, ME, self.outbox, self.around, self.register,
+            JobEnv(the_job, ME, self.outbox, self.around),
+            self.register,
             lambda outcome, _: self.outcomes.append(outcome),
-        )  # fmt: skip
+        )
 
 
 def test_a_site_outside_the_committee_lets_all_living_members_go_first() -> None:
@@ -43,7 +45,7 @@ def test_sites_outside_the_committee_take_turns_too() -> None:
         outbox = new_outbox()
         the_job = job(committee=(ANNA, BERT, CARL))
         register = Register(the_job, me, 1, outbox, Random(1), None)
-        claims = AggregatorClaim(the_job, me, outbox, around, register, lambda *_: None)
+        claims = AggregatorClaim(JobEnv(the_job, me, outbox, around), register, lambda *_: None)
         claims.consider(value(), 0.0)
         times.append(claims.wake_at())
     assert len(set(times)) == len(times)
@@ -80,7 +82,7 @@ def test_epochs_without_progress_make_the_next_claim_after_a_resignation_wait_lo
         pauses.append(bench.claims.wake_at())
         bench.claims.moved(value(epoch=epoch), value(epoch=epoch + 1))
     assert pauses[5] > pauses[2] > pauses[0]
-    assert pauses[-1] <= BARREN_PAUSE_MAX_S + 1.0
+    assert pauses[-1] <= IDLE_EPOCH_PAUSE_MAX_S + 1.0
     bench.claims.moved(value(), value(round=1))
     bench.claims.consider(value(), 0.0, has_resigned=True)
     assert bench.claims.wake_at() < 3.0
