@@ -167,7 +167,6 @@ class GatewayProcess:
         match message:
             case gateway_control_messages.GatewayReady():
                 self.http_port = message.http_port
-                self.gateway_ready.set()
             case gateway_control_messages.WorkerStuck():
                 self.code_workers.stuck(message.index)
             case gateway_control_messages.ApplicationsTaken():
@@ -199,6 +198,7 @@ class GatewayProcess:
                 self._spawn(self._repository(message))
             case gateway_control_messages.ViewInUse():
                 self._feed(GatewayViewInUse(frozenset(message.models), message.is_draining))
+                self.gateway_ready.set()  # it has read the tokens too, which precede the first view
             case gateway_control_messages.ModelsUsed():
                 counts = {one.key: _counts(one) for one in message.counted}
                 self.model_requests.note(counts, monotonic_s())

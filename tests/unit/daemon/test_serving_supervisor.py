@@ -295,13 +295,18 @@ async def test_large_views_are_composed_less_often(
     await rig.inference.stop()
 
 
-async def test_counters_become_load(rig: Rig) -> None:
+async def test_the_gateway_is_ready_only_when_it_has_read_tokens_and_view(rig: Rig) -> None:
     rig.from_gateway(gateway_control_messages.GatewayReady(8000, 7412))
+    assert not rig.inference.gateway_ready.is_set(), "its ports are open, but it would answer 503"
+    rig.from_gateway(gateway_control_messages.ViewInUse((), is_draining=False))
     assert rig.inference.gateway_ready.is_set()
-    rig.from_gateway(gateway_control_messages.Traffic(1, 0, 0, 0, 3, 6, ((b"12345678", 50),)))
-    assert rig.events == [LoadMeasured(0.5, {b"12345678": 50})]
     rig.inference._gateway_gone("killed")
     assert not rig.inference.gateway_ready.is_set()
+
+
+async def test_counters_become_load(rig: Rig) -> None:
+    rig.from_gateway(gateway_control_messages.Traffic(1, 0, 0, 0, 3, 6, ((b"12345678", 50),)))
+    assert rig.events == [LoadMeasured(0.5, {b"12345678": 50})]
 
 
 async def test_the_site_is_told_what_the_gateway_answers_for(rig: Rig) -> None:
