@@ -101,72 +101,74 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     return parser.parse_args(arguments)
 
 
-async def serve(given: argparse.Namespace) -> None:
+async def serve(options: argparse.Namespace) -> None:
     """Serve until the control process ends, or until it stops the site and every request is answered.
 
     Raises:
         ConfigError: the identity folder is damaged.
         OSError: an address cannot be bound.
     """
-    keys = keystore.load(given.identity_dir)
-    state = _new_state(given, keys.identity.claims.name)
+    keys = keystore.load(options.identity_dir)
+    state = _new_state(options, keys.identity.claims.name)
     authorizer = Authorizer(state)
     callers = Callers(keys)
-    members = PeerClient(keys, callers, given.request_bytes_max)
-    channel = Channel.from_descriptor(given.channel_fd)
-    control = ControlChannel(channel, state, given.audit_journal)
-    inference = InferenceHandler(state, members, control, control)
+    peers = PeerClient(keys, callers, options.request_bytes_max)
+    channel = Channel.from_descriptor(options.channel_fd)
+    control = ControlChannel(channel, state, options.audit_journal)
+    inference = InferenceHandler(state, peers, control, control)
     server_metadata = ServerMetadata(state, inference.forwarding)
     repository = Repository(state, control)
-    bodies = BodyReader(given.request_bytes_max)
+    bodies = BodyReader(options.request_bytes_max)
     endpoints = Endpoints(state, inference, bodies, server_metadata, repository)
     blobs = BlobEndpoints(
-        state, callers, given.blob_dir, control, given.blob_bytes_per_s, control.blob_unreadable
+        state, callers, options.blob_dir, control, options.blob_bytes_per_s, control.blob_unreadable
     )
     context = tls.server_context(keys)
 
     def follow(view: View) -> None:
-        members.follow(view.sites)
+        peers.follow(view.sites)
         if (revoked := frozenset(view.revoked)) == callers.revoked:
             return
         callers.revoked = revoked
-        count = members.close_refused() + (data.close_refused(callers.verify) if data else 0)
+        count = peers.close_refused() + (data.close_refused(callers.verify) if data else 0)
         if count:
             _log.info("closed %d sessions of revoked sites", count)
 
-    def show_renewed() -> None:
+    def use_renewed_certificate() -> None:
         renewed = keystore.reload_chain(keys)
         tls.reload_certificate(context, renewed)
-        members.renew(renewed)
+        peers.renew(renewed)
 
     data: Listener | None = None
-    control.on_view, control.on_renewed = follow, show_renewed
+    control.on_view, control.on_renewed = follow, use_renewed_certificate
     calls = ModelCallServer(state, inference, server_metadata)
     control.answer_call, state.control_metrics = calls.answer, control.control_metrics
-    shown = _certificate(given)
+    certificate = _certificate(options)
     http, metrics = await _open_http(
-        given, shown, endpoints, OpenAiApi(state, inference, bodies, server_metadata, endpoints, authorizer),
+        options, certificate, endpoints, OpenAiApi(state, inference, bodies, server_metadata, endpoints, authorizer),
         authorizer, state.shutdown,
     )  # fmt: skip
     data = await open_members_listener(
-        given.data_host,
-        given.data_port,
+        options.data_host,
+        options.data_port,
         [*endpoints.routes(None), *blobs.routes()],
         context,
         callers,
         state.members_hosts,
         state.shutdown,
     )
-    grpc = await _open_grpc(given, shown, state, authorizer, inference, server_metadata, repository)
+    grpc = await _open_grpc(
+        options, certificate, state, authorizer, inference, server_metadata, repository
+    )
     await control.say_ready(
         http.port, data.port, *(0 if one is None else one.port for one in (grpc, metrics))
     )
     background = [
-        control.report(), control.report_models(), HealthChecker(state, members).run(),
-        *([] if given.http_fd is None else [_start_when_settled(http, state)]),
-        *([] if given.grpc_fd is None or grpc is None else [_start_when_settled(grpc, state)]),
+        control.report(), control.report_models(), HealthChecker(state, peers).run(),
+        *([] if options.http_fd is None else [_start_when_settled(http, state)]),
+        *([] if options.grpc_fd is None or grpc is None else [_start_when_settled(grpc, state)]),
     ]  # fmt: skip
-    background += [] if shown is None else [shown.follow()]
+    background += [] if certificate is None else [certificate.follow()]
     tasks = [asyncio.create_task(work) for work in background]
     state.lag.start()
     try:
@@ -179,7 +181,7 @@ async def serve(given: argparse.Namespace) -> None:
         await asyncio.gather(*tasks, *listeners, return_exceptions=True)
         for index in (*state.workers, *state.code.processes):
             state.detach(index)
-        await members.close()
+        await peers.close()
         control.close()
 
 
@@ -207,93 +209,93 @@ async def _start_when_settled(listener: "Listener | GrpcServer", state: SiteStat
     await listener.start()
 
 
-def _certificate(given: argparse.Namespace) -> ServedCertificate | None:
-    if given.http_certificate is None:
+def _certificate(options: argparse.Namespace) -> ServedCertificate | None:
+    if options.http_certificate is None:
         return None
-    return ServedCertificate(given.http_certificate, given.http_key)
+    return ServedCertificate(options.http_certificate, options.http_key)
 
 
-def _new_state(given: argparse.Namespace, site: str) -> SiteState:
+def _new_state(options: argparse.Namespace, site: str) -> SiteState:
     state = SiteState(
         GatewayLimits(
-            given.request_bytes_max,
-            given.queue_max_s,
-            given.deadline_max_s,
-            given.text_max_s,
-            dict(given.share),
-            is_token_required=given.tokens == "required",
-            server_name=given.server_name,
+            options.request_bytes_max,
+            options.queue_max_s,
+            options.deadline_max_s,
+            options.text_max_s,
+            dict(options.share),
+            is_token_required=options.tokens == "required",
+            server_name=options.server_name,
         )
     )
-    if given.collector:
+    if options.collector:
         try:
             from agent.drivers.span_export import SpanExport  # noqa: PLC0415 - an extra that few sites have
         except ImportError:
             _log.error("no spans are sent: install atoll-agent[tracing]")
             return state
-        export = SpanExport(given.collector, site, agent.__version__)
-        state.spans = RequestSpans(export, given.trace_share, Random())  # noqa: S311 - chooses some requests
+        export = SpanExport(options.collector, site, agent.__version__)
+        state.spans = RequestSpans(export, options.trace_share, Random())  # noqa: S311 - chooses some requests
     return state
 
 
 async def _open_http(
-    given: argparse.Namespace,
-    shown: ServedCertificate | None,
+    options: argparse.Namespace,
+    certificate: ServedCertificate | None,
     endpoints: Endpoints,
     openai: OpenAiApi,
     authorizer: Authorizer,
     shutdown: Shutdown,
 ) -> tuple[Listener, Listener | None]:
     """Listen for the protocols and, if the metrics have a port of their own, for those."""
-    options: dict[str, Any] = {
-        "names": given.http_name,
-        "context": None if shown is None else shown.context,
+    shared: dict[str, Any] = {
+        "names": options.http_name,
+        "context": None if certificate is None else certificate.context,
         "shutdown": shutdown,
     }
     routes = [*endpoints.routes(authorizer), *openai.routes()]
-    listening = None if given.http_fd is None else socket.socket(fileno=given.http_fd)
+    listening = None if options.http_fd is None else socket.socket(fileno=options.http_fd)
     http = await open_listener(
-        given.http_host, given.http_port, routes, **options, listening=listening
+        options.http_host, options.http_port, routes, **shared, listening=listening
     )
     shutdown.leave_connections.append(http.leave_connections)
-    if given.metrics_port < 0:
+    if options.metrics_port < 0:
         return http, None
     routes = endpoints.routes(authorizer, METRICS)
-    return http, await open_listener(given.http_host, given.metrics_port, routes, **options)
+    return http, await open_listener(options.http_host, options.metrics_port, routes, **shared)
 
 
 async def _open_grpc(
-    given: argparse.Namespace,
-    shown: ServedCertificate | None,
+    options: argparse.Namespace,
+    certificate: ServedCertificate | None,
     state: SiteState,
     authorizer: Authorizer,
     inference: InferenceHandler,
     server_metadata: ServerMetadata,
     repository: Repository,
 ) -> "GrpcServer | None":
-    if given.grpc_port < 0:
+    if options.grpc_port < 0:
         return None
     from agent.gateway.grpc_server import GrpcServer  # noqa: PLC0415 - 12 MiB that not every site needs
 
     server = GrpcServer(state, authorizer, inference, server_metadata, repository)
-    kept = None if given.grpc_fd is None else socket.socket(fileno=given.grpc_fd)
-    await server.open(given.http_host, given.grpc_port, shown, kept)
+    kept = None if options.grpc_fd is None else socket.socket(fileno=options.grpc_fd)
+    await server.open(options.http_host, options.grpc_port, certificate, kept)
     state.shutdown.leave_connections.append(server.leave_connections)
     return server
 
 
 def main(arguments: list[str] | None = None) -> int:
     """Run the gateway; return 0 when it has ended and 1 if it cannot start."""
-    given = _parse(arguments)
+    options = _parse(arguments)
     exit_with_parent()
     memory_tuning.keep_free(KEPT_FREE_BYTES)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     logging.basicConfig(level=logging.INFO, format="gateway: %(levelname)s: %(message)s")
-    end_log = keep_recent(given.recent_log, "gateway") if given.recent_log else lambda: None
+    end_log = keep_recent(options.recent_log, "gateway") if options.recent_log else lambda: None
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.get_loop().set_exception_handler(uvloop_exceptions.handle_exception)
-            runner.run(serve(given))
+            runner.run(serve(options))
     except (AtollError, OSError) as error:
         _log.error("%s", error)
         return 1

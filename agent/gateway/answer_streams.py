@@ -20,15 +20,26 @@ from agent.drivers.clock import monotonic_s
 from agent.foundation.errors import AtollError
 from agent.gateway import forwarded_answer_framing
 from agent.gateway.forwarded_answer_framing import Frame, pack_frame
-from agent.gateway.inference_dataclasses import InferenceResponse, extended_deadline
-from agent.gateway.request_outcomes import CANCELLED, RequestOutcome
+from agent.gateway.inference_dataclasses import (
+    InferenceRequest,
+    InferenceResponse,
+    extended_deadline,
+)
+from agent.gateway.request_outcomes import RequestOutcome
 from agent.gateway.shutdown import Shutdown
-from agent.serving.error_responses import DeadlineExceeded, error_body, status_of
+from agent.serving.error_responses import (
+    CANCELLED,
+    INTERNAL_ERROR,
+    OK,
+    DeadlineExceeded,
+    error_body,
+    status_of,
+)
 from agent.serving.model_signature import Signature
 from agent.serving.plain_output_conversion import JSON, plain_response
 
 EVENTS = "text/event-stream"
-TOLD_S = 0.5
+SEND_ERROR_S = 0.5
 """Time to send an error to a client that has stopped reading."""
 _log = logging.getLogger(__name__)
 
@@ -46,7 +57,7 @@ def events(signature: Signature) -> Encoding:
     """Return the encoding for applications; answers are converted as single ones are."""
 
     def event(answer: InferenceResponse) -> bytes:
-        if answer.status != 200:  # noqa: PLR2004 - HTTP OK
+        if answer.status != OK:
             return b"event: error\ndata: %b\n\n" % answer.body
         plain = plain_response(answer.body, answer.json_bytes, signature, JSON)
         if plain.is_empty:  # a generator has ended
@@ -70,9 +81,8 @@ async def send_answers(
     others: AsyncGenerator[InferenceResponse, None],
     encoding: Encoding,
     outcome: RequestOutcome,
-    deadline: float,
+    asked: InferenceRequest,
     shutdown: Shutdown,
-    text_until: float = 0.0,
 ) -> None:
     """Write the answers as the response's body. Errors are written there, too, and noted in ``outcome``.
 
@@ -83,14 +93,14 @@ async def send_answers(
         others: those after it.
         encoding: of the answers.
         outcome: how the request ends.
-        deadline: monotonic seconds; later, a client that does not read is cut off.
+        asked: the inference request; after its deadline, a client that does not read is cut off.
         shutdown: ends the stream if the site stops and the time for answering is over.
-        text_until: see ``InferenceRequest``.
     """
     response.content_type = encoding.content_type
     response.headers[CACHE_CONTROL] = "no-store"
     response._send_headers_immediately = False  # noqa: SLF001 - one packet with the first answer
     await response.prepare(request)
+    deadline, text_until = asked.deadline, asked.text_until
     error: AtollError
     try:
         with shutdown.request(has_begun=True):
@@ -106,7 +116,7 @@ async def send_answers(
                     outcome.answered(answer)
                     await response.write(encoding.answer(answer))
     except TimeoutError:
-        error = DeadlineExceeded("the deadline passed before the last answer was there")
+        error = DeadlineExceeded("the deadline passed before the last answer was ready")
     except AtollError as found:
         error = found
     except ConnectionError:
@@ -114,11 +124,11 @@ async def send_answers(
         return
     except Exception:  # noqa: BLE001 - the response has begun, so nobody else can report it
         _log.exception("answers cannot be sent: %s", request.path)
-        error = AtollError("internal error of the gateway; see its log")
+        error = AtollError(INTERNAL_ERROR)
     else:
         return
     outcome.status, outcome.error = status_of(error), str(error)
     last = InferenceResponse(outcome.status, error_body(str(error)), None, "")
     with suppress(TimeoutError, ConnectionError):
-        async with asyncio.timeout(TOLD_S):
+        async with asyncio.timeout(SEND_ERROR_S):
             await response.write(encoding.answer(last))

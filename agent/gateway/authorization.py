@@ -10,15 +10,19 @@ once a minute at most, never with the token.
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 
 from aiohttp import web
 from aiohttp.hdrs import AUTHORIZATION
+from aiohttp.typedefs import Handler
 
 from agent.drivers.clock import monotonic_s, wall_s
-from agent.foundation.errors import Busy
 from agent.gateway.shared_state import SiteState
-from agent.serving.error_responses import ScopeLacking, Unauthenticated
+from agent.serving.error_responses import (
+    ScopeLacking,
+    Unauthenticated,
+    site_starting,
+)
 from agent.serving.token_authentication import LOCAL, READ, REPOSITORY, Application, infer
 
 APPLICATION: web.RequestKey[str] = web.RequestKey("application", str)
@@ -26,7 +30,6 @@ APPLICATION: web.RequestKey[str] = web.RequestKey("application", str)
 LOG_EVERY_S = 60.0
 
 _log = logging.getLogger("gateway.applications")
-Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 def needs(scope: str, model: str) -> tuple[str, ...]:
@@ -79,7 +82,7 @@ class Authorizer:
         access = self._state.access
         if access is None:
             if authorizations or self.is_token_required:
-                raise Busy("the site is starting", mend="try again later")
+                raise site_starting()
             return Application(LOCAL)
         try:
             return access.authenticate(authorizations, wall_s())

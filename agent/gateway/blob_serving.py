@@ -156,7 +156,7 @@ class BlobEndpoints:
         digest = await self._allowed(request)
         index = request.match_info["index"]
         if not (index.isascii() and index.isdigit() and len(index) <= 6):  # noqa: PLR2004 - 65,536 chunks
-            raise UsageError("a chunk has a number")
+            raise UsageError("the index of the chunk is not a number")
         async with self._reads:
             try:
                 data = await asyncio.to_thread(self._store.read_chunk, digest, int(index))
@@ -174,7 +174,7 @@ class BlobEndpoints:
         try:
             digest = Digest(bytes.fromhex(text))
         except ValueError:
-            raise UsageError("a blob is named by its digest in hex") from None
+            digest = Digest(b"")
         if len(digest) != ID_BYTES:
             raise UsageError("a blob is named by its digest in hex")
         label = self._state.residency_of_blob.get(digest)

@@ -17,9 +17,9 @@ from agent.foundation.errors import AtollError, Busy, Unreachable
 from agent.gateway.fair_places import FairPlaces
 from agent.gateway.inference_dataclasses import InferenceRequest, extended_deadline
 from agent.gateway.model_to_model_connection import CallsLink
-from agent.gateway.worker_link import OK, Reply, WorkerGone, WorkerLink
+from agent.gateway.worker_link import Reply, WorkerGone, WorkerLink
 from agent.serving.admission import Admission, Ticket, flow_requests_max
-from agent.serving.error_responses import DeadlineExceeded, RequestLost
+from agent.serving.error_responses import OK, DeadlineExceeded, RequestLost
 from agent.serving.fair_queue import QueueTurn
 from agent.serving.language_model_interface import UPSTREAM
 from agent.serving.model_signature import LANGUAGE, signature_of_metadata
@@ -168,7 +168,7 @@ class CodeWorkerPool:
         self._processes.remove(process)
         self._places.remove(process)
         if not self._processes:
-            self._restart = asyncio.get_running_loop().call_later(RESTART_S, self._give_up)
+            self._restart = asyncio.get_running_loop().call_later(RESTART_S, self._fail_waiting)
 
     async def infer(
         self, request: InferenceRequest, header_bytes: int | None, turn: QueueTurn
@@ -183,7 +183,7 @@ class CodeWorkerPool:
         """
         received_at, lost = monotonic_s(), 0
         while True:
-            process = await self._take(request, turn)
+            process = await self._acquire(request, turn)
             try:
                 return await process.link.infer(
                     request.body, header_bytes, self.key, request.deadline, turn, received_at,
@@ -193,7 +193,7 @@ class CodeWorkerPool:
                 lost += error.was_running
                 await _check_repeatable(request, process, error, is_allowed=lost < LOST_MAX)
             finally:
-                self._leave(process, turn)
+                self._abandon(process, turn)
 
     async def stream(
         self,
@@ -213,7 +213,7 @@ class CodeWorkerPool:
                 raise _no_process()
             if not is_patient:
                 self._check_room(turn)
-            process = await self._take(request, turn)
+            process = await self._acquire(request, turn)
             replies = process.link.stream(
                 request.body, header_bytes, self.key, request.deadline, turn, received_at,
                 request.text_until,
@@ -221,7 +221,7 @@ class CodeWorkerPool:
             try:
                 async with aclosing(replies):
                     async for reply in replies:
-                        has_answered = not request.is_whole
+                        has_answered = not request.wants_last_only
                         if request.text_until and not reply.is_last:
                             now_s = monotonic_s()
                             process.calls.extend(
@@ -235,7 +235,7 @@ class CodeWorkerPool:
             else:
                 return
             finally:
-                self._leave(process, turn)
+                self._abandon(process, turn)
 
     def _check_room(self, turn: QueueTurn) -> None:
         """Raise ``Busy`` if a text request would have to wait although a process is free."""
@@ -244,13 +244,13 @@ class CodeWorkerPool:
         if self._places.are_reserved(turn):
             why = "the last free place is for other applications"
         elif not any(one.link.has_room for one in self._processes):
-            why = "the texts under way leave no memory for this one"
+            why = "the requests in progress leave no memory for this one"
         else:
             return
         wait_s = self.admission.wait_s(self.runners)
         raise Busy("the site is busy", why=why, mend="try again later", retry_after_s=wait_s)
 
-    async def _take(self, request: InferenceRequest, turn: QueueTurn) -> CodeProcess:
+    async def _acquire(self, request: InferenceRequest, turn: QueueTurn) -> CodeProcess:
         if not self.is_up:
             raise _no_process()
         until = request.deadline - (REFUSED_S if request.text_until else 0.0)
@@ -275,7 +275,7 @@ class CodeWorkerPool:
         process.calls.begin(request)
         return process
 
-    def _leave(self, process: CodeProcess, turn: QueueTurn) -> None:
+    def _abandon(self, process: CodeProcess, turn: QueueTurn) -> None:
         """Note that nobody waits for the request any more."""
         if process.turn is turn:  # it has not answered
             process.calls.end()
@@ -304,7 +304,7 @@ class CodeWorkerPool:
         if process.server is not None:
             process.server.give_back(turn, None, used_us=used_us)
 
-    def _give_up(self) -> None:
+    def _fail_waiting(self) -> None:
         self._restart = None
         self._places.fail(_no_process)
 

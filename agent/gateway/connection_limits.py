@@ -19,7 +19,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
 from agent.gateway.request_bodies import BODY_BYTES_PER_S_MIN, BODY_TIMEOUT_S, PAUSED
-from agent.serving.error_responses import error_body
+from agent.serving.error_responses import INTERNAL_ERROR, SERVER_ERROR, error_body
 
 CONNECTIONS_MAX = 1024
 """For each port; together with everything else, this stays below the usual limit of open files."""
@@ -29,7 +29,7 @@ SPARED_S = 0.1
 """A new connection's request may still be on its way, or unread if many arrive at once."""
 REPLACED_AFTER_S = 1.0
 """An honest client has sent its request, or its next one, by then."""
-FLUSH_LOOK_S = 0.01
+FLUSH_POLL_S = 0.01
 REVIEW_S = 2.0
 """How often connections are checked, while there are any."""
 
@@ -86,9 +86,9 @@ class Connection(web.RequestHandler):
         """Return the protocol's error object for invalid HTTP; only defects of the gateway are logged as errors."""
         if request.writer.output_size > 0:
             raise ConnectionError("the response has begun; another one cannot follow")
-        if status == 500:  # noqa: PLR2004 - HTTP internal server error
+        if status == SERVER_ERROR:
             _log.error("request failed outside its handler", exc_info=exc)
-            text = "internal error of the gateway; see its log"
+            text = INTERNAL_ERROR
         else:
             _log.debug("not HTTP", exc_info=exc)
             why = (message or "").strip().splitlines() or ["it breaks off"]
@@ -130,7 +130,7 @@ class ConnectionLimits:
             return False
         self._new[one] = now
         if self._timer is None:
-            self._wait()
+            self._schedule_review()
         return True
 
     def remove(self, one: Connection) -> None:
@@ -143,7 +143,7 @@ class ConnectionLimits:
         until = _now() + within_s
         while _now() < until:
             # a response whose handler has just ended gets written meanwhile
-            await asyncio.sleep(FLUSH_LOOK_S)
+            await asyncio.sleep(FLUSH_POLL_S)
             if not any(map(_unsent, (*self._active, *self._idle))):
                 return
 
@@ -151,7 +151,7 @@ class ConnectionLimits:
         """Return middleware that records which connections have a request in progress."""
 
         @web.middleware
-        async def noted(request: web.Request, handler: Handler) -> web.StreamResponse:
+        async def track(request: web.Request, handler: Handler) -> web.StreamResponse:
             one = cast("Connection", request.protocol)
             self._new.pop(one, None)
             self._idle.pop(one, None)
@@ -162,14 +162,14 @@ class ConnectionLimits:
                 if self._active.pop(one, None) is not None:
                     self._idle[one] = _now()
 
-        return noted
+        return track
 
     def _replace_one(self, now: float) -> bool:
         """Close the connection that is first to be replaced; False if there is none."""
         one = next(self._replaceable(now), None)
         if one is None:
             return False
-        self._end(one)
+        self._abort(one)
         return True
 
     def _replaceable(self, now: float) -> Iterator[Connection]:
@@ -189,14 +189,14 @@ class ConnectionLimits:
                 yield one
         yield from self._new
 
-    def _end(self, one: Connection) -> None:
+    def _abort(self, one: Connection) -> None:
         self.remove(one)
         transport = one.transport
         if transport is not None:
             cast("asyncio.WriteTransport", transport).abort()  # closing would wait for its reader
         one.force_close()
 
-    def _wait(self) -> None:
+    def _schedule_review(self) -> None:
         delay_s = min(REVIEW_S, HEADERS_TIMEOUT_S)
         self._due_at = _now() + delay_s
         self._timer = asyncio.get_running_loop().call_later(delay_s, self._review)
@@ -208,7 +208,7 @@ class ConnectionLimits:
         for one, since in tuple(self._new.items()):
             self._new[one] = since + late_s
             if now - since - late_s >= HEADERS_TIMEOUT_S:
-                self._end(one)
+                self._abort(one)
         idle = [(one, (since, 0)) for one, since in self._idle.items()]
         active = [
             (one, (since, request.writer.output_size))
@@ -217,7 +217,7 @@ class ConnectionLimits:
         for one, written in (*idle, *active):
             self._review_answer(one, written, now)
         if len(self):
-            self._wait()
+            self._schedule_review()
 
     def _review_answer(self, one: Connection, written: tuple[float, int], now: float) -> None:
         unsent = _unsent(one)
@@ -229,7 +229,7 @@ class ConnectionLimits:
             until = now + BODY_TIMEOUT_S + unsent / BODY_BYTES_PER_S_MIN
             self._unread[one] = (written, until)
         if now >= until:
-            self._end(one)
+            self._abort(one)
 
 
 def _unsent(one: Connection) -> int:

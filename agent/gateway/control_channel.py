@@ -22,11 +22,10 @@ from agent.foundation.errors import Busy, Malformed, Unreachable
 from agent.foundation.ids import Digest, SiteId, short
 from agent.gateway.code_worker_pool import GRACE_S, CodeProcess
 from agent.gateway.inference_dataclasses import InferenceResponse
-from agent.gateway.metrics import GatewayMetrics
 from agent.gateway.model_to_model_connection import Call, CallsLink
 from agent.gateway.shared_state import SiteState
 from agent.gateway.worker_link import WorkerLink
-from agent.serving.error_responses import error_of
+from agent.serving.error_responses import error_of, site_starting
 from agent.serving.token_authentication import TokenAuthenticator
 from agent.wire.gateway_control_messages import (
     FROM_GATEWAY,
@@ -69,9 +68,9 @@ AUDIT_TIMEOUT_S = 5.0
 """How long to wait for an audit entry or an idempotency key; a commit usually takes milliseconds."""
 TRAFFIC_EVERY_S = 1.0
 MODELS_EVERY_S = 10.0
-"""Shortest time that the page's plots tell apart."""
+"""The resolution of the plots on the page."""
 METRICS_TIMEOUT_S = 0.25
-"""Readers of the metrics wait no longer for those of a control process that does not answer."""
+"""How long ``/metrics`` waits for the metrics of the control process."""
 DISK_LATE = "this site's disk does not answer"
 REASON_CHARS_MAX = 1000
 REPOSITORY_TIMEOUT_S = 58.0
@@ -109,7 +108,7 @@ class ControlChannel:
         """Replies that are awaited, by number of the call."""
         self._metrics_reply: asyncio.Future[str] | None = None
         self._last_metrics = ""
-        self._told: ViewInUse | None = None
+        self._reported_view: ViewInUse | None = None
         """What the control process knows of the view in use."""
         self._number = 0
         self._entries: dict[int, _AuditWrite] = {}
@@ -144,92 +143,68 @@ class ControlChannel:
         if self._journal is not None:
             self._journal.close()
 
-    async def serve(self) -> None:
+    async def serve(self) -> None:  # noqa: C901, PLR0912 - one case for each message
         """Handle messages until the control process ends."""
+        state = self._state
         while (frame := await self._channel.receive()) is not None:
             data, descriptors = frame
-            message = TO_GATEWAY.unpack(data, FRAME_BYTES_MAX)
-            if isinstance(message, Applications):
-                await self._take_applications(message)
-            elif isinstance(message, LivenessCheck):
-                with contextlib.suppress(Busy):  # a control process that is behind pings again
-                    await self._channel.send(FROM_GATEWAY.pack(Pong()))
-            else:
-                self._take(message, descriptors)
+            match message := TO_GATEWAY.unpack(data, FRAME_BYTES_MAX):
+                case Chained():
+                    if message.error:
+                        self._is_journal_used = False
+                    elif self._journal is not None:
+                        self._journal.chained(message.journaled)
+                case Audited():
+                    self._is_journal_used = not message.error
+                    self._written(message.call, message.error)
+                case KeyClaimed() | RepositoryAnswered():
+                    _answer(self._calls.get(message.call), message)
+                case View():
+                    state.replace_view(message)
+                    self.on_view(message)
+                    self._report_view()
+                case Applications():
+                    state.access = TokenAuthenticator(
+                        is_required=state.limits.is_token_required, tokens=message.tokens
+                    )
+                    with contextlib.suppress(
+                        Busy
+                    ):  # a control process that is behind no longer waits
+                        await self._channel.send(FROM_GATEWAY.pack(ApplicationsTaken(message.call)))
+                case LivenessCheck():
+                    with contextlib.suppress(Busy):  # a control process that is behind pings again
+                        await self._channel.send(FROM_GATEWAY.pack(Pong()))
+                case CertificateRenewed():
+                    self.on_renewed()
+                case StopServing():
+                    state.shutdown.begin(message.within_s, is_followed=message.is_followed)
+                case BlobLabel():
+                    state.residency_of_blob[message.manifest] = message.residency
+                case AttachWorker():
+                    self._attach(message, descriptors)
+                case WorkerHolds():
+                    state.hold(message.index, frozenset(message.models))
+                case DetachWorker():
+                    state.metrics.workers_lost += message.index in state.workers
+                    state.detach(message.index, is_blameless=message.is_blameless)
+                case ControlMetrics():
+                    self._last_metrics = message.text
+                    _answer(self._metrics_reply, message.text)
+                    self._metrics_reply = None
+                case _:
+                    raise AssertionError(f"the gateway does not handle {type(message).__name__}")
 
-    async def _take_applications(self, message: Applications) -> None:
-        required = self._state.limits.is_token_required
-        self._state.access = TokenAuthenticator(is_required=required, tokens=message.tokens)
-        with contextlib.suppress(Busy):  # a control process that is behind no longer waits
-            await self._channel.send(FROM_GATEWAY.pack(ApplicationsTaken(message.call)))
-
-    def _take(
-        self,
-        message: View
-        | AttachWorker
-        | DetachWorker
-        | Audited
-        | Chained
-        | BlobLabel
-        | CertificateRenewed
-        | RepositoryAnswered
-        | KeyClaimed
-        | ControlMetrics
-        | WorkerHolds
-        | StopServing,
-        descriptors: list[int],
-    ) -> None:
-        match message:
-            case View():
-                self._state.replace_view(message)
-                self.on_view(message)
-                self._tell_view()
-            case CertificateRenewed():
-                self.on_renewed()
-            case StopServing():
-                self._state.shutdown.begin(message.within_s, is_followed=message.is_followed)
-            case BlobLabel():
-                self._state.residency_of_blob[message.manifest] = message.residency
-            case AttachWorker():
-                self._attach(message, descriptors)
-            case WorkerHolds():
-                self._state.hold(message.index, frozenset(message.models))
-            case DetachWorker():
-                self._state.metrics.workers_lost += message.index in self._state.workers
-                self._state.detach(message.index, is_blameless=message.is_blameless)
-            case Audited() | Chained() | KeyClaimed() | RepositoryAnswered():
-                self._answered(message)
-            case ControlMetrics():
-                self._last_metrics = message.text
-                _answer(self._metrics_reply, message.text)
-                self._metrics_reply = None
-
-    def _tell_view(self) -> None:
+    def _report_view(self) -> None:
         """Tell the control process which models the gateway now answers for, so that the site can announce them."""
         if not self._state.has_view:
             return
         view = self._state.view
         ready = tuple(model.key for model in view.local if model.is_ready)
         used = ViewInUse(ready, view.is_draining)
-        if used != self._told:
+        if used != self._reported_view:
             with contextlib.suppress(Busy, Unreachable):  # ``report`` tries again
                 self._channel.post(FROM_GATEWAY.pack(used))
-                self._told = used
-
-    def _answered(self, message: Audited | Chained | KeyClaimed | RepositoryAnswered) -> None:
-        if isinstance(message, Chained):
-            self._chained(message)
-        elif isinstance(message, Audited):
-            self._is_journal_used = not message.error
-            self._written(message.call, message.error)
-        else:
-            _answer(self._calls.get(message.call), message)
-
-    def _chained(self, message: Chained) -> None:
-        if message.error:
-            self._is_journal_used = False
-        elif self._journal is not None:
-            self._journal.chained(message.journaled)
+                self._reported_view = used
 
     def _attach(self, message: AttachWorker, descriptors: list[int]) -> None:
         if len(descriptors) != (4 if message.is_code else 2):
@@ -293,7 +268,7 @@ class ControlChannel:
         """
         loop = asyncio.get_running_loop()
         written: asyncio.Future[None] = loop.create_future()
-        written.add_done_callback(_retrieve)
+        written.add_done_callback(_ignore_exception)
         if self._is_disk_late and self._entries:
             written.set_exception(_not_written(what, DISK_LATE))
             return written
@@ -336,7 +311,9 @@ class ControlChannel:
         try:
             self._channel.post_later(FROM_GATEWAY.pack(outcome))
         except (Busy, Unreachable) as error:
-            _log.warning("no audit entry of the outcome of %s: %s", request_id, error)
+            _log.warning(
+                "the outcome of request %s is missing in the audit log: %s", request_id, error
+            )
 
     async def repository(self, model: str, who: str, *, is_load: bool) -> None:
         """Load or unload a model here; return when it is done and the view shows it.
@@ -348,7 +325,7 @@ class ControlChannel:
         answer = await self._ask(request, REPOSITORY_TIMEOUT_S)
         if not isinstance(answer, RepositoryAnswered):
             raise Unreachable(
-                "the control process does not answer", why="it is busy or its disk is"
+                "the control process does not answer", why="it is busy, or its disk is slow"
             )
         if answer.error:
             raise error_of(answer.status, answer.error)
@@ -358,7 +335,7 @@ class ControlChannel:
         answer = await self._ask(partial(ClaimKey, key=key), AUDIT_TIMEOUT_S)
         error = answer.error if isinstance(answer, KeyClaimed) else "it was not written in time"
         if error:
-            raise Unreachable("the idempotency key cannot be written down", why=error)
+            raise Unreachable("the idempotency key cannot be stored", why=error)
         return isinstance(answer, KeyClaimed) and answer.is_new
 
     def release(self, key: bytes) -> None:
@@ -366,14 +343,16 @@ class ControlChannel:
         try:
             self._channel.post(FROM_GATEWAY.pack(ReleaseKey(key)))
         except (Busy, Unreachable) as error:
-            _log.warning("an idempotency key stays claimed though nothing ran: %s", error)
+            _log.warning(
+                "an idempotency key stays claimed although its request did not run: %s", error
+            )
 
     async def _ask(
         self,
-        made: Callable[[int], RepositoryAsked | ClaimKey],
+        make: Callable[[int], RepositoryAsked | ClaimKey],
         timeout_s: float,
     ) -> _Reply | None:
-        """Send the message that ``made`` returns for the number of the call; return the reply, or None if it is late.
+        """Send the message that ``make`` returns for the number of the call; return the reply, or None if it is late.
 
         Raises:
             Busy: the control process is behind.
@@ -384,7 +363,7 @@ class ControlChannel:
         answered: asyncio.Future[_Reply] = asyncio.get_running_loop().create_future()
         self._calls[call] = answered
         try:
-            await self._channel.send(FROM_GATEWAY.pack(made(call)))
+            await self._channel.send(FROM_GATEWAY.pack(make(call)))
             async with asyncio.timeout(timeout_s):
                 return await answered
         except TimeoutError:
@@ -407,21 +386,21 @@ class ControlChannel:
 
     async def report(self) -> None:
         """Send the counters once a second if they have changed, until cancelled."""
-        former: Traffic | None = None
+        reported: Traffic | None = None
         while True:
-            self._tell_view()
+            self._report_view()
             traffic = self._traffic()
-            if traffic != former:
+            if traffic != reported:
                 with contextlib.suppress(Busy):  # a control process that is behind gets the next
                     await self._channel.send(FROM_GATEWAY.pack(traffic))
-                    former = traffic
+                    reported = traffic
             await asyncio.sleep(TRAFFIC_EVERY_S)
 
     async def report_models(self) -> None:
         """Send each model's request counts since the last report, and the refusals, until cancelled."""
         while True:
             await asyncio.sleep(MODELS_EVERY_S)
-            used = self._used()
+            used = self._counts_since_report()
             with contextlib.suppress(Busy):  # the control process is behind, and misses these
                 while some := tuple(islice(used, KNOWN_MAX)):
                     await self._channel.send(FROM_GATEWAY.pack(ModelsUsed(some)))
@@ -430,12 +409,12 @@ class ControlChannel:
                     refusal = AuditRefusal(site, one.subject, one.who, why, one.count)
                     await self._channel.send(FROM_GATEWAY.pack(refusal))
 
-    def _used(self) -> Iterator[Counted]:
+    def _counts_since_report(self) -> Iterator[Counted]:
         for key, counts in tuple(self._state.version_counts.items()):
             if (found := counts.take()).all:
                 yield Counted(key, found.requests, found.errors, found.times, found.invalid)
 
-    def _counted(self) -> Iterator[Counted]:
+    def _counts_for_rollouts(self) -> Iterator[Counted]:
         if not self._state.has_view:
             return
         for model in self._state.view.local:
@@ -446,7 +425,7 @@ class ControlChannel:
 
     def _traffic(self) -> Traffic:
         state = self._state
-        metrics: GatewayMetrics = state.metrics
+        metrics = state.metrics
         now_s = monotonic_s()
         return Traffic(
             requests=metrics.requests,
@@ -461,14 +440,14 @@ class ControlChannel:
             pairs=state.site_latency.pairs_known(now_s),
             in_flight_code=state.code.in_flight,
             own_queues=tuple(state.code.pools),
-            counted=tuple(self._counted())[:KNOWN_MAX],
+            counted=tuple(self._counts_for_rollouts())[:KNOWN_MAX],
             token_times=tuple((key, *times) for key, times in state.token_times.items()),
             texts=tuple(state.texts.values()),
         )
 
 
 async def _no_calls(_: Call) -> InferenceResponse:
-    raise Busy("the site is starting", mend="try again later")
+    raise site_starting()
 
 
 def _answer(waiter: "asyncio.Future[T] | None", answer: T) -> None:
@@ -481,7 +460,7 @@ def _not_written(what: str, why: str) -> Busy:
     return Busy(f"{what} may not leave without an audit entry", why=why)
 
 
-def _retrieve(written: asyncio.Future[None]) -> None:
+def _ignore_exception(written: asyncio.Future[None]) -> None:
     """A request may end before its audit entry is written: asyncio need not log the exception then."""
     if not written.cancelled():
         written.exception()

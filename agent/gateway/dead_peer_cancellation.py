@@ -85,7 +85,7 @@ def _ended(remote: RemoteSite, found: RemoteSite | None) -> PeerGone | PeerMoved
     if found is None:
         return PeerGone(
             f"site {remote.name} is gone",
-            why="it answers no member any more, has left, or was revoked",
+            why="it has stopped answering, has left the cluster, or was revoked",
             mend="try again later",
         )
-    return PeerMoved(f"site {remote.name} has moved", why=f"its address is {found.host} since")
+    return PeerMoved(f"site {remote.name} has moved", why=f"its address is now {found.host}")

@@ -8,6 +8,7 @@ import logging
 from collections.abc import Callable
 
 from agent.drivers.clock import monotonic_s
+from agent.serving.error_responses import SERVER_ERROR
 from agent.serving.trace_context import Trace
 
 SLOW_S = 5.0
@@ -41,7 +42,7 @@ class RequestLog:
             took_s: seconds from its arrival to its response.
             text: the error; empty if there is none.
         """
-        if status < 500 and took_s < SLOW_S:  # noqa: PLR2004 - server errors
+        if status < SERVER_ERROR and took_s < SLOW_S:
             return
         now = self._now_s()
         if now - self._since >= EVERY_S:

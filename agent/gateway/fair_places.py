@@ -13,7 +13,7 @@ from typing import Generic, TypeVar
 
 from agent.drivers.clock import monotonic_s
 from agent.serving.admission import flow_requests_max
-from agent.serving.error_responses import DeadlineExceeded
+from agent.serving.error_responses import deadline_exceeded
 from agent.serving.fair_queue import FairQueue, Priority, QueueTurn
 
 Place = TypeVar("Place")
@@ -71,7 +71,7 @@ class FairPlaces(Generic[Place]):
             else:
                 self._waiting.remove(turn, waiter)
             if isinstance(error, TimeoutError):
-                raise late() from None
+                raise deadline_exceeded() from None
             raise
 
     def give_back(
@@ -139,11 +139,6 @@ class FairPlaces(Generic[Place]):
             if not waiter.done():
                 self._held[_flow(turn.application, turn.priority)] += 1
                 waiter.set_result(self._free.popleft())
-
-
-def late() -> DeadlineExceeded:
-    """Return the error for a request that was not answered in time."""
-    return DeadlineExceeded("the deadline passed before the answer was there")
 
 
 def _flow(application: int, priority: Priority) -> int:

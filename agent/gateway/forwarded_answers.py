@@ -8,13 +8,13 @@ from aiohttp.hdrs import RETRY_AFTER
 
 from agent.foundation.errors import Unreachable, UsageError
 from agent.gateway.inference_dataclasses import InferenceResponse
-from agent.gateway.peer_calls import SERVED_BY_HEADER, MemberAnswer
+from agent.gateway.peer_calls import SERVED_BY_HEADER, PeerResponse
 from agent.gateway.request_outcomes import RequestOutcome
 from agent.serving.request import HEADER_NAME, header_length
 from agent.wire.gateway_control_messages import RemoteSite
 
 
-def response_of(remote: RemoteSite, answer: MemberAnswer) -> InferenceResponse:
+def response_of(remote: RemoteSite, answer: PeerResponse) -> InferenceResponse:
     """Return a site's answer as a response.
 
     Raises:
@@ -41,9 +41,9 @@ class ForwardedAnswers:
     its answers: the audit entry's outcome, the deadline, and the watch over the site.
     """
 
-    def __init__(self, remote: RemoteSite, *, is_whole: bool = False) -> None:
-        """Needs a running loop. ``is_whole``: see ``InferenceRequest``."""
-        self._is_whole = is_whole
+    def __init__(self, remote: RemoteSite, *, wants_last_only: bool = False) -> None:
+        """Needs a running loop. ``wants_last_only``: see ``InferenceRequest``."""
+        self._wants_last_only = wants_last_only
         self.has_begun = False
         """Whether an answer has come that is not the last; no other site can take over then."""
         self.outcome = RequestOutcome()
@@ -56,10 +56,10 @@ class ForwardedAnswers:
         """Run ``forward``, which calls ``put`` for each answer but the last, and returns that."""
         self._reading = asyncio.create_task(self._read(forward))
 
-    async def put(self, answer: MemberAnswer) -> None:
+    async def put(self, answer: PeerResponse) -> None:
         """Take an answer; returns when there is room for the next."""
         self.outcome.answer_bytes += len(answer.body)
-        if self._is_whole:
+        if self._wants_last_only:
             return
         self.has_begun = True
         await self._coming.put(response_of(self._remote, answer))

@@ -16,7 +16,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from aiohttp.hdrs import ACCEPT
+from aiohttp.hdrs import ACCEPT, RETRY_AFTER
 
 from agent.drivers.clock import monotonic_s
 from agent.drivers.unreachable_reason import NotConnected
@@ -37,13 +37,13 @@ from agent.gateway.peer_calls import (
     IMPATIENT_HEADER,
     LOST_HEADER,
     MODEL_BUSY_HEADER,
+    PRIORITY_HEADER,
     RESIDENCY_HEADER,
     CertificateExpired,
-    MemberAnswer,
     NoFreeConnection,
     PeerClient,
+    PeerResponse,
 )
-from agent.gateway.priority_and_timeout import PRIORITY_HEADER
 from agent.gateway.request_outcomes import RequestRecorder
 from agent.gateway.shared_state import SiteState
 from agent.routing.explain import no_site_error
@@ -58,7 +58,14 @@ from agent.routing.site_eligibility import (
     evaluate_sites,
 )
 from agent.routing.site_selection import expected, is_text_better_away
-from agent.serving.error_responses import DeadlineExceeded, RequestLost, error_message
+from agent.serving.error_responses import (
+    OK,
+    UNAVAILABLE,
+    DeadlineExceeded,
+    RequestLost,
+    deadline_exceeded,
+    error_message,
+)
 from agent.serving.fair_queue import Priority
 from agent.serving.request import HEADER_NAME
 from agent.serving.trace_context import Trace
@@ -74,11 +81,9 @@ TRY_ELSEWHERE = frozenset({403, 404, 429, 502, 503})
 RETRY_SHARE, RETRIES_SAVED_MAX = 0.2, 10.0
 """Retries per request, and how many may be saved up; Finagle's defaults."""
 HEDGE_SHARE, HEDGES_SAVED_MAX = 0.05, 5.0
-RETRY_HEADER = "Retry-After"
 RETRY_DIGITS_MAX = 6
 BUSY = frozenset({429, 503})
 NOTHING_RAN = frozenset({403, 404})
-OK, UNAVAILABLE = 200, 503
 
 Send = Callable[[RoutingRequest, Eligibility], Awaitable[InferenceResponse]]
 
@@ -93,15 +98,15 @@ class ForwardDeclined(Unreachable):
         self.status = response.status
 
 
-class _Departure:
+class _AuditGate:
     """Keeps a request here until its audit entry is on disk, and notes when it leaves."""
 
     def __init__(
-        self, audited: "asyncio.Future[None] | None", left: Callable[[float], None]
+        self, audited: "asyncio.Future[None] | None", on_open: Callable[[float], None]
     ) -> None:
-        """``left`` is called with the monotonic time."""
-        self._audited, self._left = audited, left
-        self.at_s: float | None = None
+        """``on_open`` is called with the monotonic time."""
+        self._audited, self._on_open = audited, on_open
+        self.opened_at: float | None = None
         """Monotonic seconds; None while the request is here."""
 
     async def await_entry(self) -> None:
@@ -109,20 +114,17 @@ class _Departure:
         if self._audited is not None:
             # without the shield, it would be cancelled with the request, and its outcome not recorded
             await asyncio.shield(self._audited)
-        if self.at_s is None:
-            self.at_s = monotonic_s()
-            self._left(self.at_s)
+        if self.opened_at is None:
+            self.opened_at = monotonic_s()
+            self._on_open(self.opened_at)
 
 
 class Forwarding:
     """Sends requests to other sites."""
 
-    def __init__(
-        self, state: SiteState, members: PeerClient | None, recorder: RequestRecorder
-    ) -> None:
-        """``members`` is None on a site without identity, which knows no other sites."""
+    def __init__(self, state: SiteState, peers: PeerClient, recorder: RequestRecorder) -> None:
         self._state = state
-        self._members = members
+        self._peers = peers
         self._recorder = recorder
         self._site_latency = state.site_latency
         self._retries = Budget(RETRY_SHARE, RETRIES_SAVED_MAX, RETRIES_SAVED_MAX)
@@ -132,18 +134,16 @@ class Forwarding:
 
     def candidates(self, routing: RoutingRequest) -> list[tuple[Eligibility, Prediction]]:
         """Other sites that may answer, the best first."""
-        if self._members is None:
-            return []
         view, key, checks = self._state.view, routing.model.key, self._state.checks
         evaluated = [
             evaluate_remote(view, routing, remote, checks.obstacle(remote.site))
             for remote in self._state.serving(key)
         ]
-        return self._site_latency.order(key, evaluated, self._members.under_way, monotonic_s())
+        return self._site_latency.order(key, evaluated, self._peers.under_way, monotonic_s())
 
     def is_better(self, routing: RoutingRequest, local: Eligibility) -> bool:
         """Whether another site would answer clearly sooner than this one, which could answer itself."""
-        if self._members is None or routing.hops:
+        if routing.hops:
             return False
         key, state = routing.model.key, self._state
         admission, runners = state.queue(key)
@@ -197,10 +197,10 @@ class Forwarding:
         async def send(routing: RoutingRequest, candidate: Eligibility) -> InferenceResponse:
             assert candidate.remote is not None
             asked = request
-            if request.is_whole:  # a site that takes over begins anew
+            if request.wants_last_only:  # a site that takes over begins anew
                 until = extended_deadline(request.deadline, request.text_until, monotonic_s())
                 asked = replace(request, deadline=until)
-            answers = ForwardedAnswers(candidate.remote, is_whole=request.is_whole)
+            answers = ForwardedAnswers(candidate.remote, wants_last_only=request.wants_last_only)
             answers.start(self._forward(asked, routing, candidate, answers))
             first = None
             try:
@@ -213,7 +213,7 @@ class Forwarding:
 
         try:
             deadline = request.deadline
-            if request.is_whole:
+            if request.wants_last_only:
                 deadline = max(deadline, request.text_until)
             answer = await self.try_sites(request.routing, deadline, send)
             if not isinstance(answer, InferenceResponse):
@@ -238,17 +238,12 @@ class Forwarding:
             AtollError: as ``run``.
         """
         failure: AtollError | None = None
+        key = routing.model.key
         headers = {ID_HEADER: request_id, HOPS_HEADER: str(routing.hops + 1)}
         for candidate, _ in self.candidates(routing)[:ATTEMPTS_MAX]:
             try:
                 answer = await self.call(
-                    candidate,
-                    routing.model.key,
-                    "GET",
-                    path,
-                    headers=headers,
-                    body=None,
-                    deadline=deadline,
+                    candidate, key, "GET", path, headers=headers, body=None, deadline=deadline
                 )
             except Unreachable as error:
                 failure = error
@@ -286,24 +281,24 @@ class Forwarding:
             if not found:
                 break
             if monotonic_s() >= deadline:
-                raise DeadlineExceeded("the deadline passed before the answer was there")
+                raise deadline_exceeded()
             if failure is not None:
-                if _has_worked(failure) and not self._retries.withdraw():
+                if _may_have_run(failure) and not self._retries.withdraw():
                     self._state.metrics.routing["retry refused"] += 1
                     break
                 self._state.metrics.routing["retried"] += 1
             if may_hedge and len(found) > 1:
-                outcome = await self._first(routing, found, tried, send)
+                outcome = await self._race(routing, found, tried, send)
             else:  # nobody else can get the request meanwhile
                 tried.append(found[0])
                 outcome = await self._attempt(routing, found[0], send)
             if not isinstance(outcome, AtollError):
                 return outcome
             failure = outcome
-            worked += _has_worked(failure)
+            worked += _may_have_run(failure)
         return failure
 
-    async def _first(
+    async def _race(
         self,
         routing: RoutingRequest,
         found: list[Eligibility],
@@ -361,8 +356,7 @@ class Forwarding:
 
     def _hedge_delay_s(self, routing: RoutingRequest, candidate: Eligibility) -> float:
         """How long to wait for a site before the next one may get the request too."""
-        assert self._members is not None
-        under_way = self._members.under_way.get(candidate.site, 0)
+        under_way = self._peers.under_way.get(candidate.site, 0)
         return self._site_latency.hedge_delay_ms(routing.model.key, candidate, under_way) / 1000
 
     def _may_hedge(self, following: Eligibility, tried: list[Eligibility]) -> bool:
@@ -458,7 +452,7 @@ class Forwarding:
         answers: ForwardedAnswers | None = None,
         text_until: float = 0.0,
         is_long: bool = False,
-    ) -> MemberAnswer:
+    ) -> PeerResponse:
         """Call a site as ``PeerClient.call`` does, and learn from it how fast and reliable the site is.
 
         ``may_repeat``: the request may run twice, so it is sent again if the site has moved.
@@ -471,18 +465,17 @@ class Forwarding:
             PeerGone: the site is dead.
             PeerMoved: it has another address.
         """
-        assert self._members is not None
         assert candidate.remote is not None
         site_latency, site = self._site_latency, candidate.site
         checks, remote = self._state.checks, candidate.remote
         expectation = expected(candidate, self._under_way[site, key])
         # The time for a text depends on what the model writes, and says little about the site.
         is_text = candidate.wait_us is not None
-        departure = _Departure(audited, partial(site_latency.sent, site))
+        gate = _AuditGate(audited, partial(site_latency.sent, site))
         self._under_way[site, key] += 1
         try:
             async with self._state.peer_failures.watch(remote, may_repeat=may_repeat):
-                answer = await self._members.call(
+                answer = await self._peers.call(
                     remote,
                     method,
                     path,
@@ -490,7 +483,7 @@ class Forwarding:
                     body=body,
                     deadline=deadline,
                     may_repeat=may_repeat,
-                    before_sending=departure.await_entry,
+                    before_sending=gate.await_entry,
                     on_answer=None if answers is None else answers.put,
                     text_until=text_until,
                     is_long=is_long,
@@ -504,33 +497,33 @@ class Forwarding:
             checks.connect_failed(remote, now_s)
             raise
         except (DeadlineExceeded, asyncio.CancelledError) as error:
-            if departure.at_s is None or (answers is not None and answers.has_begun):
+            if gate.opened_at is None or (answers is not None and answers.has_begun):
                 raise  # the request was not sent or is being answered, so this says nothing about the site
             now_s = monotonic_s()
             if isinstance(error, DeadlineExceeded):
                 checks.connect_failed(remote, now_s)
-            waited_ms = 0.0 if is_text else (now_s - departure.at_s) * 1000
+            waited_ms = 0.0 if is_text else (now_s - gate.opened_at) * 1000
             site_latency.timed_out(site, key, expectation, waited_ms, now_s)
             raise
         finally:
             self._under_way[site, key] -= 1
             if not self._under_way[site, key]:
                 del self._under_way[site, key]
-        assert departure.at_s is not None, "an answer to a request that was not sent"
-        self._learn(remote, answer)
+        assert gate.opened_at is not None, "an answer to a request that was not sent"
+        self._note_response(remote, answer)
         if answer.status == OK and method == "POST" and not (answer.is_cold or is_text):
             now_s = monotonic_s()
-            site_latency.answered(site, key, expectation, (now_s - departure.at_s) * 1000, now_s)
+            site_latency.answered(site, key, expectation, (now_s - gate.opened_at) * 1000, now_s)
         return answer
 
-    def _learn(self, remote: RemoteSite, answer: MemberAnswer) -> None:
+    def _note_response(self, remote: RemoteSite, answer: PeerResponse) -> None:
         """Note that a site answers, and record its Retry-After."""
         site, now_s = remote.site, monotonic_s()
         self._state.checks.reached(remote, now_s)
         self._site_latency.reached(site)
         if MODEL_BUSY_HEADER in answer.headers:
             return
-        after = answer.headers.get(RETRY_HEADER, "")
+        after = answer.headers.get(RETRY_AFTER, "")
         if answer.status in BUSY and after.isdecimal() and len(after) <= RETRY_DIGITS_MAX:
             self._site_latency.busy(site, int(after), now_s)
 
@@ -549,7 +542,7 @@ class Forwarding:
         return error
 
 
-def _has_worked(failure: AtollError) -> bool:
+def _may_have_run(failure: AtollError) -> bool:
     """Whether a site may have spent time on the request before it failed."""
     if isinstance(failure, ForwardDeclined):
         return failure.status not in NOTHING_RAN

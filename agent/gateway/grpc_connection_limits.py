@@ -72,7 +72,7 @@ def connections_at(port: int) -> list[OpenConnection]:
             duplicate = os.dup(int(name))
             seen = None
             try:
-                seen = _look(duplicate, port)
+                seen = _inspect(duplicate, port)
             finally:
                 if seen is None:
                     os.close(duplicate)
@@ -85,7 +85,7 @@ def _descriptors() -> list[str]:
     return os.listdir("/proc/self/fd")  # noqa: PTH208 - a thousand paths would be made for their names
 
 
-def _look(descriptor: int, port: int) -> OpenConnection | None:
+def _inspect(descriptor: int, port: int) -> OpenConnection | None:
     held = socket.socket(fileno=descriptor)
     try:
         if held.family not in (socket.AF_INET, socket.AF_INET6) or held.getsockname()[1] != port:

@@ -34,10 +34,11 @@ from agent.gateway.inference import InferenceHandler
 from agent.gateway.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.metadata import ServerMetadata
 from agent.gateway.model_repository import FilesInLoad, Repository
-from agent.gateway.peer_calls import DEADLINE_HEADER, ID_HEADER, SERVED_BY_HEADER
-from agent.gateway.priority_and_timeout import PRIORITY_HEADER, application_of, limited_deadline
+from agent.gateway.peer_calls import ID_HEADER, PRIORITY_HEADER, SERVED_BY_HEADER
 from agent.gateway.request_headers import (
     IDEMPOTENCY_HEADER,
+    application_of,
+    limited_deadline,
     read_deadline,
     read_idempotency_key,
     read_request_id,
@@ -48,7 +49,14 @@ from agent.gateway.request_outcomes import RequestOutcome
 from agent.gateway.request_spans import trace_of
 from agent.gateway.shared_state import SiteState
 from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import TooLarge, error_message, error_text, status_of
+from agent.serving.error_responses import (
+    CLIENT_ERROR,
+    INTERNAL_ERROR,
+    TooLarge,
+    error_message,
+    error_text,
+    status_of,
+)
 from agent.serving.fair_queue import Priority, read_priority
 from agent.serving.token_authentication import LOCAL
 
@@ -176,9 +184,9 @@ class GrpcServer:
         self.port = 0
 
     async def open(
-        self, host: str, port: int, shown: ServedCertificate | None = None, kept: socket.socket | None = None,
+        self, host: str, port: int, certificate: ServedCertificate | None = None, kept: socket.socket | None = None,
     ) -> None:  # fmt: skip
-        """Listen; over TLS if there is a certificate to be ``shown``.
+        """Listen; over TLS if there is a ``certificate``.
 
         ``kept``: a socket that shares the port (``grpc_backlog_proxy``); then calls are answered after ``start``.
 
@@ -204,10 +212,10 @@ class GrpcServer:
         self._server.add_generic_rpc_handlers((self._service(),))
         where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         try:
-            if shown is None:
+            if certificate is None:
                 self.port = self._server.add_insecure_port(where)
             else:
-                self.port = self._server.add_secure_port(where, _credentials(shown))
+                self.port = self._server.add_secure_port(where, _credentials(certificate))
         except RuntimeError:
             raise ConfigError(
                 f"cannot listen for gRPC at {where}",
@@ -263,7 +271,7 @@ class GrpcServer:
                 )
             else:
                 handlers[name] = grpc.unary_unary_rpc_method_handler(
-                    partial(self._answered, name, answers[name]),
+                    partial(self._handle_call, name, answers[name]),
                     read,
                     response.SerializeToString,
                 )
@@ -314,14 +322,18 @@ class GrpcServer:
         return message("RepositoryIndexResponse")(models=models)
 
     async def _load(self, request: Any, context: Context) -> Any:
-        await self._repository.load(request.model_name, _parameters(request), self._who(context))
+        await self._repository.load(
+            request.model_name, _parameters(request), self._describe_caller(context)
+        )
         return message("RepositoryModelLoadResponse")()
 
     async def _unload(self, request: Any, context: Context) -> Any:
-        await self._repository.unload(request.model_name, _parameters(request), self._who(context))
+        await self._repository.unload(
+            request.model_name, _parameters(request), self._describe_caller(context)
+        )
         return message("RepositoryModelUnloadResponse")()
 
-    def _who(self, context: Context) -> str:
+    def _describe_caller(self, context: Context) -> str:
         application = self._authorizer.authenticate(_tokens(context), context.peer())
         return describe_caller(application.name, read_peer(context.peer())[0])
 
@@ -339,8 +351,8 @@ class GrpcServer:
         headers = _headers(context)
         request_id = read_request_id(headers)
         await context.send_initial_metadata(((ID_HEADER.lower(), request_id),))
-        with self._received(request, context, headers, request_id) as (asked, outcome):
-            answered = await self._inference.answer(asked)
+        with self._received(request, context, headers, request_id) as (converted, outcome):
+            answered = await self._inference.answer(converted)
             outcome.answered(answered)
             response = _response(answered)
         context.set_trailing_metadata(((SERVED_BY_HEADER.lower(), answered.served_by),))
@@ -349,15 +361,15 @@ class GrpcServer:
     async def _infer_stream(self, requests: AsyncIterator[Any], context: Context) -> Any:
         """Answer the requests of a stream in order; an error does not end the stream."""
         headers = _headers(context)
-        made = message("ModelStreamInferResponse")
+        wrap = message("ModelStreamInferResponse")
         headers.pop(IDEMPOTENCY_HEADER, None)  # a key is for one request, not for a stream
         shutdown, ahead_bytes_max = self._state.shutdown, self._state.limits.request_bytes_max
         try:
-            async with aclosing(received(requests, shutdown, ahead_bytes_max)) as came:
-                async for request in came:
+            async with aclosing(received(requests, shutdown, ahead_bytes_max)) as arrived:
+                async for request in arrived:
                     async with aclosing(self._stream_answers(request, context, headers)) as answers:
                         async for text, response in answers:
-                            yield made(error_message=text, infer_response=response)
+                            yield wrap(error_message=text, infer_response=response)
         except Busy as error:
             await context.abort(*_failure(error))
 
@@ -372,8 +384,8 @@ class GrpcServer:
                 self._connections.asking(context.peer()),
                 self._state.shutdown.request(has_begun=True),
             ):
-                with self._received(request, context, headers, request_id) as (asked, outcome):
-                    async with aclosing(self._inference.stream(asked)) as answers:
+                with self._received(request, context, headers, request_id) as (converted, outcome):
+                    async with aclosing(self._inference.stream(converted)) as answers:
                         async for answered in answers:
                             outcome.answered(answered)
                             response = _response(answered)
@@ -383,9 +395,9 @@ class GrpcServer:
                 return
         except AtollError as error:
             text = error_text(str(error))
-        except Exception:  # noqa: BLE001 - as for a single request: see _answered
+        except Exception:  # noqa: BLE001 - as for a single request: see _handle_call
             _log.exception("request failed: ModelStreamInfer")
-            text = "internal error of the gateway; see its log"
+            text = INTERNAL_ERROR
         response = message("ModelInferResponse")(id=request.id)
         response.parameters[FINAL].bool_param = True
         yield text, response
@@ -406,8 +418,8 @@ class GrpcServer:
             timeout, until = _parameter(request, "timeout"), 0.0
             # The deadline of a client is fixed.
             if routing.model.is_language and context.time_remaining() is None:
-                until = text_until(self._state, headers, DEADLINE_HEADER, is_received=False)
-            asked = InferenceRequest(
+                until = text_until(self._state, headers)
+            converted = InferenceRequest(
                 id=request_id,
                 routing=routing,
                 header=str(json_bytes),
@@ -420,9 +432,9 @@ class GrpcServer:
                 is_default=not request.model_version,
                 idempotency_key=read_idempotency_key(headers),
             )
-            yield asked, outcome
+            yield converted, outcome
 
-    async def _answered(self, name: str, method: Method, request: Any, context: Context) -> Any:
+    async def _handle_call(self, name: str, method: Method, request: Any, context: Context) -> Any:
         """Return the method's response, or end the call with a gRPC status that reveals no internal details."""
         try:
             scope = _SCOPES[name]
@@ -430,7 +442,7 @@ class GrpcServer:
             if scope and scope != "infer":
                 model = getattr(request, "name", "") or getattr(request, "model_name", "")
                 self._authorizer.admit(_tokens(context), needs(scope, model), context.peer())
-            with self._connections.asking(context.peer()), self._begun(scope):
+            with self._connections.asking(context.peer()), self._delaying_shutdown(scope):
                 return await method(request, context)
         except AtollError as error:
             await context.abort(*_failure(error))
@@ -438,28 +450,27 @@ class GrpcServer:
             raise
         except Exception:  # noqa: BLE001 - a fault of one request must not end the others
             _log.exception("request failed: %s", name)
-            text = "internal error of the gateway; see its log"
-            await context.abort(grpc.StatusCode.INTERNAL, text)
+            await context.abort(grpc.StatusCode.INTERNAL, INTERNAL_ERROR)
 
-    def _begun(self, scope: str) -> AbstractContextManager[None]:
+    def _delaying_shutdown(self, scope: str) -> AbstractContextManager[None]:
         """Make a shutdown wait for the block, unless it answers a health check."""
         return self._state.shutdown.request() if scope else nullcontext()
 
     def _deadline(self, context: Context, headers: CIMultiDict[str]) -> float:
-        allowed = read_deadline(self._state, headers, DEADLINE_HEADER)
+        allowed = read_deadline(self._state, headers)
         left_s = context.time_remaining()
         return allowed if left_s is None else min(allowed, monotonic_s() + left_s)
 
 
-def _credentials(shown: ServedCertificate) -> grpc.ServerCredentials:
+def _credentials(certificate: ServedCertificate) -> grpc.ServerCredentials:
     """Return credentials that use the current certificate for each handshake."""
-    used = shown.pair
+    used = certificate.pair
 
     def fetch() -> Any:  # called by the library's threads; None means no change
         nonlocal used
-        if used == shown.pair:
+        if used == certificate.pair:
             return None
-        used = shown.pair
+        used = certificate.pair
         return grpc.ssl_server_certificate_configuration([used])
 
     return grpc.dynamic_ssl_server_credentials(
@@ -521,7 +532,7 @@ def _parameters(request: Any) -> dict[str, Any]:
 
 
 def _response(answered: InferenceResponse) -> Any:
-    if answered.status >= 400:  # noqa: PLR2004
+    if answered.status >= CLIENT_ERROR:
         raise _Failed(answered.status, error_message(answered.body))
     return response_of(answered.body, answered.json_bytes)
 

@@ -12,7 +12,7 @@ import ssl
 from collections.abc import Callable, Collection, Sequence
 
 from aiohttp import HttpVersion11, web
-from aiohttp.typedefs import Middleware
+from aiohttp.typedefs import Handler, Middleware
 
 from agent.drivers.connection_pool import close_refused
 from agent.drivers.tls import Verify
@@ -20,7 +20,7 @@ from agent.drivers.tls_handshake_limits import HandshakeGate, MemberAddresses
 from agent.gateway.authorization import APPLICATION
 from agent.gateway.connection_limits import Connection, ConnectionLimits
 from agent.gateway.cross_origin_protection import let_page_read, local_names_only
-from agent.gateway.open_inference_http import CALLER, Handler, errors_as_json
+from agent.gateway.open_inference_http import CALLER, errors_as_json
 from agent.gateway.peer_calls import Callers
 from agent.gateway.shutdown import Shutdown
 from agent.serving.error_responses import error_body
@@ -114,7 +114,7 @@ async def open_listener(
     Raises:
         OSError: the address cannot be bound.
     """
-    runner, accept, connections = await _served(
+    runner, accept, connections = await _build_application(
         routes, local_names_only(names), shutdown or Shutdown()
     )
     try:
@@ -150,7 +150,7 @@ async def open_members_listener(
     Raises:
         OSError: the address cannot be bound.
     """
-    runner, accept, connections = await _served(routes, _members_only(callers), shutdown)
+    runner, accept, connections = await _build_application(routes, _members_only(callers), shutdown)
     gate = HandshakeGate(accept, context, member_addresses)
     try:
         gate.open(host, port)
@@ -160,13 +160,13 @@ async def open_members_listener(
     return Listener(runner, gate, connections)
 
 
-async def _served(
-    routes: Sequence[web.RouteDef], who: Middleware, shutdown: Shutdown
+async def _build_application(
+    routes: Sequence[web.RouteDef], check_caller: Middleware, shutdown: Shutdown
 ) -> tuple[web.AppRunner, Callable[[], asyncio.Protocol], ConnectionLimits]:
     """Return the web application's runner, a factory for its connections, and their limits."""
     connections = ConnectionLimits()
     application = web.Application(
-        middlewares=[connections.middleware(), errors_as_json, shutdown.counted(), who]
+        middlewares=[connections.middleware(), errors_as_json, shutdown.counted(), check_caller]
     )
     application.on_response_prepare.extend((shutdown.close_after, let_page_read))
     application.add_routes(

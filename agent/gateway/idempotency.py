@@ -21,8 +21,14 @@ from typing import Protocol
 from agent.drivers.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Unreachable
 from agent.gateway.inference_dataclasses import InferenceRequest, InferenceResponse
-from agent.gateway.request_outcomes import CLIENT_ERROR, SERVER_ERROR
-from agent.serving.error_responses import DeadlineExceeded, KeyReused, KeySpent, status_of
+from agent.serving.error_responses import (
+    CLIENT_ERROR,
+    SERVER_ERROR,
+    KeyReused,
+    KeySpent,
+    deadline_exceeded,
+    status_of,
+)
 from agent.serving.shared_memory_doorbell import RunStats
 from agent.wire.limits import ONCE_KEYS_MAX
 
@@ -47,7 +53,7 @@ class KeyStore(Protocol):
 
 
 @dataclass(slots=True)
-class _Known:
+class _KeyRecord:
     digest: bytes
     """Hash of the request."""
     running: "asyncio.Task[InferenceResponse] | None"
@@ -61,7 +67,7 @@ class IdempotencyCache:
     def __init__(self, keys: KeyStore) -> None:
         """Needs a running loop when it is used."""
         self._keys = keys
-        self._known: OrderedDict[bytes, _Known] = OrderedDict()
+        self._known: OrderedDict[bytes, _KeyRecord] = OrderedDict()
         self._answers: OrderedDict[bytes, int] = OrderedDict()
         """Sizes of the responses that are kept, the oldest first."""
         self._answers_bytes = 0
@@ -83,14 +89,14 @@ class IdempotencyCache:
         digest = _digest(request.model.key, request.header, request.body)
         known = self._known.get(key)
         if known is None:
-            return await _to_its_end(self._begin(key, digest, run))
+            return await _await_even_if_cancelled(self._begin(key, digest, run))
         if known.digest != digest:
             raise KeyReused(
                 "the idempotency key was used for another request",
                 mend="use a new key for each new request, and the same key only to repeat a request",
             )
         if known.running is not None:
-            answered = await _within(request.deadline, known.running)
+            answered = await _await_until(request.deadline, known.running)
         elif known.answer is not None and monotonic_s() < known.kept_until:
             answered = known.answer
         else:
@@ -103,15 +109,15 @@ class IdempotencyCache:
     ) -> "asyncio.Task[InferenceResponse]":
         if self._running >= RUNNING_MAX:
             raise Busy(
-                "too many requests with idempotency keys at once", why=f"the bound is {RUNNING_MAX}"
+                "too many requests with idempotency keys at once", why=f"the limit is {RUNNING_MAX}"
             )
         if len(self._known) >= ONCE_KEYS_MAX:
             oldest = next(key for key, known in self._known.items() if known.running is None)
             del self._known[oldest]
-            self._let_go(oldest)
+            self._forget_answer(oldest)
         self._running += 1
         running = asyncio.create_task(self._run(key, run))
-        self._known[key] = _Known(digest, running)
+        self._known[key] = _KeyRecord(digest, running)
         return running
 
     async def _run(
@@ -145,9 +151,9 @@ class IdempotencyCache:
         while self._answers_bytes > ANSWERS_BYTES_MAX:
             oldest = next(iter(self._answers))
             self._known[oldest].answer = None
-            self._let_go(oldest)
+            self._forget_answer(oldest)
 
-    def _let_go(self, key: bytes) -> None:
+    def _forget_answer(self, key: bytes) -> None:
         self._answers_bytes -= self._answers.pop(key, 0)
 
 
@@ -156,7 +162,7 @@ def _spent() -> KeySpent:
         "the request of this idempotency key was run before, or may have been",
         why="its answer is not kept: it never came, is older than ten minutes, or the site has"
         " restarted since",
-        mend="ask with a new key if it may be run again",
+        mend="send it with a new key if it may run again",
     )
 
 
@@ -170,7 +176,7 @@ def _digest(*parts: str | bytes | None) -> bytes:
     return found.digest()[:KEY_BYTES]
 
 
-async def _to_its_end(running: "asyncio.Task[InferenceResponse]") -> InferenceResponse:
+async def _await_even_if_cancelled(running: "asyncio.Task[InferenceResponse]") -> InferenceResponse:
     """Return the task's result. After a cancellation, wait for its end, so that the request's memory stays counted."""
     try:
         return await asyncio.shield(running)
@@ -179,9 +185,11 @@ async def _to_its_end(running: "asyncio.Task[InferenceResponse]") -> InferenceRe
         raise
 
 
-async def _within(deadline: float, running: "asyncio.Task[InferenceResponse]") -> InferenceResponse:
+async def _await_until(
+    deadline: float, running: "asyncio.Task[InferenceResponse]"
+) -> InferenceResponse:
     try:
         async with asyncio.timeout(max(0.0, deadline - monotonic_s())):
             return await asyncio.shield(running)
     except TimeoutError:
-        raise DeadlineExceeded("the deadline passed before the answer was there") from None
+        raise deadline_exceeded() from None

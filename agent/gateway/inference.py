@@ -13,7 +13,7 @@ from math import ceil
 from agent.drivers.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Refused, Unreachable, UsageError
 from agent.gateway.code_worker_pool import CodeWorkerPool
-from agent.gateway.forwarding import OK, TRY_ELSEWHERE, UNAVAILABLE, Forwarding
+from agent.gateway.forwarding import TRY_ELSEWHERE, Forwarding
 from agent.gateway.idempotency import IdempotencyCache, KeyStore
 from agent.gateway.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.peer_calls import PeerClient
@@ -23,11 +23,11 @@ from agent.gateway.shared_state import SiteState
 from agent.gateway.worker_link import Reply, WorkerGone
 from agent.routing.site_eligibility import Eligibility, RoutingRequest, evaluate_local, resolve
 from agent.serving.admission import Admission, QueueTooLong, Ticket
-from agent.serving.error_responses import DeadlineExceeded, RequestLost
+from agent.serving.error_responses import OK, UNAVAILABLE, DeadlineExceeded, RequestLost
 from agent.serving.fair_queue import QueueTurn
 from agent.serving.request import header_length
 
-SURE_PART = 0.5
+WAIT_SHARE_MAX = 0.5
 """A request without its own deadline is refused if its expected wait exceeds this share of the time allowed."""
 WORKERS_LOST_MAX = 2
 """Retry on at most one other worker: the request itself may be what crashes them."""
@@ -37,14 +37,13 @@ class InferenceHandler:
     """Answers requests by the site's own workers and by other sites."""
 
     def __init__(
-        self, state: SiteState, members: PeerClient | None, audit: ForwardAudit, keys: KeyStore
+        self, state: SiteState, peers: PeerClient, audit: ForwardAudit, keys: KeyStore
     ) -> None:
-        """``members`` is None on a site without identity, which answers everything itself."""
         self._state = state
         self._idempotency = IdempotencyCache(keys)
         self._texts = PrefixAwareRouting(state)
         self.recorder = RequestRecorder(state, audit)
-        self.forwarding = Forwarding(state, members, self.recorder)
+        self.forwarding = Forwarding(state, peers, self.recorder)
 
     async def answer(self, request: InferenceRequest) -> InferenceResponse:
         """Return the response of this site or another one.
@@ -67,7 +66,7 @@ class InferenceHandler:
         Raises:
             AtollError: as ``answer``; also after some answers.
         """
-        request, local = self._settled(request)
+        request, local = self._with_current_version(request)
         pool = self._state.code.pools.get(request.model.key)
         text = None
         if request.model.is_language:
@@ -79,7 +78,7 @@ class InferenceHandler:
             has_one = request.idempotency_key is not None
         else:
             # Before its only answer, a model may say that it is at work.
-            is_long = request.is_whole and request.idempotency_key is None
+            is_long = request.wants_last_only and request.idempotency_key is None
             has_one = pool is None or not (pool.is_stream or is_long)
         if has_one:
             yield await self.answer(request)
@@ -87,10 +86,10 @@ class InferenceHandler:
         if request.idempotency_key is not None:
             raise takes_no_key(request.model.name)
         failure: InferenceResponse | AtollError | None = None
-        for place in self._places(request, None if local.removed else pool, local):
-            async with aclosing(place) as answers:
+        for attempt in self._attempts(request, None if local.removed else pool, local):
+            async with aclosing(attempt) as answers:
                 answer = await _first(answers)
-                if isinstance(answer, AtollError) or _is_not_taken(answer):
+                if isinstance(answer, AtollError) or _was_declined(answer):
                     # Prefer this site's ``Busy`` to another site's error: it tells the caller more.
                     failure = answer if isinstance(answer, Busy) else failure or answer
                     continue
@@ -106,21 +105,21 @@ class InferenceHandler:
             raise failure
         yield failure
 
-    def _places(
+    def _attempts(
         self, request: InferenceRequest, pool: CodeWorkerPool | None, local: Eligibility
     ) -> list[AsyncGenerator[InferenceResponse, None]]:
-        """Return where to try a request for several answers, the best place first; ``pool``: None if not here."""
+        """Return where to try a request for several answers, the best first; ``pool``: None if not here."""
         if pool is None:
             return [self.forwarding.stream(request)]
-        places = [
+        attempts = [
             self._stream_here(request, pool),
             self.forwarding.stream(replace(request, is_patient=False)),
         ]
         if self.forwarding.is_better(request.routing, local):
-            places.reverse()
+            attempts.reverse()
         if request.is_patient:
-            places.append(self._stream_here(request, pool, is_patient=True))
-        return places
+            attempts.append(self._stream_here(request, pool, is_patient=True))
+        return attempts
 
     async def _stream_here(
         self, request: InferenceRequest, pool: CodeWorkerPool, *, is_patient: bool = False
@@ -147,7 +146,9 @@ class InferenceHandler:
         # Yield outside the blocks above: callers stop after the last answer, which would count as a cancellation there.
         yield answer
 
-    def _settled(self, request: InferenceRequest) -> tuple[InferenceRequest, Eligibility]:
+    def _with_current_version(
+        self, request: InferenceRequest
+    ) -> tuple[InferenceRequest, Eligibility]:
         """Return the request for the current default version, if it names none, and whether this site may answer it."""
         local = self._local(request.routing)
         if local.removed.ground == "absent" and request.is_default:
@@ -159,7 +160,7 @@ class InferenceHandler:
         return request, local
 
     async def _answer(self, request: InferenceRequest) -> InferenceResponse:
-        request, local = self._settled(request)
+        request, local = self._with_current_version(request)
         if local.removed:
             return await self.forwarding.run(request)
         # The code of a model may send a larger body to another model, but only at this site.
@@ -250,7 +251,7 @@ class InferenceHandler:
             # Only the first piece of text must arrive by the deadline, but the requests ahead may take longer than
             # expected.
             run_us = service_us or admission.service_us(request.model.key)
-            left_s = left_s * SURE_PART + run_us / 1e6
+            left_s = left_s * WAIT_SHARE_MAX + run_us / 1e6
         try:
             ticket = admission.admit(
                 request.model.key,
@@ -300,7 +301,8 @@ class InferenceHandler:
                 lost.append(link.index)
                 if len(lost) >= WORKERS_LOST_MAX:
                     raise RequestLost(
-                        "the model worker has stopped", why="so did the one before it"
+                        "the model worker has stopped",
+                        why="the worker that had this request before has stopped too",
                     ) from error
                 if error.was_running and (request.idempotency_key or not await link.is_blameless()):
                     raise RequestLost(
@@ -327,6 +329,6 @@ async def _first(
         return error
 
 
-def _is_not_taken(answer: InferenceResponse) -> bool:
+def _was_declined(answer: InferenceResponse) -> bool:
     """Whether the model did not start the request, for a reason that may not apply at other sites."""
     return answer.status in TRY_ELSEWHERE and not answer.ran.run_us

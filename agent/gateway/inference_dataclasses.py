@@ -45,7 +45,7 @@ class InferenceRequest:
     text_until: float = 0.0
     """End of a language model's whole answer, monotonic seconds. Each piece of text extends ``deadline`` up to it. 0: the
     deadline is fixed."""
-    is_whole: bool = False
+    wants_last_only: bool = False
     """The caller gets the last answer only. Those before it just say that the model is at work."""
 
     @property

@@ -3,15 +3,13 @@
 from dataclasses import replace
 from typing import Any
 
-import orjson
-
 import agent
 from agent.drivers.clock import monotonic_s
-from agent.foundation.errors import AtollError, NotFound
+from agent.foundation.errors import NotFound
 from agent.gateway.forwarding import Forwarding
 from agent.gateway.shared_state import SiteState
 from agent.routing.site_eligibility import HOPS_MAX, RoutingRequest, evaluate_local, evaluate_remote
-from agent.serving.error_responses import error_of
+from agent.serving.error_responses import OK, error_message, error_of
 from agent.serving.model_signature import Signature, signature_of_metadata
 from agent.wire.gateway_control_messages import View
 
@@ -149,14 +147,6 @@ class ServerMetadata:
         status, body = await self._forwarding.fetch(
             routing, path, request_id, monotonic_s() + METADATA_TIMEOUT_S
         )
-        if status != 200:  # noqa: PLR2004 - HTTP OK
-            raise _as_error(status, body)
+        if status != OK:
+            raise error_of(status, error_message(body))
         return signature_of_metadata(body)
-
-
-def _as_error(status: int, body: bytes) -> AtollError:
-    try:
-        text = str(orjson.loads(body)["error"])
-    except (orjson.JSONDecodeError, KeyError, TypeError):
-        text = f"a site answered with status {status}"
-    return error_of(status, text)

@@ -7,6 +7,13 @@ from typing import Any
 
 from agent.catalog.rollout_gates import BOUNDS_S, NO_COUNTS, RequestCounts
 from agent.drivers.histogram import REQUEST_BOUNDS_S, Histogram
+from agent.serving import fair_queue
+from agent.serving.admission import OTHERS
+from agent.serving.error_responses import (
+    CLIENT_ERROR,
+    OK,
+)
+from agent.serving.fair_queue import PRIORITY_WEIGHTS, Priority
 from agent.serving.shared_memory_doorbell import RunStats
 
 FAILURES = {503: "REJECTED", 499: "CANCELED", 504: "CANCELED", 500: "BACKEND"}
@@ -27,33 +34,34 @@ DECISIONS = (
 to another site as the first was late. ``left silent``: the same because the first may be dead. ``broken``: a circuit
 breaker opened."""
 
-Family = tuple[str, str, str]
-_COUNTERS: Mapping[str, Family] = {
-    "success": ("nv_inference_request_success", "counter", "Requests answered"),
-    "inferences": ("nv_inference_count", "counter", "Inferences run here, each row of a batch one"),
-    "executions": ("nv_inference_exec_count", "counter", "Runs of the model, each of one or more"),
-    "request_us": ("nv_inference_request_duration_us", "counter", "Time to answer"),
-    "queue_us": ("nv_inference_queue_duration_us", "counter", "Time before the work began"),
-    "input_us": ("nv_inference_compute_input_duration_us", "counter", "Time to make the inputs"),
-    "run_us": ("nv_inference_compute_infer_duration_us", "counter", "Time inside the model"),
-    "output_us": ("nv_inference_compute_output_duration_us", "counter", "Time to write the answer"),
-    "prompt_tokens": (
-        "atoll_prompt_tokens_total",
-        "counter",
-        "Tokens that language models read here",
-    ),
-    "answer_tokens": (
-        "atoll_answer_tokens_total",
-        "counter",
-        "Tokens that language models wrote here",
-    ),
+_COUNTERS: Mapping[str, tuple[str, str]] = {
+    "success": ("nv_inference_request_success", "Requests answered"),
+    "inferences": ("nv_inference_count", "Inferences run here, each row of a batch one"),
+    "executions": ("nv_inference_exec_count", "Runs of the model, each of one or more"),
+    "request_us": ("nv_inference_request_duration_us", "Time to answer"),
+    "queue_us": ("nv_inference_queue_duration_us", "Time before the work began"),
+    "input_us": ("nv_inference_compute_input_duration_us", "Time to make the inputs"),
+    "run_us": ("nv_inference_compute_infer_duration_us", "Time inside the model"),
+    "output_us": ("nv_inference_compute_output_duration_us", "Time to write the answer"),
+    "prompt_tokens": ("atoll_prompt_tokens_total", "Tokens that language models read here"),
+    "answer_tokens": ("atoll_answer_tokens_total", "Tokens that language models wrote here"),
 }
+"""Name and help text of the metric for each field of ``ModelMetrics``."""
+_TOTALS: Mapping[str, str] = {
+    "requests": "Inference requests taken",
+    "errors": "Inference requests answered with an error",
+    "forwarded": "Requests answered by another site",
+    "received": "Requests taken from other sites",
+    "replayed": "Requests answered as before, by their idempotency key",
+    "rerun": "Requests run again because their worker ended",
+    "workers_lost": "Model workers that ended",
+}
+"""Help text of the metric ``atoll_FIELD_total`` for fields of ``GatewayMetrics``."""
 _TIMES: tuple[tuple[str, str], ...] = (
     ("atoll_model_request_seconds", "Time from a request's arrival to its answer"),
     ("atoll_model_queue_seconds", "Time of a request before its work began here"),
     ("atoll_model_compute_seconds", "Time of a request inside the model here"),
 )
-_BATCHES = "atoll_model_runs_total"
 
 
 @dataclass(slots=True)
@@ -116,8 +124,8 @@ class ModelMetrics:
         self.success += 1
         self.request_us += round(took_s * 1e6)
         self.last_ms = round(now_s * 1000)
-        whole, queue, compute = self.times
-        whole.note(took_s)
+        total, queue, compute = self.times
+        total.note(took_s)
         if not ran.run_us:
             return
         self.count += 1
@@ -202,10 +210,10 @@ class VersionCounts:
         if status in VERSIONS_FAULT or is_lost:
             self.requests += 1
             self.errors += 1
-        elif status == 200:  # noqa: PLR2004 - answered
+        elif status == OK:
             self.requests += 1
             self.times.note(took_s)
-        elif status == 400:  # noqa: PLR2004 - the input does not fit the model
+        elif status == CLIENT_ERROR:  # the input does not fit the model
             self.invalid += 1
 
 
@@ -238,7 +246,7 @@ class GatewayMetrics:
     def of_application(self, name: str) -> ApplicationMetrics:
         """Return the counters of one application."""
         if name not in self._applications and len(self._applications) >= APPLICATIONS_MAX:
-            name = "others"
+            name = OTHERS
         return self._applications.setdefault(name, ApplicationMetrics())
 
     def of(self, model: str, version: str) -> ModelMetrics:
@@ -253,79 +261,111 @@ class GatewayMetrics:
 
     def render(self, gauges: Iterable[tuple[str, str, float]]) -> str:
         """Return the metrics in the Prometheus text format; ``gauges`` are (name, help, value)."""
-        lines: list[str] = []
-        for column, (name, kind, help_text) in _COUNTERS.items():
-            lines += (f"# HELP {name} {help_text}", f"# TYPE {name} {kind}")
-            lines += (
-                f"{name}{_labels(model)} {getattr(counters, column)}"
-                for model, counters in self._models.items()
-            )
-        name = "nv_inference_request_failure"
-        lines += (f"# HELP {name} Requests answered with an error", f"# TYPE {name} counter")
-        lines += (
-            f"{name}{_labels(model, reason)} {count}"
-            for model, counters in self._models.items()
-            for reason, count in counters.failures.items()
+        families = [*self._model_families(), *self._application_families()]
+        decisions = {f'decision="{name}"': count for name, count in self.routing.items()}
+        families.append(
+            family("atoll_routing_total", "counter", "Decisions about other sites", decisions)
         )
-        lines += self._render_times()
-        lines += self._render_applications()
-        name = "atoll_routing_total"
-        lines += (f"# HELP {name} Decisions about other sites", f"# TYPE {name} counter")
-        lines += (
-            f'{name}{{decision="{decision}"}} {count}' for decision, count in self.routing.items()
-        )
-        totals = (
-            ("atoll_requests_total", "Inference requests taken", self.requests),
-            ("atoll_errors_total", "Inference requests answered with an error", self.errors),
-            ("atoll_forwarded_total", "Requests answered by another site", self.forwarded),
-            ("atoll_received_total", "Requests taken from other sites", self.received),
-            (
-                "atoll_replayed_total",
-                "Requests answered as before, by their idempotency key",
-                self.replayed,
-            ),
-            ("atoll_rerun_total", "Requests run again because their worker ended", self.rerun),
-            ("atoll_workers_lost_total", "Model workers that ended", self.workers_lost),
-        )
-        for name, help_text, value in totals:
-            lines += (f"# HELP {name} {help_text}", f"# TYPE {name} counter", f"{name} {value}")
-        for name, help_text, gauge in gauges:
-            lines += (f"# HELP {name} {help_text}", f"# TYPE {name} gauge", f"{name} {gauge:g}")
-        return "\n".join(lines) + "\n"
+        for name, text in _TOTALS.items():
+            total = {"": getattr(self, name)}
+            families.append(family(f"atoll_{name}_total", "counter", text, total))
+        families += (family(name, "gauge", text, {"": f"{now:g}"}) for name, text, now in gauges)
+        return "".join(families)
 
-    def _render_times(self) -> Iterator[str]:
-        for place, (name, help_text) in enumerate(_TIMES):
-            yield from (f"# HELP {name} {help_text}", f"# TYPE {name} histogram")
-            for model, counters in self._models.items():
-                yield from counters.times[place].lines(name, f"{_pairs(model)},")
-        yield f"# HELP {_BATCHES} Runs of the model by how many requests shared them"
-        yield f"# TYPE {_BATCHES} counter"
-        for model, counters in self._models.items():
-            for size, runs in counters.sizes.items():
-                yield f'{_BATCHES}{{{_pairs(model)},requests="{size}"}} {runs}'
+    def _model_families(self) -> Iterator[str]:
+        models = {
+            f'model="{_escape(name)}",version="{_escape(version)}"': counters
+            for (name, version), counters in self._models.items()
+        }
+        for column, (name, text) in _COUNTERS.items():
+            counts = {labels: getattr(one, column) for labels, one in models.items()}
+            yield family(name, "counter", text, counts)
+        failures = {
+            f'{labels},reason="{reason}"': count
+            for labels, one in models.items()
+            for reason, count in one.failures.items()
+        }
+        text = "Requests answered with an error"
+        yield family("nv_inference_request_failure", "counter", text, failures)
+        for place, (name, text) in enumerate(_TIMES):
+            times = {labels: one.times[place] for labels, one in models.items()}
+            yield family(name, "histogram", text, times)
+        runs = {
+            f'{labels},requests="{size}"': count
+            for labels, one in models.items()
+            for size, count in one.sizes.items()
+        }
+        text = "Runs of the model by how many requests shared them"
+        yield family("atoll_model_runs_total", "counter", text, runs)
 
-    def _render_applications(self) -> Iterator[str]:
-        for column, help_text in (
+    def _application_families(self) -> Iterator[str]:
+        for column, text in (
             ("requests", "Inference requests by application"),
             ("errors", "Of these, answered with an error"),
         ):
-            name = f"atoll_application_{column}_total"
-            yield from (f"# HELP {name} {help_text}", f"# TYPE {name} counter")
-            for application, counters in self._applications.items():
-                yield f'{name}{{application="{_escape(application)}"}} {getattr(counters, column)}'
-        name = "atoll_turned_away_total"
-        yield from (f"# HELP {name} Requests without a fitting token", f"# TYPE {name} counter")
-        for reason, count in self.turned_away.items():
-            yield f'{name}{{reason="{reason}"}} {count}'
+            counts = {
+                f'application="{_escape(name)}"': getattr(one, column)
+                for name, one in self._applications.items()
+            }
+            yield family(f"atoll_application_{column}_total", "counter", text, counts)
+        counts = {f'reason="{reason}"': count for reason, count in self.turned_away.items()}
+        yield family("atoll_turned_away_total", "counter", "Requests without a valid token", counts)
 
 
-def _labels(model: tuple[str, str], reason: str | None = None) -> str:
-    extra = "" if reason is None else f',reason="{reason}"'
-    return f"{{{_pairs(model)}{extra}}}"
+class QueueMetrics:
+    """Waiting times and refusals by application and priority; applications beyond ``fair_queue.APPLICATIONS_MAX`` count as one."""
+
+    def __init__(self) -> None:
+        self._names: set[str] = set()
+        self._waits: tuple[dict[str, Histogram], ...] = tuple({} for _ in PRIORITY_WEIGHTS)
+        """By priority and application."""
+        self._refused: Counter[tuple[str, Priority]] = Counter()
+
+    def note(self, application: str, priority: Priority, wait_us: int) -> None:
+        """Record that a request began to run here after ``wait_us`` microseconds."""
+        waits = self._waits[priority]
+        found = waits.get(application)
+        if found is None:
+            found = waits.setdefault(self._label(application), Histogram(REQUEST_BOUNDS_S))
+        found.note(wait_us / 1e6)
+
+    def refuse(self, application: str, priority: Priority) -> None:
+        """Record that a request was refused because it would have waited too long."""
+        self._refused[self._label(application), priority] += 1
+
+    def render(self) -> str:
+        """Return the metrics in the Prometheus text format."""
+        waits = {
+            _flow_labels(application, priority): histogram
+            for priority in Priority
+            for application, histogram in self._waits[priority].items()
+        }
+        refused = {_flow_labels(*flow): count for flow, count in self._refused.items()}
+        about_waits = "Time of a request before its work began here"
+        about_refused = "Requests refused because they would have waited too long"
+        text = family("atoll_queue_seconds", "histogram", about_waits, waits)
+        return text + family("atoll_refused_total", "counter", about_refused, refused)
+
+    def _label(self, application: str) -> str:
+        if application not in self._names and len(self._names) >= fair_queue.APPLICATIONS_MAX:
+            application = OTHERS
+        self._names.add(application)
+        return application
 
 
-def _pairs(model: tuple[str, str]) -> str:
-    return f'model="{_escape(model[0])}",version="{_escape(model[1])}"'
+def family(name: str, kind: str, help_text: str, samples: Mapping[str, object]) -> str:
+    """Return one metric in the Prometheus text format; ``samples``: numbers or histograms by their labels."""
+    lines = [f"# HELP {name} {help_text}", f"# TYPE {name} {kind}"]
+    for labels, value in samples.items():
+        if isinstance(value, Histogram):
+            lines += value.lines(name, f"{labels},")
+        else:
+            lines.append(f"{name}{{{labels}}} {value}" if labels else f"{name} {value}")
+    return "\n".join(lines) + "\n"
+
+
+def _flow_labels(application: str, priority: Priority) -> str:
+    return f'application="{application}",priority="{priority.name.lower()}"'
 
 
 def _escape(text: str) -> str:

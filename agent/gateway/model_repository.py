@@ -123,7 +123,7 @@ def _read_batch_max(model: str, config: Any) -> int | None:
         return None
     text = str(content["max_batch_size"])
     if not (text.isascii() and text.isdigit() and 0 < int(text[:10]) <= BATCH_MAX):
-        raise UsageError(f"{what} right", why=f"max_batch_size is from 1 to {BATCH_MAX}")
+        raise UsageError(f"{what} valid", why=f"max_batch_size must be from 1 to {BATCH_MAX}")
     return int(text)
 
 
@@ -134,9 +134,29 @@ def check_may_control(caller: SiteId | None) -> None:
     """
     if caller is not None:
         raise Refused(
-            "a site does not load or unload models at another",
+            "a site may not load or unload models at another site",
             mend="use atoll model load or unload there, or change the deployment",
         )
+
+
+def _read_json(body: bytes) -> Any:
+    try:
+        return orjson.loads(body or b"{}")
+    except orjson.JSONDecodeError as error:
+        raise UsageError("the request is not JSON", why=str(error)) from None
+
+
+def read_ready_only(body: bytes) -> bool:
+    """Return ``ready`` of an HTTP request for the index; an empty body means False.
+
+    Raises:
+        UsageError: the body is not a JSON object, or ``ready`` is not a boolean.
+    """
+    content = _read_json(body)
+    is_ready_only = content.get("ready", False) if isinstance(content, dict) else None
+    if not isinstance(is_ready_only, bool):
+        raise UsageError("the request is not an object with ready: true or false")
+    return is_ready_only
 
 
 def read_parameters(body: bytes) -> dict[str, Any]:
@@ -145,13 +165,8 @@ def read_parameters(body: bytes) -> dict[str, Any]:
     Raises:
         UsageError: the body is not a JSON object, or its ``parameters`` are not one.
     """
-    if not body:
-        return {}
-    try:
-        content = orjson.loads(body)
-    except orjson.JSONDecodeError as error:
-        raise UsageError("the request is not JSON", why=str(error)) from None
+    content = _read_json(body)
     parameters = content.get("parameters", {}) if isinstance(content, dict) else None
     if not isinstance(parameters, dict):
-        raise UsageError("the request is not an object with parameters, an object")
+        raise UsageError("the request or its parameters are not a JSON object")
     return parameters

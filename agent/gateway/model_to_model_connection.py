@@ -16,12 +16,15 @@ from agent.drivers.shared_memory import SharedSlots
 from agent.foundation.errors import AtollError, Malformed, Refused
 from agent.gateway.idle_slot_memory import IdleSlotMemory
 from agent.gateway.inference_dataclasses import InferenceRequest, InferenceResponse
-from agent.serving.error_responses import TooLarge, error_body, status_of
+from agent.serving.error_responses import (
+    CANCELLED,
+    INTERNAL_ERROR,
+    SERVER_ERROR,
+    TooLarge,
+    error_body,
+    status_of,
+)
 from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, CallRing, unpack_ring
-
-GIVEN_UP = 499
-"""Status for calls whose request has ended, as nginx logs it."""
-DEFECT = 500
 
 _log = logging.getLogger(__name__)
 
@@ -71,7 +74,7 @@ class CallsLink:
         self._number = 0
         self._is_closed = False
         self._loop = asyncio.get_running_loop()
-        self._loop.add_reader(doorbell.fileno(), self._rung)
+        self._loop.add_reader(doorbell.fileno(), self._read_doorbell)
 
     @property
     def _may_call(self) -> bool:
@@ -103,7 +106,7 @@ class CallsLink:
             self._memory.close()
             self._slots.close()
 
-    def _rung(self) -> None:
+    def _read_doorbell(self) -> None:
         """Read one message; the loop calls again while there are more."""
         try:
             packet = self._doorbell.recv(RING_BYTES_MAX)
@@ -142,7 +145,7 @@ class CallsLink:
         del self._running[ring.slot]
         json_bytes: int | None = None
         if task.cancelled():
-            status, body = GIVEN_UP, error_body("the request that made this call has ended")
+            status, body = CANCELLED, error_body("the request that made this call has ended")
         elif (error := task.exception()) is None:
             response = task.result()
             status, json_bytes, body = response.status, response.json_bytes, response.body
@@ -150,7 +153,7 @@ class CallsLink:
             status, body = status_of(error), error_body(str(error))
         else:
             _log.error("a call of another model failed", exc_info=error)
-            status, body = DEFECT, error_body("internal error of the gateway; see its log")
+            status, body = SERVER_ERROR, error_body(INTERNAL_ERROR)
         if not self._is_closed:
             if isinstance(body, bytes):  # else it is there already
                 self._slots.slot(ring.slot)[: len(body)] = body

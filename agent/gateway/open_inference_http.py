@@ -16,49 +16,49 @@ from typing import Any
 
 import orjson
 from aiohttp import web
-from aiohttp.hdrs import ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, WWW_AUTHENTICATE
+from aiohttp.hdrs import ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE
+from aiohttp.typedefs import Handler
 
 from agent.drivers.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Unreachable, UsageError
 from agent.foundation.ids import SiteId
 from agent.gateway.answer_streams import FRAMES, Encoding, events, send_answers
 from agent.gateway.authorization import APPLICATION, Authorizer, describe_caller
-from agent.gateway.forwarding import OK, RETRY_HEADER
 from agent.gateway.inference import InferenceHandler
 from agent.gateway.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.metadata import ServerMetadata
 from agent.gateway.model_openapi import model_document
-from agent.gateway.model_repository import PUSH, Repository, read_parameters
+from agent.gateway.model_repository import PUSH, Repository, read_parameters, read_ready_only
 from agent.gateway.openapi import OPERATIONS, Operation, document
 from agent.gateway.peer_calls import (
-    DEADLINE_HEADER,
     ID_HEADER,
     IMPATIENT_HEADER,
     LOST_HEADER,
     MODEL_BUSY_HEADER,
     SERVED_BY_HEADER,
 )
-from agent.gateway.priority_and_timeout import (
-    application_of,
-    limited_deadline,
-    priority_of,
-    timeout_of,
-)
 from agent.gateway.request_bodies import ENCODINGS, BodyReader
 from agent.gateway.request_headers import (
     REPLAYED_HEADER,
+    application_of,
+    limited_deadline,
+    priority_of,
     read_deadline,
     read_depth,
     read_idempotency_key,
     read_request_id,
     read_routing,
     text_until,
+    timeout_of,
 )
 from agent.gateway.request_outcomes import RequestOutcome
 from agent.gateway.request_spans import trace_of
 from agent.gateway.shared_state import SiteState
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import (
+    CLIENT_ERROR,
+    INTERNAL_ERROR,
+    OK,
     RequestLost,
     ScopeLacking,
     TooLarge,
@@ -69,7 +69,7 @@ from agent.serving.error_responses import (
 )
 from agent.serving.model_signature import Signature
 from agent.serving.plain_input_conversion import infer_request
-from agent.serving.plain_output_conversion import plain_response
+from agent.serving.plain_output_conversion import JSON, plain_response
 from agent.serving.python_function_signature import kinds_of
 from agent.serving.request import HEADER_NAME
 
@@ -77,11 +77,9 @@ CALLER: web.RequestKey[SiteId] = web.RequestKey("caller", SiteId)
 """The site that sent the request; not set for applications."""
 REPOSITORY_BODY_BYTES_MAX = 1 << 16
 
-PATHS_HINT = "GET /v2/openapi.json lists what there is, and clients of OpenAI's API need an address that ends with /v1"
+PATHS_HINT = "GET /v2/openapi.json lists all paths, and clients of OpenAI's API need an address that ends with /v1"
 
-_JSON = "application/json"
 _log = logging.getLogger(__name__)
-Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 Responder = Callable[[web.Request, InferenceRequest, RequestOutcome], Awaitable[web.StreamResponse]]
 
 
@@ -93,7 +91,7 @@ async def errors_as_json(request: web.Request, handler: Handler) -> web.StreamRe
     except AtollError as error:
         return _error(status_of(error), str(error), error)
     except web.HTTPException as error:
-        if error.status < 400:  # noqa: PLR2004
+        if error.status < CLIENT_ERROR:
             raise
         text = f"{error.reason}: {request.method} {request.path[:200]}"
         if error.status == 404 and not request.path.startswith("/v2"):  # noqa: PLR2004 - HTTP's "Not Found"
@@ -106,26 +104,27 @@ async def errors_as_json(request: web.Request, handler: Handler) -> web.StreamRe
         return response
     except Exception:  # noqa: BLE001 - a fault of one request must not end the others
         _log.exception("request failed: %s %s", request.method, request.path)
-        return _error(500, "internal error of the gateway; see its log")
+        return _error(500, INTERNAL_ERROR)
 
 
 def _error(status: int, text: str, error: AtollError | None = None) -> web.Response:
-    response = web.Response(status=status, body=error_body(text), content_type=_JSON)
+    response = web.Response(status=status, body=error_body(text), content_type=JSON)
     if isinstance(error, Busy):
-        response.headers[RETRY_HEADER] = str(max(1, ceil(error.retry_after_s)))
+        response.headers[RETRY_AFTER] = str(max(1, ceil(error.retry_after_s)))
     elif isinstance(error, Unauthenticated | ScopeLacking):
         response.headers[WWW_AUTHENTICATE] = error.challenge
     elif isinstance(error, UnknownEncoding):
         response.headers[ACCEPT_ENCODING] = ", ".join(ENCODINGS)
     elif status in (429, 503):
-        response.headers[RETRY_HEADER] = "1"
+        response.headers[RETRY_AFTER] = "1"
     if isinstance(error, RequestLost):
         response.headers[LOST_HEADER] = "true"
     return response
 
 
-def _json(content: Any, status: int = 200) -> web.Response:
-    return web.Response(status=status, body=orjson.dumps(content), content_type=_JSON)
+def json_response(content: Any, status: int = OK) -> web.Response:
+    """Return a response with ``content`` as JSON."""
+    return web.Response(status=status, body=orjson.dumps(content), content_type=JSON)
 
 
 class Endpoints:
@@ -158,8 +157,8 @@ class Endpoints:
         """
         route_of = {"GET": web.get, "POST": web.post}  # ``get`` also handles HEAD
         routes = []
-        for one in sorted(operations, key=lambda one: one.answers_by != "infer"):
-            handler: Handler = getattr(self, one.answers_by)
+        for one in sorted(operations, key=lambda one: one.handler != "infer"):
+            handler: Handler = getattr(self, one.handler)
             if authorizer is not None:
                 handler = authorizer.guard(one.scope, handler)
             routes.append(route_of[one.method](one.path, handler))
@@ -168,21 +167,21 @@ class Endpoints:
     # --- the server ------------------------------------------------------------------------------
     async def server_metadata(self, _: web.Request) -> web.Response:
         """``GET /v2``."""
-        return _json(self._server_metadata.server())
+        return json_response(self._server_metadata.server())
 
     async def openapi(self, _: web.Request) -> web.Response:
         """``GET /v2/openapi.json``: the description of this port."""
-        return _json(document(is_token_required=self._state.limits.is_token_required))
+        return json_response(document(is_token_required=self._state.limits.is_token_required))
 
     async def live(self, _: web.Request) -> web.Response:
         """``GET /v2/health/live``: succeeds while this process runs."""
-        return _json({"live": True})
+        return json_response({"live": True})
 
     async def ready(self, _: web.Request) -> web.Response:
         """``GET /v2/health/ready``: whether requests are accepted; 400 if not, as in Triton."""
         if why := self._state.why_not_ready:
-            return _json({"ready": False, "error": why}, 400)
-        return _json({"ready": True})
+            return json_response({"ready": False, "error": why}, 400)
+        return json_response({"ready": True})
 
     async def metrics(self, _: web.Request) -> web.Response:
         """``GET /metrics``: Prometheus text."""
@@ -204,8 +203,11 @@ class Endpoints:
 
     async def repository_index(self, request: web.Request) -> web.Response:
         """``POST /v2/repository/index``: the models of the catalog and their state here."""
-        is_ready_only = await self._wants_ready_only(request)
-        return _json(self._server_metadata.repository(is_ready_only=is_ready_only))
+        async with self._bodies.body(
+            request, request[APPLICATION], REPOSITORY_BODY_BYTES_MAX
+        ) as body:
+            is_ready_only = read_ready_only(body)
+        return json_response(self._server_metadata.repository(is_ready_only=is_ready_only))
 
     async def repository_load(self, request: web.Request) -> web.Response:
         """``POST /v2/repository/models/M/load``: serve a model here; the response comes when it is ready."""
@@ -231,21 +233,7 @@ class Endpoints:
             ) from None
         who = describe_caller(request[APPLICATION], request.remote or "")
         await carry_out(request.match_info["model"], parameters, who, request.get(CALLER))
-        return _json({})
-
-    async def _wants_ready_only(self, request: web.Request) -> bool:
-        async with self._bodies.body(
-            request, request[APPLICATION], REPOSITORY_BODY_BYTES_MAX
-        ) as body:
-            if not body:
-                return False
-            try:
-                content = orjson.loads(body)
-            except orjson.JSONDecodeError as error:
-                raise UsageError("the request is not JSON", why=str(error)) from None
-        if not isinstance(content, dict) or not isinstance(content.get("ready", False), bool):
-            raise UsageError("the request is not an object with ready: true or false")
-        return bool(content.get("ready", False))
+        return json_response({})
 
     # --- models ----------------------------------------------------------------------------------
     async def model_metadata(self, request: web.Request) -> web.Response:
@@ -271,12 +259,16 @@ class Endpoints:
         """``GET /v2/models/M[/versions/V]/ready``: whether any site can answer now."""
         routing = self._routing(request)
         is_ready = self._server_metadata.is_ready(routing)
-        return _json({"name": routing.model.name, "ready": is_ready}, 200 if is_ready else 400)
+        return json_response(
+            {"name": routing.model.name, "ready": is_ready}, 200 if is_ready else 400
+        )
 
     async def statistics(self, request: web.Request) -> web.Response:
         """``GET /v2/models[/M[/versions/V]]/stats``: counters of requests that came through this site."""
         found = request.match_info
-        return _json(self._server_metadata.statistics(found.get("model"), found.get("version")))
+        return json_response(
+            self._server_metadata.statistics(found.get("model"), found.get("version"))
+        )
 
     def _routing(self, request: web.Request, *, is_data: bool = False) -> RoutingRequest:
         return read_routing(
@@ -294,7 +286,7 @@ class Endpoints:
     ) -> web.Response:
         request_id = read_request_id(request.headers)
         signature = await self._server_metadata.signature(self._routing(request), request_id)
-        return web.Response(body=form(signature), content_type=_JSON)
+        return web.Response(body=form(signature), content_type=JSON)
 
     # --- inference -------------------------------------------------------------------------------
     async def infer(self, request: web.Request) -> web.StreamResponse:
@@ -332,20 +324,20 @@ class Endpoints:
         trace = trace_of(headers, self._state.spans, is_forwarded=is_received)
         outcome.model, outcome.trace = routing.model, trace
         if routing.model.is_language or is_received:
-            until = text_until(self._state, headers, DEADLINE_HEADER, is_received=is_received)
+            until = text_until(self._state, headers, is_received=is_received)
         return InferenceRequest(
             id=request_id,
             routing=routing,
             header=None,
             body=b"",
-            deadline=read_deadline(self._state, headers, DEADLINE_HEADER),
+            deadline=read_deadline(self._state, headers),
             text_until=until,
             trace=outcome.trace,
             application=application_of(request[APPLICATION], headers),
             is_default="version" not in request.match_info,
-            is_patient=CALLER not in request or IMPATIENT_HEADER not in headers,
-            idempotency_key=read_idempotency_key(headers) if CALLER not in request else None,
-            depth=read_depth(headers) if CALLER in request else 0,
+            is_patient=not is_received or IMPATIENT_HEADER not in headers,
+            idempotency_key=None if is_received else read_idempotency_key(headers),
+            depth=read_depth(headers) if is_received else 0,
         )
 
     async def _infer(
@@ -367,8 +359,8 @@ class Endpoints:
             )
             if CALLER in request and headers.get(ACCEPT) == FRAMES.content_type:
                 pool = self._state.code.pools.get(asked.model.key)
-                is_whole = pool is not None and not pool.is_stream
-                asked = replace(asked, is_whole=is_whole)
+                wants_last_only = pool is not None and not pool.is_stream
+                asked = replace(asked, wants_last_only=wants_last_only)
                 return await self._stream(request, asked, FRAMES, outcome)
             answered = await self._inference.answer(asked)
         outcome.answered(answered)
@@ -389,16 +381,9 @@ class Endpoints:
                 return _response(first)
             headers = {SERVED_BY_HEADER: first.served_by, ID_HEADER: asked.id}
             response = web.StreamResponse(headers=headers)
+            shutdown = self._state.shutdown
             await send_answers(
-                request,
-                response,
-                first,
-                answers,
-                encoding,
-                outcome,
-                asked.deadline,
-                self._state.shutdown,
-                asked.text_until,
+                request, response, first, answers, encoding, outcome, asked, shutdown
             )
         return response
 
@@ -432,12 +417,12 @@ class Endpoints:
 def _response(answered: InferenceResponse) -> web.Response:
     headers = {SERVED_BY_HEADER: answered.served_by}
     if answered.json_bytes is None:
-        headers["Content-Type"] = _JSON
+        headers["Content-Type"] = JSON
     else:
         headers["Content-Type"] = "application/octet-stream"
         headers[HEADER_NAME] = str(answered.json_bytes)
     if answered.retry_after is not None:
-        headers[RETRY_HEADER] = answered.retry_after
+        headers[RETRY_AFTER] = answered.retry_after
     if answered.is_replayed:
         headers[REPLAYED_HEADER] = "true"
     return web.Response(status=answered.status, body=answered.body, headers=headers)

@@ -11,36 +11,40 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
 from dataclasses import replace
+from functools import partial
 from itertools import compress
 from typing import Any
 
 import orjson
 from aiohttp import web
 from aiohttp.hdrs import AUTHORIZATION, CONTENT_TYPE, RETRY_AFTER
+from aiohttp.typedefs import Handler
 
 from agent.drivers.clock import wall_s
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.gateway.answer_streams import EVENTS, Encoding, send_answers
 from agent.gateway.authorization import APPLICATION, Authorizer
-from agent.gateway.forwarding import OK
 from agent.gateway.inference import InferenceHandler, takes_no_key
 from agent.gateway.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.metadata import ServerMetadata
-from agent.gateway.open_inference_http import Endpoints, errors_as_json
+from agent.gateway.open_inference_http import Endpoints, errors_as_json, json_response
 from agent.gateway.openai_document import OPERATIONS, openai_document
-from agent.gateway.peer_calls import DEADLINE_HEADER, ID_HEADER, SERVED_BY_HEADER
-from agent.gateway.priority_and_timeout import priority_of
+from agent.gateway.peer_calls import ID_HEADER, SERVED_BY_HEADER
 from agent.gateway.request_bodies import BodyReader
-from agent.gateway.request_headers import read_request_id, text_until
+from agent.gateway.request_headers import priority_of, read_request_id, text_until
 from agent.gateway.request_outcomes import RequestOutcome
 from agent.gateway.shared_state import SiteState
 from agent.routing.site_eligibility import RoutingRequest, resolve
-from agent.serving.error_responses import ScopeLacking, error_body
+from agent.serving.error_responses import (
+    OK,
+    ScopeLacking,
+    error_body,
+)
 from agent.serving.json_with_nan import read_json
 from agent.serving.language_tasks import EMBED, RERANK
 from agent.serving.openai_response_bodies import TextResponse, list_response, openai_error
 from agent.serving.plain_input_conversion import form_request
-from agent.serving.plain_output_conversion import plain_response
+from agent.serving.plain_output_conversion import JSON, plain_response
 from agent.serving.server_model_names import is_same_model
 from agent.serving.token_authentication import READ, Application, infer
 from agent.serving.transcription_request import is_transcriber, read_transcription
@@ -48,8 +52,7 @@ from agent.wire.gateway_control_messages import KnownModel
 
 TOKEN_START = "Bearer atoll_"  # noqa: S105 - how every token begins
 LIST_S = 1.0
-"""A list of models waits so long for a site that knows what one of them does."""
-_JSON = "application/json"
+"""A list of models waits this long for the signature of each model with code."""
 _Handler = Callable[[web.Request, Application], Awaitable[web.StreamResponse]]
 
 
@@ -83,7 +86,7 @@ class OpenAiApi:
             web.route("*", "/v1/{path:.*}", self._route(self.unknown)),
         ]
 
-    def _route(self, handler: _Handler) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
+    def _route(self, handler: _Handler) -> Handler:
         """Return ``handler`` with authentication, and with errors in the form that OpenAI's clients read."""
 
         async def authenticated(request: web.Request) -> web.StreamResponse:
@@ -107,12 +110,12 @@ class OpenAiApi:
     async def document(self, _: web.Request, application: Application) -> web.Response:
         """``GET /v1/openapi.json``: the description of these routes."""
         application.require((READ,))
-        return _json(openai_document())
+        return json_response(openai_document())
 
     async def unknown(self, request: web.Request, _: Application) -> web.Response:
         """Answer requests for what this site does not have, in the form that clients show to people."""
-        text = f"there is no {request.method} {request.path[:200]}; {_instead(request.path)}"
-        return web.Response(status=404, body=error_body(text, "unknown_url"), content_type=_JSON)
+        text = f"there is no {request.method} {request.path[:200]}; {_suggestion(request.path)}"
+        return web.Response(status=404, body=error_body(text, "unknown_url"), content_type=JSON)
 
     async def models(self, request: web.Request, application: Application) -> web.Response:
         """``GET /v1/models``: the models that the application may use through these routes."""
@@ -125,7 +128,7 @@ class OpenAiApi:
         request_id = read_request_id(request.headers)
         is_listed = await asyncio.gather(*(self._is_listed(one, request_id) for one in allowed))
         found = [_described(one) for one in compress(allowed, is_listed)]
-        return _json({"object": "list", "data": found})
+        return json_response({"object": "list", "data": found})
 
     async def _is_listed(self, model: KnownModel, request_id: str) -> bool:
         """Whether it is a language model, or code that transcribes; a site that has the code knows."""
@@ -145,7 +148,7 @@ class OpenAiApi:
         if any(one.name == name for one in self._state.view.known):
             found = resolve(self._state.view, name, version or None)
             if await self._is_listed(found, read_request_id(request.headers)):
-                return _json(_described(found))
+                return json_response(_described(found))
         raise _no_model(name)
 
     async def embed(self, request: web.Request, application: Application) -> web.StreamResponse:
@@ -170,7 +173,7 @@ class OpenAiApi:
                 request: web.Request, asked: InferenceRequest, outcome: RequestOutcome
             ) -> web.StreamResponse:
                 asked = _with_content(request, asked, {**content, "task": task})
-                return await self._whole(
+                return await self._answer_at_end(
                     asked, outcome, lambda text: list_response(text, content["model"])
                 )
 
@@ -190,12 +193,12 @@ class OpenAiApi:
                 signature = await self._server_metadata.tensors(asked.routing, asked.id)
                 converted, json_bytes = form_request(wanted.fields(signature), signature)
                 priority = priority_of(request.headers, None, b"")
-                until = text_until(self._state, request.headers, DEADLINE_HEADER, is_received=False)
+                until = text_until(self._state, request.headers)
                 asked = replace(
                     asked, header=str(json_bytes), body=converted, priority=priority,
                     text_until=until,
                 )  # fmt: skip
-                found = await self._last(asked)
+                found = await self._last_answer(asked)
                 outcome.answered(found)
                 response = _response(asked, found)
                 if found.status == OK:
@@ -208,26 +211,16 @@ class OpenAiApi:
     async def complete(self, request: web.Request, application: Application) -> web.StreamResponse:
         """``POST /v1/chat/completions`` and ``POST /v1/completions``."""
         async with self._bodies.body(request, application.name) as body:
-            return await self._complete(request, application, body)
-
-    async def _complete(
-        self, request: web.Request, application: Application, body: bytes
-    ) -> web.StreamResponse:
-        content = _read(body)
-        is_chat = request.path.endswith("/chat/completions")
-        if ("messages" in content) != is_chat:
-            raise UsageError(
-                f"{request.path} takes {'messages' if is_chat else 'prompt'}",
-                mend="send messages to /v1/chat/completions, and a prompt to /v1/completions",
-            )
-        self._choose_language(request, application, content["model"])
-
-        async def answer(
-            request: web.Request, asked: InferenceRequest, outcome: RequestOutcome
-        ) -> web.StreamResponse:
-            return await self._answer(request, asked, outcome, content, is_chat=is_chat)
-
-        return await self._endpoints.recorded(request, answer)
+            content = _read(body)
+            is_chat = request.path.endswith("/chat/completions")
+            if ("messages" in content) != is_chat:
+                raise UsageError(
+                    f"{request.path} takes {'messages' if is_chat else 'prompt'}",
+                    mend="send messages to /v1/chat/completions, and a prompt to /v1/completions",
+                )
+            self._choose_language(request, application, content["model"])
+            answer = partial(self._answer, content=content, is_chat=is_chat)
+            return await self._endpoints.recorded(request, answer)
 
     async def _answer(
         self,
@@ -248,35 +241,39 @@ class OpenAiApi:
         )  # fmt: skip
         asked = _with_content(request, asked, {**content, "stream": is_stream})
         if not is_stream:
-            return await self._whole(asked, outcome, lambda text: form.whole(_content(text)))
+            return await self._answer_at_end(
+                asked, outcome, lambda text: form.whole(_content(text))
+            )
         async with aclosing(self._inference.stream(asked)) as answers:
             first = await anext(answers)
             outcome.answered(first)
             if first.status != OK:
                 return _response(asked, first)
             response = web.StreamResponse(headers=_headers(asked, first))
+            encoding, shutdown = _events(form), self._state.shutdown
             await send_answers(
-                request, response, first, answers, _events(form), outcome, asked.deadline,
-                self._state.shutdown, asked.text_until,
-            )  # fmt: skip
+                request, response, first, answers, encoding, outcome, asked, shutdown
+            )
         return response
 
-    async def _whole(
+    async def _answer_at_end(
         self, asked: InferenceRequest, outcome: RequestOutcome, form: Callable[[str], bytes]
     ) -> web.Response:
         """Answer when the model has finished; ``form`` returns the body for what a model at a site has written."""
-        last = await self._last(asked)
+        last = await self._last_answer(asked)
         outcome.answered(last)
         response = _response(asked, last)
         if last.status == OK:
             text = _text(last)
-            written = _as_written(text)
+            written = _upstream_body(text)
             response.body = form(text) if written is None else written
         return response
 
-    async def _last(self, asked: InferenceRequest) -> InferenceResponse:
+    async def _last_answer(self, asked: InferenceRequest) -> InferenceResponse:
         """Wait for the last answer; those before it only say that the model is at work."""
-        async with aclosing(self._inference.stream(replace(asked, is_whole=True))) as answers:
+        async with aclosing(
+            self._inference.stream(replace(asked, wants_last_only=True))
+        ) as answers:
             answer = await anext(answers)
             while not answer.is_last:
                 answer = await anext(answers)
@@ -291,8 +288,8 @@ class OpenAiApi:
         known = self._state.view.known
         if not any(one.name == name and version in ("", one.version) for one in known):
             for one in known:
-                far = one.name_at_upstream
-                if one.is_default and far and is_same_model(far, model):
+                upstream_name = one.name_at_upstream
+                if one.is_default and upstream_name and is_same_model(upstream_name, model):
                     return one.name, ""
         return name, version
 
@@ -322,14 +319,14 @@ class OpenAiApi:
             raise _no_model(name)
 
 
-def _instead(path: str) -> str:
-    """Return what to use instead of a path that there is not, or not with this method."""
+def _suggestion(path: str) -> str:
+    """Return what to use instead of an unknown path, or of a known one with the wrong method."""
     if path.startswith("/v1/responses"):
         return "use /v1/chat/completions: client.chat.completions in OpenAI's clients"
     for method, known, *_ in OPERATIONS:
         if path.rstrip("/").endswith(known):
             return f"use {method.upper()} {known}"
-    return "GET /v1/openapi.json lists what there is"
+    return "GET /v1/openapi.json lists all paths"
 
 
 def _no_model(name: str) -> NotFound:
@@ -341,7 +338,7 @@ def _events(form: TextResponse) -> Encoding:
         if answer.status != OK:
             return b"data: %b\n\n" % openai_error(answer.status, answer.body)
         text = _text(answer)
-        written = _as_written(text)
+        written = _upstream_body(text)
         return form.event(_content(text)) if written is None else written
 
     return Encoding(EVENTS, event)
@@ -379,7 +376,7 @@ def _response(asked: InferenceRequest, answer: InferenceResponse) -> web.Respons
     return web.Response(
         status=answer.status,
         body=answer.body,
-        content_type=_JSON,
+        content_type=JSON,
         headers=_headers(asked, answer),
     )
 
@@ -399,7 +396,7 @@ def _text(answer: InferenceResponse) -> str:
         raise _unreadable(error) from None
 
 
-def _as_written(text: str) -> bytes | None:
+def _upstream_body(text: str) -> bytes | None:
     """Return what an upstream has written for its client; None if the answer is of a model that sites run."""
     return str(_content(text)["written"]).encode() if text.startswith('{"written":') else None
 
@@ -418,7 +415,3 @@ def _unreadable(error: Exception) -> AtollError:
 
 def _described(model: KnownModel) -> dict[str, Any]:
     return {"id": model.name, "object": "model", "created": 0, "owned_by": "atoll"}
-
-
-def _json(content: Any) -> web.Response:
-    return web.Response(body=orjson.dumps(content), content_type=_JSON)

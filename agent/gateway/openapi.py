@@ -13,9 +13,17 @@ from typing import Any, Final
 
 import agent
 from agent.gateway.authorization import needs
-from agent.gateway.priority_and_timeout import APPLICATION_HEADER, PRIORITY_HEADER
-from agent.gateway.request_headers import IDEMPOTENCY_CHARS_MAX, IDEMPOTENCY_HEADER
+from agent.gateway.peer_calls import PRIORITY_HEADER
+from agent.gateway.request_headers import (
+    APPLICATION_HEADER,
+    IDEMPOTENCY_CHARS_MAX,
+    IDEMPOTENCY_HEADER,
+)
 from agent.serving.datatypes import DATATYPES
+from agent.serving.error_responses import (
+    CLIENT_ERROR,
+    OK,
+)
 from agent.serving.fair_queue import APPLICATION_PATTERN, Priority
 from agent.serving.form_data import MULTIPART
 from agent.serving.plain_output_conversion import JSON, TYPES
@@ -33,7 +41,7 @@ class Operation:
 
     method: str
     path: str
-    answers_by: str
+    handler: str
     """The method of ``Endpoints``."""
     summary: str
     content: str
@@ -89,14 +97,14 @@ OPERATIONS: Final = (
     ),
 )  # fmt: skip
 """Every route for applications."""
-ASK: Final = next(one for one in OPERATIONS if one.answers_by == "ask")
-METRICS: Final = tuple(one for one in OPERATIONS if one.answers_by == "metrics")
+ASK: Final = next(one for one in OPERATIONS if one.handler == "ask")
+METRICS: Final = tuple(one for one in OPERATIONS if one.handler == "metrics")
 """The routes of a separate port for metrics."""
 
 _ALWAYS = (403, 503)
 """Statuses that every operation may return: for a foreign web page, and for a site that is starting, busy or full."""
 _HEADERS = ("Atoll-Residency", "Atoll-Request-Id", "Atoll-Deadline-Ms")
-_WORDS: Mapping[int, str] = {
+_STATUS_TEXTS: Mapping[int, str] = {
     400: "The request is wrong, or the server or model is not ready",
     401: "The request needs a token, or the token is not valid (RFC 6750)",
     403: "The token is for something else, or the request may not be answered here or anywhere that"
@@ -110,7 +118,7 @@ _WORDS: Mapping[int, str] = {
     499: "The client went away",
     500: "The model failed on this input",
     503: "The site cannot take the request now; Retry-After says when it may",
-    504: "The deadline passed before the answer was there",
+    504: "The deadline passed before the answer was ready",
 }
 
 
@@ -138,7 +146,7 @@ _TOKEN: Final = {
     " the scopes that an operation names, if any",
 }
 _TEXT: Schema = {"type": "string"}
-_ONCE: Schema = {
+_IDEMPOTENCY_KEY: Schema = {
     "type": "string",
     "pattern": f"^[A-Za-z0-9._:-]{{1,{IDEMPOTENCY_CHARS_MAX}}}$",
     "description": "The model runs at most once for a key. The same request with the same key gets the"
@@ -156,6 +164,20 @@ _DATA: Schema = {"type": "array", "description": "Flat in row-major order, or ne
 _PARAMETERS: Schema = {"type": "object"}
 _COMPUTE = ("compute_input", "compute_infer", "compute_output")
 _TIMES = _object({"count": _COUNT, "ns": _COUNT})
+_PHASES = ("success", "fail", "queue", *_COMPUTE, "cache_hit", "cache_miss")
+_MODEL_STATISTICS = _object(
+    {
+        "name": _NAME,
+        "version": _NAME,
+        "last_inference": _COUNT,
+        "inference_count": _COUNT,
+        "execution_count": _COUNT,
+        "inference_stats": _object(dict.fromkeys(_PHASES, _TIMES)),
+        "batch_stats": _list(_object({"batch_size": _COUNT, **dict.fromkeys(_COMPUTE, _TIMES)})),
+        "memory_usage": _list(_object({})),
+        "response_stats": _object({}),
+    }
+)
 _BINARY = {"binary_data_size": {**_SIZE, "description": "Its bytes follow the JSON, in order"}}
 _RESHAPE = _object({"shape": _list(_FREE_SIZE)})
 _CONFIG_TENSOR = _object(
@@ -201,39 +223,7 @@ _SCHEMAS: Mapping[str, Schema] = {
         },
         model_transaction_policy=_object({"decoupled": _FLAG}),
     ),
-    "Statistics": _object(
-        {
-            "model_stats": _list(
-                _object(
-                    {
-                        "name": _NAME,
-                        "version": _NAME,
-                        "last_inference": _COUNT,
-                        "inference_count": _COUNT,
-                        "execution_count": _COUNT,
-                        "inference_stats": _object(
-                            dict.fromkeys(
-                                (
-                                    "success",
-                                    "fail",
-                                    "queue",
-                                    *_COMPUTE,
-                                    "cache_hit",
-                                    "cache_miss",
-                                ),
-                                _TIMES,
-                            )
-                        ),
-                        "batch_stats": _list(
-                            _object({"batch_size": _COUNT, **dict.fromkeys(_COMPUTE, _TIMES)})
-                        ),
-                        "memory_usage": _list(_object({})),
-                        "response_stats": _object({}),
-                    }
-                )
-            )
-        }
-    ),
+    "Statistics": _object({"model_stats": _list(_MODEL_STATISTICS)}),
     "IndexRequest": {"type": "object", "properties": {"ready": _FLAG}},
     "Done": _object({}),
     "LoadRequest": {
@@ -369,20 +359,20 @@ def describe(operation: Operation, *, is_token_required: bool, model: str = "{mo
         ]
     if operation.body:
         described["requestBody"] = {
-            "required": operation.answers_by in _BINARY_BODIES,
+            "required": operation.handler in _BINARY_BODIES,
             "content": {"application/json": {"schema": _ref(operation.body)}},
         }
-    if operation.answers_by in _BINARY_BODIES:
+    if operation.handler in _BINARY_BODIES:
         content = described["requestBody"]["content"]
         content["application/octet-stream"] = {
-            "schema": {"type": "string", "description": _BINARY_BODIES[operation.answers_by]}
+            "schema": {"type": "string", "description": _BINARY_BODIES[operation.handler]}
         }
         more = {
             PRIORITY_HEADER: _PRIORITY,
             APPLICATION_HEADER: _APPLICATION,
-            IDEMPOTENCY_HEADER: _ONCE,
+            IDEMPOTENCY_HEADER: _IDEMPOTENCY_KEY,
         }
-        if operation.answers_by == "infer":
+        if operation.handler == "infer":
             more[HEADER_NAME] = _TEXT
         else:
             content[MULTIPART] = {"schema": _ref(operation.body)}
@@ -398,15 +388,15 @@ def _statuses(operation: Operation) -> tuple[int, ...]:
 
 
 def _response(operation: Operation, status: int) -> Schema:
-    if status == 200:  # noqa: PLR2004 - HTTP OK
+    if status == OK:
         words, content = "The request succeeded", _content(operation.content)
-        if operation.answers_by == "infer":
+        if operation.handler == "infer":
             content["application/octet-stream"] = {}
-        elif operation.answers_by == "ask":
+        elif operation.handler == "ask":
             content |= {kind.partition(";")[0]: {} for kind in TYPES.values() if kind != JSON}
     else:
-        words, content = _WORDS[status], _content("Error")
-        if status == 400 and operation.answers_by in ("ready", "model_ready"):  # noqa: PLR2004
+        words, content = _STATUS_TEXTS[status], _content("Error")
+        if status == CLIENT_ERROR and operation.handler in ("ready", "model_ready"):
             either = [_ref(operation.content), _ref("Error")]
             content = {"application/json": {"schema": {"anyOf": either}}}
     return {"description": words, "content": content}

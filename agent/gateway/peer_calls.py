@@ -30,7 +30,7 @@ from agent.gateway import forwarded_answer_framing
 from agent.gateway.forwarded_answer_framing import read_frame
 from agent.gateway.inference_dataclasses import extended_deadline
 from agent.identity.certificates import Identity, check_standing, read_verified_leaf
-from agent.serving.error_responses import DeadlineExceeded, error_message
+from agent.serving.error_responses import FORBIDDEN, DeadlineExceeded, error_message
 from agent.serving.request import HEADER_NAME
 from agent.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.gateway_control_messages import RemoteSite
@@ -47,11 +47,10 @@ LONG_SHARING_PER_SITE_MAX, LONG_SHARING_MAX = CONNECTIONS_PER_SITE_MAX // 4, CON
 END_S = 0.1
 """Time for the end of a response after its last answer; without the end, its connection is not used again."""
 IDENTITIES_CACHED_MAX = 1024
-FORBIDDEN = 403
-
 HOPS_HEADER = "Atoll-Hops"
 ID_HEADER = "Atoll-Request-Id"
 DEADLINE_HEADER = "Atoll-Deadline-Ms"
+PRIORITY_HEADER = "Atoll-Priority"
 RESIDENCY_HEADER = "Atoll-Residency"
 SERVED_BY_HEADER = "Atoll-Served-By"
 DEPTH_HEADER = "Atoll-Call-Depth"
@@ -65,7 +64,7 @@ LOST_HEADER = "Atoll-Request-Lost"
 
 
 @dataclass(frozen=True, slots=True)
-class MemberAnswer:
+class PeerResponse:
     """The response of another site."""
 
     status: int
@@ -78,10 +77,10 @@ class MemberAnswer:
     """False if more answers to the same request follow."""
 
 
-OnAnswer = Callable[[MemberAnswer], Awaitable[None]]
+OnAnswer = Callable[[PeerResponse], Awaitable[None]]
 
 
-class RefusedByMember(NotConnected):
+class RefusedByPeer(NotConnected):
     """The site refuses every request of this one, because a certificate or a clock is wrong."""
 
 
@@ -186,7 +185,7 @@ class PeerClient:
         on_answer: OnAnswer | None = None,
         text_until: float = 0.0,
         is_long: bool = False,
-    ) -> MemberAnswer:
+    ) -> PeerResponse:
         """Send one request to one site and return its answer; a stale pooled connection is replaced once.
 
         ``may_repeat``: the request may run twice, so a connection that was closed after it was sent is replaced too.
@@ -214,8 +213,9 @@ class PeerClient:
         if self._long[site] >= LONG_PER_SITE_MAX or self._long.total() >= LONG_MAX:
             raise NoFreeConnection(
                 f"site {remote.name} is busy",
-                why=f"this site waits for {self._long[site]} of its answers, and for {self._long.total()} in all",
-                mend="try again later",
+                why=f"this site has forwarded {self._long[site]} requests for language models or code to it, and"
+                f" {self._long.total()} to all sites; the limits are {LONG_PER_SITE_MAX} and {LONG_MAX} at once",
+                mend="send fewer requests at once, or send them to a site that serves the model",
             )
         may_share = (
             self.under_way.get(site, 0) < LONG_SHARING_PER_SITE_MAX
@@ -231,13 +231,13 @@ class PeerClient:
 
     async def _sent(
         self,
-        send: Callable[[], Awaitable[MemberAnswer]],
+        send: Callable[[], Awaitable[PeerResponse]],
         remote: RemoteSite,
         deadline: float,
         before_sending: BeforeSending | None,
         *,
         may_repeat: bool,
-    ) -> MemberAnswer:
+    ) -> PeerResponse:
         """Call ``send``, once more if its connection was stale, and translate its errors."""
         holding = BEFORE_SENDING.set(before_sending)
         self.under_way[remote.site] = self.under_way.get(remote.site, 0) + 1
@@ -279,7 +279,7 @@ class PeerClient:
         else:
             why = (
                 f"ended {identity.not_after:%Y-%m-%d %H:%M} UTC,"
-                " and with that it may only renew; atoll status shows how that goes"
+                " so it can only be used for renewal; atoll status shows the progress"
             )
         raise CertificateExpired(
             f"site {remote.name} is not asked",
@@ -302,14 +302,14 @@ class PeerClient:
         deadline: float,
         on_answer: OnAnswer | None,
         text_until: float,
-    ) -> MemberAnswer:
+    ) -> PeerResponse:
         left_s = max(deadline - clock.monotonic_s(), 0.001)
         server = Server(
             remote.host, remote.data_port, self._pinned.context, server_name(remote.site)
         )
         limit = asyncio.timeout(left_s)
 
-        async def take(answer: MemberAnswer) -> None:
+        async def take(answer: PeerResponse) -> None:
             assert on_answer is not None
             await on_answer(answer)
             now_s = clock.monotonic_s()
@@ -333,16 +333,16 @@ class PeerClient:
                 raise _late(remote) from None
             raise
 
-    async def _answered(self, on_answer: OnAnswer | None, response: Response) -> MemberAnswer:
+    async def _answered(self, on_answer: OnAnswer | None, response: Response) -> PeerResponse:
         if (
             on_answer is not None
             and response.headers.get(CONTENT_TYPE) == forwarded_answer_framing.CONTENT_TYPE
         ):
             return await self._read_answers(response, on_answer)
         content = await self._read(response)
-        return MemberAnswer(response.status, response.headers, content, IS_NEW_CONNECTION.get())
+        return PeerResponse(response.status, response.headers, content, IS_NEW_CONNECTION.get())
 
-    async def _read_answers(self, response: Response, on_answer: OnAnswer) -> MemberAnswer:
+    async def _read_answers(self, response: Response, on_answer: OnAnswer) -> PeerResponse:
         """Pass on all answers but the last, which is returned."""
         while True:
             try:
@@ -355,7 +355,7 @@ class PeerClient:
             headers = CIMultiDict(response.headers)
             if frame.json_bytes is not None:
                 headers[HEADER_NAME] = str(frame.json_bytes)
-            answer = MemberAnswer(
+            answer = PeerResponse(
                 frame.status, headers, frame.body, is_cold=True, is_last=frame.is_last
             )
             if frame.is_last:
@@ -390,7 +390,7 @@ def _fault(remote: RemoteSite, error: aiohttp.ClientError | OSError | RuntimeErr
         error = ConnectionResetError("the connection broke off")
     cause, kind = cause_of(error), Unreachable
     if cause in REFUSES_US:
-        kind = RefusedByMember
+        kind = RefusedByPeer
     elif isinstance(error, aiohttp.ClientConnectorError | ClosedBeforeSending):
         kind = NotConnected
     return kind(
@@ -415,7 +415,7 @@ def _check_refusal(remote: RemoteSite, text: str) -> None:
     """Raise if a site refuses this site itself rather than its request."""
     cause = cause_of_refusal(FORBIDDEN, text)
     if text.startswith(CERTIFICATE) and cause in REFUSES_US:
-        raise RefusedByMember(
+        raise RefusedByPeer(
             f"site {remote.name} ({short(remote.site)}) refuses this site",
             why=f"{cause}: {text}",
             cause=cause,

@@ -20,8 +20,8 @@ PATH = "/v2/health/live"
 class HealthChecker:
     """Keeps ``SiteState.checks`` up to date while it runs."""
 
-    def __init__(self, state: SiteState, members: PeerClient) -> None:
-        self._state, self._members = state, members
+    def __init__(self, state: SiteState, peers: PeerClient) -> None:
+        self._state, self._peers = state, peers
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def run(self) -> None:
@@ -46,7 +46,7 @@ class HealthChecker:
         deadline = monotonic_s() + CONNECT_TIMEOUT_S + ANSWER_S
         headers = {ID_HEADER: os.urandom(8).hex(), HOPS_HEADER: "1"}
         try:
-            await self._members.call(
+            await self._peers.call(
                 remote, "GET", PATH, headers=headers, body=None, deadline=deadline
             )
         except DeadlineExceeded:

@@ -57,7 +57,7 @@ class BodyReader:
         self._held = 0
         self._held_by: Counter[str] = Counter()
         """By application."""
-        self._whole: Counter[str] = Counter()
+        self._complete: Counter[str] = Counter()
         """Complete bodies in memory, by application. Their requests will end and free the memory."""
         self._reading: dict[_Reading, None] = {}
         """Incomplete bodies, in the order in which they began."""
@@ -105,7 +105,7 @@ class BodyReader:
                 until = monotonic_s() + BODY_TIMEOUT_S if deadline is None else deadline
                 await self._read(request, reading, until)
             del self._reading[reading]
-            self._whole[application] += 1
+            self._complete[application] += 1
             self._make_room()
             chunks, reading.chunks = reading.chunks, []
             body = chunks[0] if len(chunks) == 1 else b"".join(chunks)
@@ -119,9 +119,9 @@ class BodyReader:
             if reading in self._reading:
                 del self._reading[reading]
             else:
-                self._whole[application] -= 1
-                if not self._whole[application]:
-                    del self._whole[application]
+                self._complete[application] -= 1
+                if not self._complete[application]:
+                    del self._complete[application]
             self._make_room()
 
     async def _read(self, request: web.Request, reading: _Reading, deadline: float) -> None:
@@ -130,7 +130,7 @@ class BodyReader:
             while True:
                 late_s = begun + BODY_TIMEOUT_S + reading.size / BODY_BYTES_PER_S_MIN
                 async with asyncio.timeout(late_s - monotonic_s()):
-                    if self._is_roomy():
+                    if self._has_plenty_of_room():
                         chunk = await content.readany()
                     else:  # the rest stays in the connection's buffer until there is memory
                         chunk = await content.read(1)
@@ -138,12 +138,12 @@ class BodyReader:
                     return
                 self._take(reading, chunk)
                 if len(chunk) == 1:
-                    begun += await self._room(request, reading, deadline)
+                    begun += await self._wait_for_room(request, reading, deadline)
                     self._take(reading, content.read_nowait())
         except TimeoutError:
             raise TooSlow(
                 "the body comes too slowly",
-                why=f"{reading.size} bytes in {monotonic_s() - begun:.0f} s, the least is"
+                why=f"{reading.size} bytes in {monotonic_s() - begun:.0f} s, the minimum is"
                 f" {BODY_BYTES_PER_S_MIN} bytes a second after {BODY_TIMEOUT_S:.0f} s",
             ) from None
         except (web.RequestPayloadError, HttpProcessingError) as error:
@@ -160,7 +160,7 @@ class BodyReader:
             raise self._too_large(reading.bytes_max)
 
     # --- memory --------------------------------------------------------------------------------
-    def _is_roomy(self) -> bool:
+    def _has_plenty_of_room(self) -> bool:
         """Whether there is memory for the next read of every incomplete body."""
         coming = len(self._reading) * READ_BYTES
         return self._held + coming < (BODIES_AT_ONCE - BODIES_OF_ONE) * self.bytes_max
@@ -168,18 +168,20 @@ class BodyReader:
     def _has_room(self, reading: _Reading) -> bool:
         application = reading.application
         if self._held >= BODIES_AT_ONCE * self.bytes_max and (
-            self._whole.total() or reading is not next(iter(self._reading))
+            self._complete.total() or reading is not next(iter(self._reading))
         ):
             return False
         return self._held_by[application] < BODIES_OF_ONE * self.bytes_max or not (
-            self._whole[application]
+            self._complete[application]
             or any(one.application == application for one in self._before(reading))
         )
 
     def _before(self, reading: _Reading) -> Iterator[_Reading]:
         return takewhile(lambda one: one is not reading, self._reading)
 
-    async def _room(self, request: web.Request, reading: _Reading, deadline: float) -> float:
+    async def _wait_for_room(
+        self, request: web.Request, reading: _Reading, deadline: float
+    ) -> float:
         """Return when there is memory for more of the body; the result is the time waited, in seconds."""
         if self._has_room(reading):
             return 0.0
@@ -193,7 +195,7 @@ class BodyReader:
         except TimeoutError:
             raise Busy(
                 "too many large requests at once",
-                why="those before it fill the memory for bodies",
+                why="earlier requests fill the memory for bodies",
                 mend="try again later",
             ) from None
         finally:

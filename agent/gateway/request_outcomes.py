@@ -3,7 +3,7 @@
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -14,15 +14,19 @@ from agent.gateway.failed_and_slow_request_log import RequestLog
 from agent.gateway.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.request_spans import Kind
 from agent.gateway.shared_state import SiteState
-from agent.serving.error_responses import RequestLost, error_message, status_of
+from agent.serving.error_responses import (
+    CANCELLED,
+    CLIENT_ERROR,
+    FORBIDDEN,
+    SERVER_ERROR,
+    RequestLost,
+    error_message,
+    status_of,
+)
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
 from agent.serving.trace_context import SPAN_BYTES, Trace
 from agent.wire.gateway_control_messages import KnownModel
 
-CLIENT_ERROR, SERVER_ERROR = 400, 500
-CANCELLED = 499
-"""Status of a request whose caller has gone, as nginx logs it."""
-FORBIDDEN = 403
 OUTCOME_CHARS_MAX = 200
 
 
@@ -81,6 +85,9 @@ class RequestOutcome:
             self.error = error_message(response.body)
 
 
+Measurement = AbstractContextManager[RequestOutcome]
+
+
 @dataclass(frozen=True, slots=True)
 class Forward:
     """A request on its way to another site."""
@@ -120,10 +127,9 @@ class RequestRecorder:
         self._audit = audit
         self._log = RequestLog()
 
-    @contextmanager
     def request(
         self, request_id: str, application: str, *, is_received: bool = False
-    ) -> Iterator[RequestOutcome]:
+    ) -> Measurement:
         """Count a request from its arrival to its answer; a failed or slow one gets a line in the log.
 
         ``is_received``: another site has forwarded it.
@@ -145,28 +151,19 @@ class RequestRecorder:
                 self._state.refusals.note(subject, application, why or what)
             if outcome.model is not None:
                 self._record(request_id, outcome.model, outcome)
-                self._span(
-                    "server",
-                    "infer",
-                    request_id,
-                    outcome.model,
-                    outcome,
-                    {"atoll.application": application},
-                )
+                attributes = {"atoll.application": application}
+                self._span("server", "infer", request_id, outcome.model, outcome, attributes)
 
-        with _measured(record) as outcome:
-            yield outcome
+        return _measured(record)
 
-    @contextmanager
-    def call(self, request_id: str, model: KnownModel) -> Iterator[RequestOutcome]:
+    def call(self, request_id: str, model: KnownModel) -> Measurement:
         """Count a call by the code of another model, for ``model`` only: the application's request counts already."""
 
         def record(outcome: RequestOutcome) -> None:
             self._record(request_id, model, outcome)
             self._span("internal", "call", request_id, model, outcome, {})
 
-        with _measured(record) as outcome:
-            yield outcome
+        return _measured(record)
 
     def _span(
         self,
@@ -201,16 +198,14 @@ class RequestRecorder:
             "" if status == CANCELLED else outcome.error,
         )
 
-    @contextmanager
-    def run(self, model: KnownModel) -> Iterator[RequestOutcome]:
+    def run(self, model: KnownModel) -> Measurement:
         """Count a run in this site's workers for or against the model version."""
 
         def record(outcome: RequestOutcome) -> None:
             if (counts := self._state.version_counts.get(model.key)) is not None:
                 counts.note(outcome.status, outcome.took_s, is_lost=outcome.is_lost)
 
-        with _measured(record) as outcome:
-            yield outcome
+        return _measured(record)
 
     @contextmanager
     def forward(
@@ -229,14 +224,8 @@ class RequestRecorder:
         def record(outcome: RequestOutcome) -> None:
             text = outcome.error[:OUTCOME_CHARS_MAX] or str(outcome.status)
             if (remote := self._state.remote(receiver)) is not None:
-                self._span(
-                    "client",
-                    "forward",
-                    request.id,
-                    request.model,
-                    outcome,
-                    {"atoll.receiver": remote.name},
-                )
+                attributes = {"atoll.receiver": remote.name}
+                self._span("client", "forward", request.id, request.model, outcome, attributes)
 
             def note(written: asyncio.Future[None]) -> None:
                 if not written.cancelled() and written.exception() is None:

@@ -11,6 +11,7 @@ from random import Random
 from typing import Literal, Protocol
 
 from agent.drivers.clock import wall_s
+from agent.serving.error_responses import SERVER_ERROR
 from agent.serving.shared_memory_doorbell import RunStats
 from agent.serving.trace_context import SPAN_BYTES, Headers, Trace, read_trace
 
@@ -18,7 +19,6 @@ SAMPLED = 0b01
 NEW_FLAGS = 0b11
 """Sampled, with a random trace id."""
 TRACE_BYTES = 16
-FAILED = 500
 Kind = Literal["server", "client", "internal"]
 
 
@@ -80,7 +80,7 @@ class RequestSpans:
         times = {key: value for key, value in measured.items() if value}
         self._sink.add(
             name, kind, trace, wall_s(), took_s,
-            {"http.response.status_code": status, **attributes, **times}, is_failed=status >= FAILED,
+            {"http.response.status_code": status, **attributes, **times}, is_failed=status >= SERVER_ERROR,
         )  # fmt: skip
 
 

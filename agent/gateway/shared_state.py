@@ -11,12 +11,11 @@ from random import Random
 from agent.audit.refusals import Refusals
 from agent.drivers.clock import monotonic_s
 from agent.drivers.event_loop_lag import EventLoopLag
-from agent.foundation.errors import Busy, Unreachable
+from agent.foundation.errors import Unreachable
 from agent.foundation.ids import Digest, SiteId
 from agent.gateway.code_worker_pool import CodeModels
 from agent.gateway.dead_peer_cancellation import PeerFailures
-from agent.gateway.metrics import GatewayMetrics, VersionCounts
-from agent.gateway.queue_metrics import QueueMetrics
+from agent.gateway.metrics import GatewayMetrics, QueueMetrics, VersionCounts, family
 from agent.gateway.request_spans import RequestSpans
 from agent.gateway.shutdown import Shutdown
 from agent.gateway.worker_link import WorkerLink
@@ -24,6 +23,7 @@ from agent.routing.health_check_schedule import HealthCheckSchedule
 from agent.routing.site_eligibility import RoutingRequest
 from agent.routing.site_selection import SiteLatency
 from agent.serving.admission import Admission
+from agent.serving.error_responses import site_starting
 from agent.serving.token_authentication import TokenAuthenticator
 from agent.wire.gateway_control_messages import (
     KNOWN_MAX,
@@ -126,7 +126,7 @@ class SiteState:
             Busy: none has arrived yet.
         """
         if self._view is None:
-            raise Busy("the site is starting", mend="try again later")
+            raise site_starting()
         return self._view
 
     def replace_view(self, view: View) -> None:
@@ -134,8 +134,8 @@ class SiteState:
         self._view = view
         self._local = {model.key: model for model in view.local}
         # A model server beside the site may stay down for long, and other sites can answer.
-        far = {model.key for model in view.known if model.name_at_upstream}
-        loading = [model for model in view.local if model.key not in far]
+        upstream = {model.key for model in view.known if model.name_at_upstream}
+        loading = [model for model in view.local if model.key not in upstream]
         self._has_started |= not loading or any(model.is_ready for model in view.local)
         self.residency_of_blob = {label.manifest: label.residency for label in view.blobs}
         self.law_digest = law_digest(view.vocabulary, view.groups, view.policies)
@@ -259,15 +259,13 @@ class SiteState:
             ("atoll_worker_slots", "Requests it can hold", lambda w: w.slots),
             ("atoll_worker_models", "Models it can answer for", lambda w: len(w.models)),
         )
-        lines = []
-        for name, text, value in gauges:
-            lines += [f"# HELP {name} {text}", f"# TYPE {name} gauge"]
-            lines += [
-                f'{name}{{worker="{index}"}} {value(link)}'
-                for index, link in sorted(self.workers.items())
-                if link.is_up
-            ]
-        return "\n".join([*lines, ""])
+        links = {
+            f'worker="{index}"': link for index, link in sorted(self.workers.items()) if link.is_up
+        }
+        return "".join(
+            family(name, "gauge", text, {labels: value(link) for labels, link in links.items()})
+            for name, text, value in gauges
+        )
 
     def hold(self, index: int, models: frozenset[bytes]) -> None:
         """Set the models that a worker has loaded."""

@@ -21,7 +21,7 @@ from agent.foundation.errors import Busy
 
 LATE_S = 0.25
 """Requests that were sent before the site was told to stop arrive within this time, also over a slow link."""
-TOLD_S = 0.5
+SEND_ERROR_S = 0.5
 """Time for sending the errors of requests that are cut off."""
 RETRY_AFTER_S = 5.0
 """A site that restarts is back after a few seconds."""
@@ -43,7 +43,7 @@ class Shutdown:
         new ones wait for that gateway."""
         self.leave_connections: list[Callable[[], None]] = []
         """Called to stop accepting connections of applications, which then wait for the next gateway."""
-        self._over = asyncio.Event()
+        self._time_is_up = asyncio.Event()
         """Set when the time for answering is over."""
         self._under_way: dict[asyncio.Task[object], int] = {}
         """Tasks that answer requests, with the number of nested ``request`` blocks."""
@@ -74,7 +74,7 @@ class Shutdown:
         Raises:
             Busy: the site is stopping, and the request came too late or was not answered in time.
         """
-        if self._over.is_set() or (
+        if self._time_is_up.is_set() or (
             self.refusing.is_set() and not has_begun and not self._is_followed
         ):
             raise self.refusal()
@@ -84,7 +84,7 @@ class Shutdown:
         try:
             yield
         except asyncio.CancelledError:
-            if self._over.is_set() and task.cancelling():
+            if self._time_is_up.is_set() and task.cancelling():
                 task.uncancel()
                 raise self.refusal("the request was not answered in the time left") from None
             raise
@@ -102,19 +102,19 @@ class Shutdown:
         until = loop.time() + within_s
         await asyncio.sleep(min(LATE_S, within_s))
         self.refusing.set()
-        if await self._emptied(until - loop.time()):
+        if await self._wait_until_idle(until - loop.time()):
             return
         _log.warning(
             "the site stops: %d requests were not answered within %g s and are cut off",
             len(self._under_way),
             within_s,
         )
-        self._over.set()
+        self._time_is_up.set()
         for task in tuple(self._under_way):
             task.cancel()
-        await self._emptied(TOLD_S)
+        await self._wait_until_idle(SEND_ERROR_S)
 
-    async def _emptied(self, within_s: float) -> bool:
+    async def _wait_until_idle(self, within_s: float) -> bool:
         try:
             async with asyncio.timeout(max(within_s, 0.0)):
                 while self._under_way:

@@ -17,10 +17,10 @@ from dataclasses import dataclass
 from agent.drivers.clock import monotonic_s
 from agent.drivers.shared_memory import ALIGNMENT, SharedSlots
 from agent.foundation.errors import Malformed, Unreachable
-from agent.gateway.fair_places import FairPlaces, late
+from agent.gateway.fair_places import FairPlaces
 from agent.gateway.idle_slot_memory import IdleSlotMemory
 from agent.gateway.inference_dataclasses import extended_deadline
-from agent.serving.error_responses import TooLarge
+from agent.serving.error_responses import OK, TooLarge, deadline_exceeded
 from agent.serving.fair_queue import QueueTurn
 from agent.serving.shared_memory_doorbell import (
     NOT_RUN,
@@ -38,7 +38,6 @@ within ten times that, and a late response is better than a 503."""
 GRACE_S = 2.0
 """Time after the deadline for the worker to answer; it ends itself if native code does not stop."""
 
-OK = 200
 
 _log = logging.getLogger(__name__)
 
@@ -108,7 +107,7 @@ class WorkerLink:
         self._number = 0
         self._is_closed = False
         self._is_blameless: asyncio.Future[bool] = self._loop.create_future()
-        self._loop.add_reader(doorbell.fileno(), self._rung)
+        self._loop.add_reader(doorbell.fileno(), self._read_doorbell)
 
     @property
     def slots(self) -> int:
@@ -173,7 +172,7 @@ class WorkerLink:
         try:
             return await call.answered
         finally:
-            self._leave(call)
+            self._abandon(call)
 
     async def stream(
         self,
@@ -199,7 +198,7 @@ class WorkerLink:
                 if reply.is_last:
                     return
                 if call.is_late:
-                    raise late()
+                    raise deadline_exceeded()
                 if self._is_closed:
                     raise WorkerGone(was_running=True)
                 call.answered = self._loop.create_future()
@@ -207,7 +206,7 @@ class WorkerLink:
                     call.extended = extended_deadline(deadline, text_until, monotonic_s())
                 self._continue(call)
         finally:
-            self._leave(call)
+            self._abandon(call)
 
     def close(self) -> None:
         """Fail all requests of a worker that has ended, and release the memory."""
@@ -276,16 +275,16 @@ class WorkerLink:
             call.number, slot, offset, len(body), header_bytes, key, deadline, received_at, turn,
             takes_several,
         )  # fmt: skip
-        self._ring(ring.pack())
+        self._send(ring.pack())
         self._calls[call.number] = call
         left_s = max(deadline - monotonic_s(), 0.0) + self._grace_s
-        call.limit = self._loop.call_later(left_s, self._give_up, call)
+        call.limit = self._loop.call_later(left_s, self._deadline_passed, call)
         return call
 
     def _is_used(self, slot: int) -> bool:
         return any(call.slot == slot for call in self._calls.values())
 
-    def _leave(self, call: _Call) -> None:
+    def _abandon(self, call: _Call) -> None:
         """Tell the worker to stop if it has not given its last answer yet: nobody waits for it."""
         if call.number in self._calls:
             self._slots.cancel(call.slot, call.number)
@@ -296,30 +295,30 @@ class WorkerLink:
         """Wake the worker, so that it writes its next answer or notices the cancellation."""
         call.is_paused = False
         with contextlib.suppress(WorkerGone):  # the closed doorbell fails the request
-            self._ring(MoreRing(call.number, call.extended).pack())
+            self._send(MoreRing(call.number, call.extended).pack())
 
-    def _give_up(self, call: _Call) -> None:
+    def _deadline_passed(self, call: _Call) -> None:
         left_s = call.extended + self._grace_s - monotonic_s()
         if left_s > 0:
-            call.limit = self._loop.call_later(left_s, self._give_up, call)
+            call.limit = self._loop.call_later(left_s, self._deadline_passed, call)
             return
         call.is_late = True
         if call.is_paused:
             # The worker waits for a caller that does not read, and only has to be told to stop.
-            self._leave(call)
-            call.limit = self._loop.call_later(self._grace_s, self._give_up, call)
+            self._abandon(call)
+            call.limit = self._loop.call_later(self._grace_s, self._deadline_passed, call)
             return
         if not call.answered.done():
-            call.answered.set_exception(late())
+            call.answered.set_exception(deadline_exceeded())
         self.on_change()
 
-    def _ring(self, packet: bytes) -> None:
+    def _send(self, packet: bytes) -> None:
         try:
             self._doorbell.send(packet)
         except OSError as error:
             raise WorkerGone from error
 
-    def _rung(self) -> None:
+    def _read_doorbell(self) -> None:
         """Read one message; the loop calls again while there are more."""
         try:
             packet = self._doorbell.recv(RING_BYTES_MAX)
@@ -344,12 +343,12 @@ class WorkerLink:
     def _answered(self, call: _Call, ring: AnswerRing) -> None:
         is_awaited = not call.answered.done()
         if is_awaited:
-            answer, to = self._slots.slot(call.slot)[: ring.body_bytes], call.answer_to
-            if to is None or ring.status != OK or len(answer) > len(to):
+            answer, target = self._slots.slot(call.slot)[: ring.body_bytes], call.answer_to
+            if target is None or ring.status != OK or len(answer) > len(target):
                 body = bytes(answer)
             else:
-                body = to[: len(answer)]  # type: ignore[assignment]
-                to[: len(answer)] = answer
+                body = target[: len(answer)]  # type: ignore[assignment]
+                target[: len(answer)] = answer
             reply = Reply(ring.status, ring.json_bytes, body, ring.ran, ring.is_last)
             call.answered.set_result(reply)
         call.used_bytes = max(call.used_bytes, ring.body_bytes)

@@ -16,6 +16,10 @@ from agent.foundation.errors import (
     UsageError,
 )
 
+OK, CLIENT_ERROR, FORBIDDEN, SERVER_ERROR, UNAVAILABLE = 200, 400, 403, 500, 503
+CANCELLED = 499
+"""Status of a request whose caller has gone, as nginx logs it."""
+INTERNAL_ERROR = "internal error of the gateway; see its log"
 ERROR_CHARS_MAX = 1000
 """Longest error text; ONNX Runtime quotes whole graphs in some messages."""
 
@@ -105,6 +109,16 @@ _STATUS: tuple[tuple[type[AtollError], int], ...] = (
 )
 
 
+def deadline_exceeded() -> DeadlineExceeded:
+    """Return the error for a request that was not answered in time."""
+    return DeadlineExceeded("the deadline passed before the answer was ready")
+
+
+def site_starting() -> Busy:
+    """Return the error for a request that arrives before the gateway can handle it."""
+    return Busy("the site is starting", mend="try again later")
+
+
 def status_of(error: AtollError) -> int:
     """Return the HTTP status of an error; 500 for a fault of this site."""
     return next((status for kind, status in _STATUS if isinstance(error, kind)), 500)
@@ -116,7 +130,7 @@ def error_of(status: int, text: str) -> AtollError:
         return Busy(text)
     kind = next((kind for kind, number in _STATUS if number == status), None)
     if kind is None:
-        kind = UsageError if 400 <= status < 500 else Unreachable  # noqa: PLR2004 - HTTP's classes
+        kind = UsageError if CLIENT_ERROR <= status < SERVER_ERROR else Unreachable
     return kind(text)
 
 

@@ -18,7 +18,7 @@ from agent.foundation.errors import AtollError, Refused, Unreachable
 from agent.foundation.ids import SiteId
 from agent.gateway.inference import InferenceHandler
 from agent.gateway.inference_dataclasses import InferenceRequest
-from agent.gateway.peer_calls import MemberAnswer
+from agent.gateway.peer_calls import PeerResponse
 from agent.gateway.request_headers import read_routing
 from agent.gateway.shared_state import GatewayLimits, SiteState
 from agent.wire.catalog_documents import Policy
@@ -130,7 +130,7 @@ class World:
         body: bytes,
         before_sending: Any,
         **__: Any,
-    ) -> MemberAnswer:
+    ) -> PeerResponse:
         await before_sending()
         if not self.is_filter_off:
             passed_on = headers.get("Atoll-Residency", "")
@@ -144,7 +144,7 @@ class World:
         if fate < 0.6:
             await asyncio.sleep(0)
             await asyncio.sleep(0.001 if fate < 0.35 else 0)
-        return MemberAnswer(self.rng.choice((200, 403, 404, 429, 500, 503)), {}, b"{}")
+        return PeerResponse(self.rng.choice((200, 403, 404, 429, 500, 503)), {}, b"{}")
 
     async def ask(self) -> None:
         state = SiteState(GatewayLimits())

@@ -4,6 +4,7 @@ import asyncio
 import json
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from unittest.mock import Mock
 
 import aiohttp
 import pytest
@@ -52,11 +53,9 @@ async def asked(
     async def serve(request: web.Request) -> web.StreamResponse:
         made, response = answers(), web.StreamResponse()
         first, deadline = await anext(made), monotonic_s() + within_s
+        limits = Mock(deadline=deadline, text_until=monotonic_s() + text_s if text_s else 0.0)
         stopping = shutdown or Shutdown()
-        await send_answers(
-            request, response, first, made, encoding, outcome, deadline, stopping,
-            monotonic_s() + text_s if text_s else 0.0,
-        )  # fmt: skip
+        await send_answers(request, response, first, made, encoding, outcome, limits, stopping)
         return response
 
     listener = await open_listener("127.0.0.1", 0, [web.get("/", serve)])

@@ -167,8 +167,8 @@ async def test_a_process_may_end_just_when_a_request_gets_it(rig: Rig) -> None:
     await asyncio.sleep(0)
     ending.answer(ring)
     ending.end()
-    ending.process.link._rung()  # the answer, which gives the process to the second request
-    ending.process.link._rung()  # the end, before that request can run
+    ending.process.link._read_doorbell()  # the answer, which gives the process to the second request
+    ending.process.link._read_doorbell()  # the end, before that request can run
     other = rig.start()
     await first
     other.answer(await other.heard(), b"by the other")
@@ -260,7 +260,9 @@ async def test_a_model_that_is_loaded_again_has_no_metadata_for_a_while(rig: Rig
 
 async def test_code_that_is_at_work_gets_more_time_and_so_do_its_calls(rig: Rig) -> None:
     first, now = rig.start(), time.monotonic()
-    request = InferenceRequest("r", MODEL, None, b"x", now + 5, text_until=now + 900, is_whole=True)
+    request = InferenceRequest(
+        "r", MODEL, None, b"x", now + 5, text_until=now + 900, wants_last_only=True
+    )
     turn = QueueTurn(0, 1, Priority.NORMAL, 1000)
     replies = rig.pool.stream(request, None, turn)
     asked = asyncio.create_task(anext(replies))

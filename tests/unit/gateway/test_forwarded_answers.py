@@ -17,17 +17,17 @@ from agent.foundation.errors import AtollError, Unreachable
 from agent.gateway.forwarded_answer_framing import CONTENT_TYPE
 from agent.gateway.forwarding import Forwarding
 from agent.gateway.inference_dataclasses import InferenceRequest, InferenceResponse
-from agent.gateway.peer_calls import MemberAnswer
+from agent.gateway.peer_calls import PeerResponse
 from agent.gateway.request_outcomes import RequestRecorder
 from agent.gateway.shared_state import GatewayLimits, SiteState
 from agent.routing.site_selection import SiteLatency
 from agent.serving.error_responses import DeadlineExceeded, RequestLost
 
-OnAnswer = Callable[[MemberAnswer], Awaitable[None]]
+OnAnswer = Callable[[PeerResponse], Awaitable[None]]
 
 
-def part(body: bytes, *, is_last: bool = False) -> MemberAnswer:
-    return MemberAnswer(200, {"Atoll-Served-By": "there"}, body, is_cold=True, is_last=is_last)
+def part(body: bytes, *, is_last: bool = False) -> PeerResponse:
+    return PeerResponse(200, {"Atoll-Served-By": "there"}, body, is_cold=True, is_last=is_last)
 
 
 class World:
@@ -40,7 +40,7 @@ class World:
         self.audited: list[str] = []
         self.outcomes: list[tuple[int, str]] = []
         self.cancelled: list[str] = []
-        self.acts: dict[str, Callable[[OnAnswer], Awaitable[MemberAnswer]]] = {}
+        self.acts: dict[str, Callable[[OnAnswer], Awaitable[PeerResponse]]] = {}
         audit = Mock(outcome=lambda *entry: self.outcomes.append(entry[-2:]), forward=self._write)
         members = SimpleNamespace(under_way={}, call=self._call)
         recorder = RequestRecorder(self.state, audit)
@@ -51,7 +51,7 @@ class World:
 
     async def _call(
         self, remote: Any, *_: Any, headers: Any, before_sending: Any, on_answer: Any, **__: Any
-    ) -> MemberAnswer:
+    ) -> PeerResponse:
         await before_sending()
         assert headers["Accept"] == CONTENT_TYPE
         assert remote.site in self.audited
@@ -77,11 +77,11 @@ def world() -> World:
     return World()
 
 
-async def gone(_: OnAnswer) -> MemberAnswer:
+async def gone(_: OnAnswer) -> PeerResponse:
     raise Unreachable("it is gone")
 
 
-async def three(on_answer: OnAnswer) -> MemberAnswer:
+async def three(on_answer: OnAnswer) -> PeerResponse:
     await on_answer(part(b"1"))
     await on_answer(part(b"2"))
     return part(b"3", is_last=True)
@@ -105,7 +105,7 @@ async def test_one_answer_is_the_last(world: World) -> None:
 
 @pytest.mark.parametrize("error", [Unreachable("cut"), DeadlineExceeded("late"), ValueError("odd")])
 async def test_after_the_first_answer_nobody_takes_over(world: World, error: Exception) -> None:
-    async def fail(on_answer: OnAnswer) -> MemberAnswer:
+    async def fail(on_answer: OnAnswer) -> PeerResponse:
         await on_answer(part(b"1"))
         raise error
 
@@ -121,18 +121,18 @@ async def test_after_the_first_answer_nobody_takes_over(world: World, error: Exc
 async def test_another_site_takes_over_until_the_only_answer_that_the_caller_wants(
     world: World,
 ) -> None:
-    async def fail(on_answer: OnAnswer) -> MemberAnswer:
+    async def fail(on_answer: OnAnswer) -> PeerResponse:
         await on_answer(part(b"at work"))
         raise Unreachable("cut")
 
     world.acts = {"s1": fail, "s2": three}
     found: list[InferenceResponse] = []
-    await world.ask(found, is_whole=True)
+    await world.ask(found, wants_last_only=True)
     assert [(one.body, one.is_last) for one in found] == [(b"3", True)]
 
 
 async def test_a_caller_who_leaves_stops_the_site(world: World) -> None:
-    async def endless(on_answer: OnAnswer) -> MemberAnswer:
+    async def endless(on_answer: OnAnswer) -> PeerResponse:
         while True:
             await on_answer(part(b"1"))
 
@@ -148,7 +148,7 @@ async def test_a_site_that_is_late_with_its_first_answer_gets_company(
 ) -> None:
     monkeypatch.setattr("agent.routing.site_selection.HEDGE_UNKNOWN_MS", 20.0)
 
-    async def never(_: OnAnswer) -> MemberAnswer:
+    async def never(_: OnAnswer) -> PeerResponse:
         await asyncio.Event().wait()
         raise AssertionError
 

@@ -17,7 +17,7 @@ from agent.gateway import forwarding as module
 from agent.gateway.dead_peer_cancellation import PeerGone, PeerMoved
 from agent.gateway.forwarding import Forwarding
 from agent.gateway.inference_dataclasses import InferenceResponse
-from agent.gateway.peer_calls import MemberAnswer, NoFreeConnection
+from agent.gateway.peer_calls import NoFreeConnection, PeerResponse
 from agent.gateway.shared_state import GatewayLimits, SiteState
 from agent.routing.site_eligibility import Eligibility, RoutingRequest, evaluate_local
 from agent.routing.site_selection import LATE_IN_A_ROW, SiteLatency
@@ -236,7 +236,7 @@ def member(**act: Any) -> Callable[..., Any]:
     return send
 
 
-async def call(world: World, verdict: Eligibility) -> MemberAnswer:
+async def call(world: World, verdict: Eligibility) -> PeerResponse:
     return await world.forwarding.call(
         verdict, KEY, "POST", "/", headers={}, body=b"", deadline=time.monotonic() + 1
     )
@@ -257,13 +257,13 @@ async def test_a_site_that_cannot_be_connected_or_is_full_comes_last(world: Worl
         await call(world, first)
     assert +world.state.metrics.routing == {"broken": 1}
     assert [v.name for v, _ in world.forwarding.candidates(IN_DE)] == ["s2", "s1"]
-    world.members.call = member(return_value=MemberAnswer(200, {}, b""))
+    world.members.call = member(return_value=PeerResponse(200, {}, b""))
     await call(world, first)
     one_model = {"Retry-After": "2", "Atoll-Model-Busy": "true"}
-    world.members.call = member(return_value=MemberAnswer(503, one_model, b""))
+    world.members.call = member(return_value=PeerResponse(503, one_model, b""))
     await call(world, first)
     assert [v.name for v, _ in world.forwarding.candidates(IN_DE)] == ["s1", "s2"]
-    world.members.call = member(return_value=MemberAnswer(503, {"Retry-After": "2"}, b""))
+    world.members.call = member(return_value=PeerResponse(503, {"Retry-After": "2"}, b""))
     await call(world, first)
     assert [v.name for v, _ in world.forwarding.candidates(IN_DE)] == ["s2", "s1"]
     assert second.name == "s2"
@@ -275,11 +275,11 @@ async def test_the_time_that_a_new_connection_took_is_not_held_against_a_site(
     first = world.forwarding.candidates(IN_DE)[0][0]
     now_s, is_cold = 0.0, True
 
-    async def slow(*_: object, before_sending: Any, **__: object) -> MemberAnswer:
+    async def slow(*_: object, before_sending: Any, **__: object) -> PeerResponse:
         nonlocal now_s
         await before_sending()
         now_s += 0.5
-        return MemberAnswer(200, {}, b"", is_cold)
+        return PeerResponse(200, {}, b"", is_cold)
 
     async def ask_often() -> str:
         for _ in range(LATE_IN_A_ROW):

@@ -72,7 +72,7 @@ def test_the_name_of_the_application_is_that_of_its_token() -> None:
 
 
 def test_every_operation_says_what_a_token_must_be_for_alike_over_http_and_grpc() -> None:
-    over_http = {one.answers_by: one.scope for one in OPERATIONS}
+    over_http = {one.handler: one.scope for one in OPERATIONS}
     assert set(METHODS) == set(grpc_server._SCOPES)
     alike = {
         "ServerLive": "live", "ServerReady": "ready", "ServerMetadata": "server_metadata",

@@ -20,7 +20,7 @@ from agent.gateway.inference import InferenceHandler
 from agent.gateway.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.metadata import ServerMetadata
 from agent.gateway.model_to_model_calls import CHAIN_MAX, ModelCallServer
-from agent.gateway.peer_calls import MemberAnswer
+from agent.gateway.peer_calls import PeerResponse
 from agent.gateway.request_headers import read_routing
 from agent.gateway.shared_state import GatewayLimits, SiteState
 from agent.gateway.worker_link import WorkerLink
@@ -122,10 +122,10 @@ class Site:
         self.slots.slot(ring.slot)[: len(body)] = body
         self.doorbell.send(AnswerRing(ring.number, ring.slot, status, 2, len(body)).pack())
 
-    async def _other_site(self, *call: Any, before_sending: Any, **options: Any) -> MemberAnswer:
+    async def _other_site(self, *call: Any, before_sending: Any, **options: Any) -> PeerResponse:
         await before_sending()
         self.sent.append((call[2], options["headers"], options["body"]))
-        return MemberAnswer(200, {}, b"{}")
+        return PeerResponse(200, {}, b"{}")
 
     def close(self) -> None:
         self.state.detach(0)

@@ -87,11 +87,11 @@ def held(bodies: BodyReader, size: int, application: str = "flood") -> Iterator[
     """Whole bodies of so many bytes are held."""
     bodies._held += size
     bodies._held_by[application] += size
-    bodies._whole[application] += 1
+    bodies._complete[application] += 1
     yield
     bodies._held -= size
     bodies._held_by[application] -= size
-    bodies._whole[application] -= 1
+    bodies._complete[application] -= 1
     bodies._make_room()
 
 

@@ -192,7 +192,7 @@ async def test_requests_with_keys_are_bounded(
     world.gate.clear()
     first = asyncio.create_task(world.ask())
     await asyncio.sleep(0)
-    with pytest.raises(Busy, match="the bound is 1"):
+    with pytest.raises(Busy, match="the limit is 1"):
         await world.ask(asked("other"))
     world.gate.set()
     await first

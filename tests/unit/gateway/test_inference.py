@@ -14,7 +14,7 @@ from agent.foundation.errors import AtollError, Busy, NotFound, Refused, Unreach
 from agent.foundation.ids import SiteId
 from agent.gateway.inference import InferenceHandler
 from agent.gateway.inference_dataclasses import InferenceRequest, InferenceResponse
-from agent.gateway.peer_calls import MemberAnswer
+from agent.gateway.peer_calls import PeerResponse
 from agent.gateway.request_headers import (
     read_deadline,
     read_idempotency_key,
@@ -62,7 +62,7 @@ class NoAudit:
         raise AssertionError("nothing has left")
 
 
-def members_that(**act: Any) -> Mock:
+def peers_that(**act: Any) -> Mock:
     """Other sites that answer as ``AsyncMock(**act)`` does, once the audit entry is written."""
     members = Mock(under_way={})
     members.answer = AsyncMock(**act)
@@ -86,6 +86,11 @@ class NoKeys:
 class Keys(NoKeys):
     async def claim(self, key: bytes) -> bool:
         return len(key) == 16
+
+
+def alone(state: SiteState, keys: NoKeys) -> InferenceHandler:
+    """The handler of a site from which nothing may leave."""
+    return InferenceHandler(state, Mock(under_way={}), NoAudit(), keys)
 
 
 @pytest.fixture
@@ -175,11 +180,11 @@ def test_policies_bind_a_request_where_it_comes_in_and_again_where_it_is_receive
 def test_a_deadline_is_never_extended(state: SiteState) -> None:
     for given, expected in ((None, 30), ("500", 0.5), ("90000", 30), ("0", 0)):
         headers = {} if given is None else {"Atoll-Deadline-Ms": given}
-        left = read_deadline(state, headers, "Atoll-Deadline-Ms") - time.monotonic()
+        left = read_deadline(state, headers) - time.monotonic()
         assert left == pytest.approx(expected, abs=0.1)
     for wrong in ("", "-1", "1.5", "soon", "9" * 40):
         with pytest.raises(UsageError, match="Atoll-Deadline-Ms"):
-            read_deadline(state, {"Atoll-Deadline-Ms": wrong}, "Atoll-Deadline-Ms")
+            read_deadline(state, {"Atoll-Deadline-Ms": wrong})
 
 
 def test_a_request_id_is_kept_if_it_is_harmless() -> None:
@@ -195,7 +200,7 @@ async def test_a_version_that_has_given_way_meanwhile_is_answered_by_the_one_in_
 ) -> None:
     """The view changes while the request's body comes; only who named a version is refused."""
     state.workers = {0: worker(0, ANSWER, ANSWER, models=frozenset({NEXT}))}
-    inference = InferenceHandler(state, None, NoAudit(), Keys())
+    inference = alone(state, Keys())
     routings = {version: read_routing(state, "m", version, {}, None) for version in (None, "1")}
     state.replace_view(
         replace(
@@ -216,7 +221,7 @@ async def test_a_version_that_has_given_way_meanwhile_is_answered_by_the_one_in_
 
 
 async def test_without_other_sites_the_error_says_what_removed_this_one(state: SiteState) -> None:
-    inference = InferenceHandler(state, None, NoAudit(), NoKeys())
+    inference = alone(state, NoKeys())
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 1)
     with pytest.raises(Unreachable, match="home: model worker is restarting"):
@@ -232,7 +237,7 @@ async def test_a_site_that_is_too_hot_says_when_to_try_again(state: SiteState) -
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 1)
     with pytest.raises(Busy, match="home: takes no requests: the machine is too hot: 96") as caught:
-        await InferenceHandler(state, None, NoAudit(), NoKeys()).answer(asked)
+        await alone(state, NoKeys()).answer(asked)
     assert caught.value.retry_after_s == 10.0
     assert "too hot" in state.why_not_ready
 
@@ -256,7 +261,7 @@ async def test_a_member_that_lies_about_its_answer_has_not_answered(
     state: SiteState, length: str
 ) -> None:
     headers = {"Inference-Header-Content-Length": length}
-    members = members_that(return_value=MemberAnswer(200, headers, b"{}"))
+    members = peers_that(return_value=PeerResponse(200, headers, b"{}"))
     state.replace_view(replace(VIEW, local=(), sites=(REMOTE,)))
     inference = InferenceHandler(state, members, Willing(), NoKeys())
     routing = read_routing(state, "m", None, {}, None)
@@ -268,8 +273,8 @@ async def test_a_member_that_lies_about_its_answer_has_not_answered(
 @pytest.mark.parametrize(
     ("act", "outcome"),
     [
-        ({"return_value": MemberAnswer(200, {}, b"{}")}, (2, "200")),
-        ({"return_value": MemberAnswer(503, {}, b"full")}, (4, "503")),
+        ({"return_value": PeerResponse(200, {}, b"{}")}, (2, "200")),
+        ({"return_value": PeerResponse(503, {}, b"full")}, (4, "503")),
         ({"side_effect": Unreachable("it is gone")}, (0, "it is gone")),
         ({"side_effect": asyncio.CancelledError}, (0, "given up")),
     ],
@@ -277,7 +282,7 @@ async def test_a_member_that_lies_about_its_answer_has_not_answered(
 async def test_what_becomes_of_a_request_that_left_is_written_down(
     state: SiteState, act: dict[str, Any], outcome: tuple[int, str]
 ) -> None:
-    members, audit = members_that(**act), Willing()
+    members, audit = peers_that(**act), Willing()
     state.replace_view(replace(VIEW, local=(), sites=(REMOTE,)))
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 1)
@@ -290,8 +295,8 @@ async def test_what_becomes_of_a_request_that_left_is_written_down(
 async def test_what_has_ended_a_worker_of_another_site_is_given_to_no_third(
     state: SiteState,
 ) -> None:
-    lost = MemberAnswer(503, {"Atoll-Request-Lost": "true"}, b'{"error":"it has stopped"}')
-    members = members_that(return_value=lost)
+    lost = PeerResponse(503, {"Atoll-Request-Lost": "true"}, b'{"error":"it has stopped"}')
+    members = peers_that(return_value=lost)
     third = replace(REMOTE, site=SiteId(b"3" * 32), name="third", rtt_ms=900.0)
     state.replace_view(replace(VIEW, local=(), sites=(REMOTE, third)))
     routing = read_routing(state, "m", None, {}, None)
@@ -306,7 +311,7 @@ async def test_what_has_ended_a_worker_of_another_site_is_given_to_no_third(
 async def test_requests_for_texts_and_code_are_sent_as_long_ones(
     state: SiteState, kind: dict[str, bool]
 ) -> None:
-    members = members_that(return_value=MemberAnswer(200, {}, b"{}"))
+    members = peers_that(return_value=PeerResponse(200, {}, b"{}"))
     known = (replace(VIEW.known[0], **kind),)
     state.replace_view(replace(VIEW, local=(), known=known, sites=(REMOTE,)))
     routing = read_routing(state, "m", None, {}, None)
@@ -334,7 +339,7 @@ ANSWER = Reply(200, 2, b"{}", RunStats(run_us=1))
 async def answered(state: SiteState, once: str | None = None) -> InferenceResponse:
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 5, idempotency_key=once)
-    return await InferenceHandler(state, None, NoAudit(), Keys()).answer(asked)
+    return await alone(state, Keys()).answer(asked)
 
 
 async def test_what_was_with_a_worker_that_ends_is_run_by_another(state: SiteState) -> None:
@@ -350,7 +355,7 @@ async def test_code_at_another_site_is_told_that_an_answer_is_too_large(state: S
     routing = replace(read_routing(state, "m", None, {}, None), hops=1)
     asked = InferenceRequest("r", routing, None, b"", time.monotonic() + 50, depth=1)
     with pytest.raises(AtollError, match=r"too large; .* at the site of the code"):
-        await InferenceHandler(state, None, NoAudit(), NoKeys()).answer(asked)
+        await alone(state, NoKeys()).answer(asked)
 
 
 async def test_a_worker_without_the_model_is_not_asked(state: SiteState) -> None:
@@ -401,7 +406,7 @@ async def test_with_an_idempotency_key_what_a_worker_had_begun_is_run_by_no_othe
 async def test_with_an_idempotency_key_a_site_that_may_have_run_it_is_the_last(
     state: SiteState, failure: Unreachable, error: type[AtollError]
 ) -> None:
-    members = members_that(side_effect=failure)
+    members = peers_that(side_effect=failure)
     third = replace(REMOTE, site=SiteId(b"3" * 32), name="third", rtt_ms=900.0)
     state.replace_view(replace(VIEW, local=(), sites=(REMOTE, third)))
     routing = read_routing(state, "m", None, {}, None)
@@ -462,7 +467,7 @@ async def test_a_long_queue_is_joined_where_no_other_site_takes_the_request(
     occupy(state, 2)
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 30, "x")
-    inference = InferenceHandler(state, None, NoAudit(), Keys())
+    inference = alone(state, Keys())
     assert (await inference.answer(asked)).status == 200
     with pytest.raises(QueueTooLong):  # who passed it on would rather answer it itself
         await inference.answer(replace(asked, is_patient=False))
@@ -474,7 +479,7 @@ async def test_a_long_queue_is_joined_where_no_other_site_takes_the_request(
 async def test_a_site_that_can_answer_itself_asks_others_not_to_let_the_request_wait(
     state: SiteState,
 ) -> None:
-    members = members_that(return_value=MemberAnswer(503, {}, b'{"error": "busy"}'))
+    members = peers_that(return_value=PeerResponse(503, {}, b'{"error": "busy"}'))
     state.replace_view(replace(VIEW, sites=(REMOTE,)))
     state.workers = {0: worker(0, ANSWER)}
     occupy(state, 1)
@@ -492,7 +497,7 @@ async def test_a_text_goes_to_another_site_until_the_models_process_is_connected
     model = replace(VIEW.known[0], is_language=True)
     state.replace_view(replace(VIEW, known=(model,), sites=(REMOTE,)))
     state.workers = {0: worker(0)}  # of other models
-    members = members_that(return_value=MemberAnswer(200, {}, b"{}"))
+    members = peers_that(return_value=PeerResponse(200, {}, b"{}"))
     inference = InferenceHandler(state, members, Willing(), NoKeys())
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 1)

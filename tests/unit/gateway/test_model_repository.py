@@ -48,7 +48,7 @@ async def test_a_load_and_an_unload_reach_the_control_process(
     [
         ({"config": '{"backend": "x"}'}, "failed to load 'm'.*signed catalog.*atoll model push"),
         ({"config": '"max_batch_size": 1'}, "failed to load 'm': its config is not JSON"),
-        ({"config": '{"max_batch_size": -1}'}, "max_batch_size is from 1 to"),
+        ({"config": '{"max_batch_size": -1}'}, "max_batch_size must be from 1 to"),
         ({"file:1/model.onnx": b"x"}, "a load takes no 'file:1/model.onnx'.*atoll model push"),
         ({"fast": True}, "a load has no parameter 'fast'"),
     ],

@@ -74,7 +74,7 @@ async def test_what_an_upstream_has_written_is_not_changed(path: str) -> None:
     response = await site.ask(path, **QUESTIONS[path])
     assert (response.status, response.body) == (200, b'{"id": 7}')
     assert response.headers["Atoll-Served-By"] == "far"
-    assert site.asked[0].is_whole, "another site may take over until the last answer"
+    assert site.asked[0].wants_last_only, "another site may take over until the last answer"
 
 
 async def test_an_error_is_returned_as_it_is(path: str) -> None:

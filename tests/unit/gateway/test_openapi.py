@@ -32,7 +32,7 @@ def test_routes_and_document_agree() -> None:
     assert served == described
     assert len(served) == len(OPERATIONS), "no route twice"
     handlers = {(route.method, route.path): route.handler.__name__ for route in routes()}
-    assert handlers == {(one.method, one.path): one.answers_by for one in OPERATIONS}
+    assert handlers == {(one.method, one.path): one.handler for one in OPERATIONS}
 
 
 def test_every_reference_leads_somewhere_and_every_schema_is_used() -> None:

@@ -267,7 +267,7 @@ async def test_a_worker_that_ends_as_a_slot_becomes_free_has_not_run_who_waited(
     async with Script(slots=1) as script:
         first, second = script.infer(b"1"), script.infer(b"2")
         script.answer(await script.heard(), b"done")
-        script.link._rung()  # gives the slot to the second
+        script.link._read_doorbell()  # gives the slot to the second
         script.link.close()
         assert (await first).body == b"done"  # type: ignore[attr-defined]
         with pytest.raises(WorkerGone) as gone:

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from agent.foundation.errors import UsageError
-from agent.gateway.priority_and_timeout import (
+from agent.gateway.request_headers import (
     PARSED_BYTES_MAX,
     application_of,
     limited_deadline,
