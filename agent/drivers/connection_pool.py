@@ -91,6 +91,10 @@ class KnownConnections(aiohttp.BaseConnector):
         """Abort all connections whose peer ``verify`` refuses now."""
         return close_refused((one.transport for one in self._made), verify)
 
+    def is_connected_to(self, name: str) -> bool:
+        """Whether a connection to server ``name`` is open."""
+        return any(one.get_extra_info("ssl_object").server_hostname == name for one in self._open())
+
     def close_moved(self, name: str, host: str) -> None:
         """Abort connections to server ``name`` at another address than ``host``."""
         for transport in self._open():

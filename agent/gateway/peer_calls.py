@@ -40,12 +40,13 @@ CONNECTIONS_PER_SITE_MAX = 16
 """More requests at once would only queue at the site."""
 CONNECTIONS_MAX = 256
 LONG_PER_SITE_MAX, LONG_MAX = 128, 512
-"""Requests that may hold their connection for minutes, such as for a text: twice what a model server takes at once. They wait
-at the other site, which knows how long that takes, and never for a connection."""
+"""Limits of requests for language models and code, which may hold their connection for minutes: twice what a model server
+takes at once. They wait at the other site, which knows how long that takes. Further ones are refused at once."""
 LONG_SHARING_PER_SITE_MAX, LONG_SHARING_MAX = CONNECTIONS_PER_SITE_MAX // 4, CONNECTIONS_MAX // 4
 """Long requests may take a quarter of the common pool, which often has a connection open."""
 END_S = 0.1
 """Time for the end of a response after its last answer; without the end, its connection is not used again."""
+FEWER_AT_ONCE = "send fewer requests at once, or send them to a site that serves the model"
 IDENTITIES_CACHED_MAX = 1024
 HOPS_HEADER = "Atoll-Hops"
 ID_HEADER = "Atoll-Request-Id"
@@ -89,7 +90,7 @@ class CertificateExpired(NotConnected):
 
 
 class NoFreeConnection(NotConnected):
-    """This site has sent as many long requests as it may; the other one has not failed."""
+    """This site has sent as many requests as it may; the other one has not failed."""
 
 
 REFUSES_US = frozenset({
@@ -215,7 +216,7 @@ class PeerClient:
                 f"site {remote.name} is busy",
                 why=f"this site has forwarded {self._long[site]} requests for language models or code to it, and"
                 f" {self._long.total()} to all sites; the limits are {LONG_PER_SITE_MAX} and {LONG_MAX} at once",
-                mend="send fewer requests at once, or send them to a site that serves the model",
+                mend=FEWER_AT_ONCE,
             )
         may_share = (
             self.under_way.get(site, 0) < LONG_SHARING_PER_SITE_MAX
@@ -253,9 +254,7 @@ class PeerClient:
         except TimeoutError:
             if clock.monotonic_s() >= deadline:
                 raise _late(remote) from None
-            raise NotConnected(
-                f"site {remote.name} cannot be reached", why="no connection in time"
-            ) from None
+            raise self._no_connection(remote) from None
         except (aiohttp.ClientError, OSError, RuntimeError) as error:
             raise _fault(remote, error) from error
         else:
@@ -269,6 +268,17 @@ class PeerClient:
                 self.under_way[remote.site] = left
             else:
                 del self.under_way[remote.site]
+
+    def _no_connection(self, remote: RemoteSite) -> NotConnected:
+        """Return the error for a request that got no connection in time; a site is not to blame for a full pool."""
+        is_queued = self.under_way[remote.site] > CONNECTIONS_PER_SITE_MAX
+        if is_queued and self._pool.is_connected_to(server_name(remote.site)):
+            return NoFreeConnection(
+                f"site {remote.name} is busy",
+                why=f"all {CONNECTIONS_PER_SITE_MAX} connections to it were in use for {CONNECT_TIMEOUT_S:g} s",
+                mend=FEWER_AT_ONCE,
+            )
+        return NotConnected(f"site {remote.name} cannot be reached", why="no connection in time")
 
     def _require_certificate(self, remote: RemoteSite) -> None:
         now, identity = clock.wall(), self._identity

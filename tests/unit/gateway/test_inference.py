@@ -8,6 +8,7 @@ from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from code_process_script import CodeProcessScript
 
 from agent.drivers.unreachable_reason import NotConnected
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused, Unreachable, UsageError
@@ -503,3 +504,17 @@ async def test_a_text_goes_to_another_site_until_the_models_process_is_connected
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 1)
     async with contextlib.aclosing(inference.stream(asked)) as answers:
         assert (await anext(answers)).served_by == "other"
+
+
+async def test_a_thousand_requests_wait_for_the_one_process_of_a_model(state: SiteState) -> None:
+    script, inference = CodeProcessScript(1000), alone(state, NoKeys())
+    state.replace_view(replace(VIEW, local=(replace(VIEW.local[0], metadata=""),)))
+    state.code.attach(script.process)
+    state.hold(1000, frozenset({KEY}))
+    routing = read_routing(state, "m", None, {}, None)
+    asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 30)
+    waiting = asyncio.gather(*(inference.answer(asked) for _ in range(1000)))
+    for _ in range(1000):
+        script.answer(await script.heard())
+    assert {one.status for one in await waiting} == {200}
+    script.close()

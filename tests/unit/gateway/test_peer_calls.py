@@ -1,6 +1,7 @@
 """Calls to other sites: certificates, connections that break or are all in use, and several answers."""
 
 import asyncio
+import socket
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager, closing
 from dataclasses import replace
@@ -226,6 +227,27 @@ async def test_long_requests_wait_for_no_connection_and_leave_some_to_others(
         assert (await call(peers, remote, "/short", within_s=50.0)).status == 200
         with pytest.raises(NoFreeConnection, match=f"site rome is busy.*limits are {many} and 512"):
             await call(peers, remote, "/slow", is_long=True)
+
+
+async def test_a_site_whose_connections_are_all_in_use_is_busy_not_unreachable(
+    keys, peers, monkeypatch
+) -> None:
+    async with slow_site(keys, peers, monkeypatch, peer_calls.CONNECTIONS_PER_SITE_MAX) as remote:
+        monkeypatch.setattr(peer_calls, "CONNECT_TIMEOUT_S", 0.02)
+        with pytest.raises(NoFreeConnection, match="site rome is busy; all 16 connections"):
+            await call(peers, remote)
+        monkeypatch.setattr(peer_calls, "CONNECT_TIMEOUT_S", 30.0)
+
+
+async def test_a_site_that_completes_no_connection_cannot_be_reached_by_many_requests(
+    peers, monkeypatch
+) -> None:
+    monkeypatch.setattr(peer_calls, "CONNECT_TIMEOUT_S", 0.05)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        remote = replace(REMOTE, data_port=silent.getsockname()[1])
+        calls = [call(peers, remote) for _ in range(2 * peer_calls.CONNECTIONS_PER_SITE_MAX)]
+        errors = await asyncio.gather(*calls, return_exceptions=True)
+    assert {type(one) for one in errors} == {NotConnected}
 
 
 async def test_long_requests_to_many_sites_do_not_fill_the_common_pool(peers) -> None:
