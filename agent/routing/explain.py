@@ -78,7 +78,7 @@ class Explanation:
             "answer_tokens": None if self.text is None else self.text.answer,
             "candidates": [
                 {
-                    **_place(one.eligibility),
+                    **_site_fields(one.eligibility),
                     "predicted_ms": round(one.prediction.total_ms, 3),
                     "rtt_ms": round(one.prediction.rtt_ms, 3),
                     "queue_ms": round(one.prediction.queue_ms, 3),
@@ -91,7 +91,7 @@ class Explanation:
                 for one in self.candidates
             ],
             "removed": [
-                {**_place(site), "removed_by": site.removed.reason} for site in self.removed
+                {**_site_fields(site), "removed_by": site.removed.reason} for site in self.removed
             ],
         }
 
@@ -144,7 +144,7 @@ def explain(
     if text is not None:
         found = _with_best_for_text(found)
     here = next((at for at, one in enumerate(found) if one.eligibility.is_local), None)
-    if here and not _is_left(found[here], found[0]):
+    if here and not _is_forwarded(found[here], found[0]):
         found.insert(0, found.pop(here))
     return Explanation(
         model=known,
@@ -190,7 +190,7 @@ def _candidate(
     return SiteExplanation(site, prediction, peer.breaker, peer.rest_s)
 
 
-def _is_left(home: SiteExplanation, best: SiteExplanation) -> bool:
+def _is_forwarded(home: SiteExplanation, best: SiteExplanation) -> bool:
     """Whether the request leaves this site although it could answer (as ``Forwarding.is_better``)."""
     if best.breaker != "closed" or best.rest_s:
         return False
@@ -237,7 +237,7 @@ def no_site_error(
     return Unreachable(what, why=removal_reasons(sites), mend=mend)
 
 
-def _place(site: Eligibility) -> dict[str, Any]:
+def _site_fields(site: Eligibility) -> dict[str, Any]:
     return {
         "site": short(site.site),
         "name": site.name,

@@ -195,7 +195,7 @@ def check_received(view: View, request: RoutingRequest, caller: SiteId) -> None:
         raise Refused(
             f"the request was passed on {request.hops} times", why=f"the limit is {HOPS_MAX}"
         )
-    if removed := _label(view, view.jurisdiction, request):
+    if removed := _check_residency(view, view.jurisdiction, request):
         raise Refused(f"site {view.name} must not answer this request", why=removed.reason)
     if view.throttled_because:
         raise Busy(
@@ -229,7 +229,7 @@ def evaluate_sites(
 def evaluate_local(view: View, request: RoutingRequest, *, is_worker_up: bool) -> Eligibility:
     """Evaluate this site."""
     model = local_model(view, request.model.key)
-    removed = _label(view, view.jurisdiction, request)
+    removed = _check_residency(view, view.jurisdiction, request)
     if not removed:
         if view.site in request.excluded:
             removed = Removal("temporary", "was tried and could not answer")
@@ -265,7 +265,7 @@ def evaluate_remote(
     ``obstacle``: why it cannot be called; empty if it can.
     """
     served = remote.served(request.model.key)
-    removed = _label(view, remote.jurisdiction, request)
+    removed = _check_residency(view, remote.jurisdiction, request)
     if not removed:
         if remote.site in view.revoked:
             removed = Removal("policy", "is revoked")
@@ -290,7 +290,7 @@ def evaluate_remote(
     ).with_text(request.text, served)
 
 
-def _label(view: View, jurisdiction: str, request: RoutingRequest) -> Removal:
+def _check_residency(view: View, jurisdiction: str, request: RoutingRequest) -> Removal:
     place = jurisdiction or "an unknown place"
     for subject, label in (
         ("model may run", request.model.residency),
@@ -298,18 +298,18 @@ def _label(view: View, jurisdiction: str, request: RoutingRequest) -> Removal:
     ):
         if not is_within(jurisdiction, label, view.groups):
             reason = f"{subject} only in {', '.join(label)}, the site is in {place}"
-            return Removal("policy", reason + _unknown(view, label))
+            return Removal("policy", reason + _unknown_names_hint(view, label))
     for bound in request.bounds:
         if not is_within(jurisdiction, bound.label, view.groups):
             reason = (
                 f"policy {bound.policy} lets it be answered only in {', '.join(bound.label)}, "
                 f"the site is in {place}"
             )
-            return Removal("policy", reason + _unknown(view, bound.label))
+            return Removal("policy", reason + _unknown_names_hint(view, bound.label))
     return ALLOWED
 
 
-def _unknown(view: View, label: Sequence[str]) -> str:
+def _unknown_names_hint(view: View, label: Sequence[str]) -> str:
     """Explain which names in the label the cluster does not know; empty if all may be valid."""
     known = {*view.vocabulary, *(group.name for group in view.groups)}
     for name in label:

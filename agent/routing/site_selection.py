@@ -103,10 +103,10 @@ class _LatencySample:
     own_in_flight: int
 
     def late(self, service_ms: float) -> Late:
-        whole_ms = self.took_ms - service_ms
+        beyond_run_ms = self.took_ms - service_ms
         # a site that runs several requests at once answers sooner: the wait is never negative
-        own_ms = min(self.own_in_flight * service_ms, max(whole_ms, 0.0))
-        return Late(whole_ms - own_ms, service_ms, 1.0 + self.own_in_flight)
+        own_ms = min(self.own_in_flight * service_ms, max(beyond_run_ms, 0.0))
+        return Late(beyond_run_ms - own_ms, service_ms, 1.0 + self.own_in_flight)
 
 
 @dataclass(slots=True)

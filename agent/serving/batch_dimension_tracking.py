@@ -50,7 +50,7 @@ class Size:
             raise Unproven("the number of rows is multiplied by itself")
         factor = self.factor * other.factor
         if len(unknowns) > _UNKNOWNS_MAX or abs(factor) >= _FACTOR_MAX:
-            raise Unproven("a size is too long to follow")
+            raise Unproven("a size is too complex to track")
         return Size(factor, unknowns, self.has_rows or other.has_rows)
 
     def divided(self, other: "Size") -> "Size | None":
@@ -121,7 +121,7 @@ def with_shape(shape: Sequence[Size], elements: tuple[Element, ...] | None = Non
         raise Unproven(f"a tensor has more than {DIMENSIONS_MAX} dimensions")
     axes = [axis for axis, size in enumerate(shape) if size.has_rows]
     if len(axes) > 1:
-        raise Unproven("rows meet rows")
+        raise Unproven("rows of the batch are combined with each other")
     if elements is not None and len(elements) > ELEMENTS_MAX:
         elements = None
     return Value(tuple(shape), axes[0] if axes else None, elements)
@@ -171,7 +171,7 @@ def broadcast(values: Sequence[Value], unknown: Unknowns) -> Value:
     if any(shape is None for shape in shapes):
         if all(value.is_shared for value in values):
             return UNKNOWN
-        raise Unproven("rows meet a tensor of unknown shape")
+        raise Unproven("rows are combined with a tensor of unknown shape")
     known = [shape for shape in shapes if shape is not None]
     rank = max(map(len, known), default=0)
     return with_shape(
@@ -186,7 +186,7 @@ def _merged(sizes: Sequence[Size], unknown: Unknowns) -> Size:
     rows = [size for size in sizes if size.has_rows]
     if rows:
         if any(size not in (rows[0], ONE) for size in sizes):
-            raise Unproven("rows meet a dimension that is none of rows")
+            raise Unproven("rows are combined with a dimension that is not the batch")
         return rows[0]
     others = {size for size in sizes if size != ONE}
     return unknown.merged(others) if others else ONE
@@ -218,19 +218,19 @@ def reshaped(
     ]
     others = [size for size in sizes if size != _REST]
     if len(others) < len(sizes) - 1:
-        raise Unproven("a shape has two dimensions to be found out")
+        raise Unproven("a shape has -1 for two dimensions")
     if len(others) < len(sizes):
-        sizes[sizes.index(_REST)] = _left(total(shape), others, unknown)
+        sizes[sizes.index(_REST)] = _inferred(total(shape), others, unknown)
     else:
-        shape = _learned(shape, total(sizes))
+        shape = _with_inferred_unknown(shape, total(sizes))
         given, left = total(shape), total(sizes)
         is_other = given.factor != left.factor and given.has_rows == left.has_rows
         if given.unknowns == left.unknowns and is_other:
-            raise Unproven("the new shape has another number of elements")
+            raise Unproven("the new shape has a different number of elements")
     found = with_shape(sizes, value.elements)
     if value.axis is None:
         if found.axis is not None:
-            raise Unproven("a tensor that is no batch is cut into rows")
+            raise Unproven("a tensor without a batch dimension is reshaped into rows")
         return found
     if found.axis is None or found.shape is None:
         raise Unproven("the batch gets a fixed shape")
@@ -240,14 +240,14 @@ def reshaped(
     return replace(found, before=before)
 
 
-def _learned(shape: Shape, whole: Size) -> Shape:
-    """Replace an unknown dimension by the only number that gives ``whole`` elements.
+def _with_inferred_unknown(shape: Shape, count: Size) -> Shape:
+    """Replace an unknown dimension by the only number that gives ``count`` elements.
 
     Exporters fix the length of a text that way; any other length fails for every number of rows.
     """
     for place, size in enumerate(shape):
         if size.unknowns and not size.has_rows:
-            found = whole.divided(total([*shape[:place], *shape[place + 1 :]]))
+            found = count.divided(total([*shape[:place], *shape[place + 1 :]]))
             if found is not None and found.number is not None:
                 return (*shape[:place], found, *shape[place + 1 :])
     return shape
@@ -267,13 +267,13 @@ def _wanted(
     return unknown() if one is None else one
 
 
-def _left(whole: Size, others: Sequence[Size], unknown: Unknowns) -> Size:
+def _inferred(count: Size, others: Sequence[Size], unknown: Unknowns) -> Size:
     """Return the dimension for -1: all elements divided by the other dimensions."""
     others_total = total(others)
-    found = whole.divided(others_total)
+    found = count.divided(others_total)
     if found is not None:
         return found
-    if whole.has_rows and not others_total.has_rows:
+    if count.has_rows and not others_total.has_rows:
         raise Unproven("rows may be cut into pieces")
     return unknown()
 

@@ -70,7 +70,7 @@ def flat_values(
         if float in map(type, values):
             if exact is not None and any(_may_be_rounded(value) for value in values):
                 values = _unnest(exact(), name, shape)
-            values = [_whole(value, name, datatype) for value in values]
+            values = [_as_integer(value, name, datatype) for value in values]
         if not (datatype.low <= min(values) and max(values) <= datatype.high):
             raise _out_of_range(name, datatype)
     return values
@@ -80,7 +80,7 @@ def _may_be_rounded(value: Any) -> bool:
     return isinstance(value, float) and isfinite(value) and abs(value) >= _EXACT_BELOW
 
 
-def _whole(value: float | Decimal, name: str, datatype: Datatype) -> int:
+def _as_integer(value: float | Decimal, name: str, datatype: Datatype) -> int:
     """Convert a number without a fraction to int."""
     if isinstance(value, int):
         return value

@@ -127,7 +127,7 @@ class Pool:
             worker.forget_unsent(key)
         if not self._workers:
             return []
-        return self._tried(key)
+        return self._first_load(key)
 
     def withdraw(self, key: bytes) -> None:
         """Drop a model from all workers."""
@@ -143,7 +143,7 @@ class Pool:
         self._workers[index] = _Worker()
         tried = [key for key, wanted in self._wanted.items() if wanted.is_tried]
         loads = [load for key in tried for load in self._assigned((index,), key)]
-        return loads + [load for key in sorted(self._postponed) for load in self._tried(key)]
+        return loads + [load for key in sorted(self._postponed) for load in self._first_load(key)]
 
     def suspect(self, key: bytes) -> None:
         """Mark a model whose load crashed a worker."""
@@ -176,7 +176,7 @@ class Pool:
         wanted = self._answered(index, key)
         if wanted is None:
             return False
-        return not wanted.is_tried or not self._is_left(key)
+        return not wanted.is_tried or not self._is_held(key)
 
     def went_down(self, index: int) -> WorkerLoss:
         """Remove a worker that has ended."""
@@ -187,16 +187,16 @@ class Pool:
         lost = (
             key
             for key, wanted in self._wanted.items()
-            if worker.has(key, wanted) and not self._is_left(key)
+            if worker.has(key, wanted) and not self._is_held(key)
         )
         return WorkerLoss(was_loading, frozenset(lost))
 
-    def _is_left(self, key: bytes) -> bool:
+    def _is_held(self, key: bytes) -> bool:
         """Whether any worker holds or is loading the model."""
         wanted = self._wanted[key]
         return any(worker.has(key, wanted) for worker in self._workers.values())
 
-    def _tried(self, key: bytes) -> list[LoadInWorker]:
+    def _first_load(self, key: bytes) -> list[LoadInWorker]:
         """Choose the worker that tries the model, or postpone a suspect."""
         workers = self._workers
         self._postponed.discard(key)

@@ -111,7 +111,7 @@ def wrong_folder_type(path: Path) -> WrongFileType | None:
 
 
 def _of_transformers(path: Path) -> WrongFileType:
-    """Say why a folder of Hugging Face is none of those that are converted when they are pushed."""
+    """Say why this Hugging Face folder is not converted when it is pushed."""
     try:
         architecture = str(json.loads((path / "config.json").read_bytes())["architectures"][0])
     except (OSError, ValueError, LookupError, TypeError):
@@ -191,7 +191,7 @@ def _of_beginning(head: bytes) -> WrongFileType | None:
     if re.match(rb'.{4}\0{4}\{\s*"', head, re.DOTALL):
         return WrongFileType(
             "a safetensors file: parameters without the model that uses them",
-            "of a language model, push the whole folder; load others in Python and export them: torch.onnx.export",
+            "for a language model, push the whole folder; load others in Python and export them: torch.onnx.export",
         )
     if head and not head.strip(b"\0"):
         return WrongFileType(
@@ -218,7 +218,7 @@ def _of_text(head: bytes) -> WrongFileType | None:
     if re.match(rb"<!doctype html|<html|<head|<script", text) or b"<html" in text[:1024]:
         return WrongFileType(
             "a web page, saved in the model's place",
-            "download the file itself: of GitHub the raw link, elsewhere perhaps after a login",
+            "download the file itself: on GitHub use the raw link; other sites may need a login",
         )
     if text.startswith(b"<?xml") and b"<net" in text:
         return WrongFileType("an OpenVINO model", "push the ONNX model that it was converted from")
@@ -239,7 +239,7 @@ def _of_tensorflow(head: bytes) -> WrongFileType | None:
     if head.startswith(b"\x08\x01\x12") and (b"serve" in head or b"tensorflow" in head.lower()):
         return WrongFileType(
             "the graph of a TensorFlow SavedModel",
-            f"{_TF_EXPORT.format('--saved-model FOLDER')}, of the folder that it is in",
+            f"{_TF_EXPORT.format('--saved-model FOLDER')}, where FOLDER is the folder that contains it",
         )
     if re.match(rb"\x0a.{1,2}\x0a", head, re.DOTALL) and re.search(
         rb"\x12.(Placeholder|Const|VarHandleOp|NoOp)", head, re.DOTALL

@@ -9,9 +9,11 @@ Source: onnx/onnx ``onnx/onnx.proto``, which numbers the fields.
 import struct
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from itertools import islice
+from math import prod
 from typing import Final
 
-from agent.serving.protobuf_wire_format import DecodeError, Kind, fields, varint
+from agent.serving.protobuf_wire_format import DecodeError, Kind, fields, integers, signed
 
 NODES_MAX = 20_000
 """The largest published models have about ten thousand; each takes a tenth of a millisecond."""
@@ -20,6 +22,8 @@ NUMBERS_MAX = 64
 FIELDS_MAX = 10_000
 """Most values of one field in a node, attribute or tensor."""
 
+WITH_GRAPHS: Final = frozenset({"If", "Loop", "Scan", "SequenceMap"})
+"""Operators with inner graphs, which may use any tensor of the main graph."""
 _NODE, _INITIALIZER, _RAW_DATA = 1, 5, 9
 """Field numbers: the first two of ``GraphProto``, the last of ``TensorProto``."""
 _FORMS = {1: "f", 11: "d", 6: "i", 7: "q", 9: "?"}
@@ -169,9 +173,7 @@ def _constant(view: memoryview, tensor: _Message) -> Constant:
     shape = _integers(view, tensor.get(1, _NONE))
     if len(shape) > NUMBERS_MAX:
         raise Unreadable(f"a tensor has more than {NUMBERS_MAX} dimensions")
-    count = 1
-    for size in shape:
-        count *= size
+    count = prod(shape)
     kinds = _integers(view, tensor.get(2, _NONE)[-1:])
     form = _FORMS.get(kinds[0]) if len(kinds) == 1 else None
     is_small = form is not None and 0 <= count <= NUMBERS_MAX
@@ -210,11 +212,9 @@ def _integers(view: memoryview, places: list[_Place]) -> list[int]:
     found: list[int] = []
     for kind, at, stop in places:
         if kind is Kind.NUMBER:
-            found.append(_signed(stop))
-            continue
-        while at < stop and len(found) <= NUMBERS_MAX:
-            value, at = varint(view, at, stop)  # noqa: PLW2901 - walks through the field
-            found.append(_signed(value))
+            found.append(signed(stop))
+        else:
+            found += islice(integers(view, at, stop), max(0, NUMBERS_MAX + 1 - len(found)))
     return found
 
 
@@ -247,7 +247,3 @@ def _domain(view: memoryview, message: _Message, number: int) -> str:
     """Return the domain; empty for ONNX's own operators, which have two names."""
     name = _text(view, message, number)
     return "" if name == "ai.onnx" else name
-
-
-def _signed(value: int) -> int:
-    return value - (1 << 64) if value >= 1 << 63 else value

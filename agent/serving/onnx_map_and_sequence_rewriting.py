@@ -10,33 +10,44 @@ Source: onnx/onnx ``onnx/onnx.proto``, ``docs/Operators.md``, ``docs/Operators-m
 """
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from itertools import chain
 from typing import Final
 
-from agent.serving.onnx_protobuf_messages import Message, Value, encode, parse, text, texts
-from agent.serving.protobuf_wire_format import DecodeError, varint
+from agent.serving.onnx_protobuf_messages import (
+    ATTRIBUTE,
+    FLOAT,
+    GRAPH,
+    INPUT,
+    NODE,
+    NODE_INPUT,
+    NODE_OUTPUT,
+    OPERATOR,
+    OUTPUT,
+    Message,
+    Value,
+    encode,
+    encode_attribute,
+    encode_node,
+    parse,
+    parse_graph,
+    text,
+    texts,
+)
+from agent.serving.protobuf_wire_format import DecodeError, integers, signed
 
 LABELS: Final = "labels"
 """Metadata key of the classes, which Triton's classification extension reads as well."""
-LOCALE: Final = b"C.UTF-8"
+LOCALE: Final = "C.UTF-8"
 """Knows upper and lower case of all letters. Small installations lack the usual ``en_US``, without which
 ``StringNormalizer`` does not load."""
 
-_OPSET, _METADATA, _GRAPH = 8, 14, 7
+_OPSET, _METADATA = 8, 14
 """Field numbers of ``ModelProto``."""
-_NODE, _INPUT, _OUTPUT = 1, 11, 12
-"""Field numbers of ``GraphProto``."""
 _TENSOR, _SEQUENCE, _MAP, _OPTIONAL = 1, 4, 5, 9
 """Field numbers of ``TypeProto``."""
-_ATTRIBUTE = 5
-"""Field number of ``NodeProto``."""
-_INTEGERS, _STRINGS, _ATTRIBUTE_TYPE = 8, 9, 20
+_INTEGERS, _STRINGS = 8, 9
 """Field numbers of ``AttributeProto``."""
-_INTEGER, _STRING = 2, 3
-"""``AttributeProto.AttributeType``."""
-_FLOAT: Final = 1
-"""``TensorProto.DataType.FLOAT``, the type of ``ZipMap``."""
 _OPSET_IF_NONE: Final = 13
 """CatBoost's models use and import no operators but those of ``ai.onnx.ml``."""
 
@@ -50,15 +61,14 @@ def with_tensors_only(content: bytes) -> bytes:
     """Return the model with tensors as inputs and outputs; ``content`` itself if there is nothing to change."""
     try:
         model = parse(content)
-        place = [number for number, _ in model].index(_GRAPH)
-        graph = parse(model[place][1])
+        place, graph = parse_graph(model)
         are_tensors = all(
-            _type(value)[0] == _TENSOR for number, value in graph if number in (_INPUT, _OUTPUT)
+            _type(value)[0] == _TENSOR for number, value in graph if number in (INPUT, OUTPUT)
         )
         if are_tensors and b"StringNormalizer" not in content:
             return content
         notes: dict[str, str] = {}
-        model[place] = _GRAPH, encode(_rewritten(graph, notes))
+        model[place] = GRAPH, encode(_rewritten(graph, notes))
         if not any(number == _OPSET and not text(value, 1) for number, value in model):
             model.append((_OPSET, encode([(2, _OPSET_IF_NONE)])))
         stored = {text(value, 1) for number, value in model if number == _METADATA}
@@ -71,26 +81,26 @@ def with_tensors_only(content: bytes) -> bytes:
 
 def _rewritten(graph: Message, notes: dict[str, str]) -> Message:
     """Return the fields of the new graph; adds to ``notes`` what clients must know."""
-    nodes = {at: value for at, (number, value) in enumerate(graph) if number == _NODE}
-    makers = {name: at for at, value in nodes.items() for name in texts(value, 2)}
-    takers = {name: at for at, value in nodes.items() for name in texts(value, 1)}
+    nodes = {at: value for at, (number, value) in enumerate(graph) if number == NODE}
+    producers = {name: at for at, value in nodes.items() for name in texts(value, NODE_OUTPUT)}
+    consumers = {name: at for at, value in nodes.items() for name in texts(value, NODE_INPUT)}
     new: dict[int, Message] = {
-        at: [(_NODE, _with_locale(value))]
+        at: [(NODE, _with_locale(value))]
         for at, value in nodes.items()
-        if text(value, 4) == "StringNormalizer"
+        if text(value, OPERATOR) == "StringNormalizer"
     }
     for at, (number, value) in enumerate(graph):
-        if number not in (_INPUT, _OUTPUT):
+        if number not in (INPUT, OUTPUT):
             continue
         kind, inner = _type(value)
         if kind == _TENSOR:
-            if number == _OUTPUT and (2, _ONE_LABEL) in parse(inner):
+            if number == OUTPUT and (2, _ONE_LABEL) in parse(inner):
                 new[at] = [(number, _tensor(text(value, 1), _number(inner, 1), _ANY))]
             continue
-        place = (takers if number == _INPUT else makers)[text(value, 1)]
-        change = _input if number == _INPUT else _output
+        place = (consumers if number == INPUT else producers)[text(value, 1)]
+        change = _input if number == INPUT else _output
         operators, tensors = change(value, nodes[place], notes)
-        new[place] = [(_NODE, one) for one in operators]
+        new[place] = [(NODE, one) for one in operators]
         new[at] = [(number, one) for one in tensors]
     return list(chain.from_iterable(new.get(at, [part]) for at, part in enumerate(graph)))
 
@@ -105,37 +115,39 @@ def _input(info: Value, node: Value, notes: dict[str, str]) -> _Change:
     kind, inner = _type(info)
     if kind == _OPTIONAL:  # since opset 18 operators for optional values take tensors as well
         return [node], [encode([(1, name.encode()), (2, _field(inner, 1))])]
-    if text(node, 4) != "DictVectorizer":
+    if text(node, OPERATOR) != "DictVectorizer":
         raise LookupError("no known way to make this input a tensor")
     keys = _listed(node)
     notes[f"columns of {name}"] = json.dumps(keys, ensure_ascii=False)
     tensor = _tensor(name, _element(_field(inner, 2)), _ANY, len(keys))
-    return [_node("Identity", texts(node, 1), texts(node, 2))], [tensor]
+    return [encode_node("Identity", texts(node, NODE_INPUT), texts(node, NODE_OUTPUT))], [tensor]
 
 
 def _output(info: Value, node: Value, notes: dict[str, str]) -> _Change:
     """Change an output; one that lists several tensors becomes several outputs."""
-    name, operator, inputs = text(info, 1), text(node, 4), texts(node, 1)
+    name, operator, inputs = text(info, 1), text(node, OPERATOR), texts(node, NODE_INPUT)
     kind, inner = _type(info)
     if operator == "ZipMap":
         classes = _listed(node)
         key = f"{LABELS} of {name}" if LABELS in notes else LABELS
         notes[key] = json.dumps(classes, ensure_ascii=False)
-        tensor = _tensor(name, _FLOAT, _ANY, len(classes))
-        return [_node("Identity", inputs, [name])], [tensor]
+        tensor = _tensor(name, FLOAT, _ANY, len(classes))
+        return [encode_node("Identity", inputs, [name])], [tensor]
     element = _element(_field(inner, 1))
     if operator == "SequenceConstruct":
         names = [f"{name}_{number}" for number in range(len(inputs))]
-        copies = [_node("Identity", [one], [new]) for one, new in zip(inputs, names, strict=True)]
+        copies = [
+            encode_node("Identity", [one], [new]) for one, new in zip(inputs, names, strict=True)
+        ]
         return [*copies], [_tensor(new, element) for new in names]
     packed = f"{name}_packed"
     renamed = encode(
         [(2, packed.encode()) if part == (2, name.encode()) else part for part in parse(node)]
     )
     unpacking = (
-        _node("OptionalGetElement", [packed], [name])
+        encode_node("OptionalGetElement", [packed], [name])
         if kind == _OPTIONAL
-        else _node("ConcatFromSequence", [packed], [name], axis=0, new_axis=1)
+        else encode_node("ConcatFromSequence", [packed], [name], axis=0, new_axis=1)
     )
     return [renamed, unpacking], [_tensor(name, element)]
 
@@ -143,11 +155,11 @@ def _output(info: Value, node: Value, notes: dict[str, str]) -> _Change:
 def _with_locale(node: Value) -> Value:
     """Let ``StringNormalizer`` work where English is not installed; other languages have rules of their own."""
     parts = parse(node)
-    given = [part for part in parts if part[0] == _ATTRIBUTE and text(part[1], 1) == "locale"]
+    given = [part for part in parts if part[0] == ATTRIBUTE and text(part[1], 1) == "locale"]
     if given and not text(given[0][1], 4).startswith("en"):
         return node
-    locale = encode([(1, b"locale"), (4, LOCALE), (_ATTRIBUTE_TYPE, _STRING)])
-    return encode([*(part for part in parts if part not in given), (_ATTRIBUTE, locale)])
+    locale = encode_attribute("locale", LOCALE)
+    return encode([*(part for part in parts if part not in given), (ATTRIBUTE, locale)])
 
 
 def _field(message: Value, wanted: int) -> Value:
@@ -179,7 +191,7 @@ def _number(message: Value, wanted: int) -> int:
 
 def _listed(node: Value) -> list[str] | list[int]:
     """Return the classes or keys that an operator has as attribute."""
-    attributes = [value for number, value in parse(node) if number == _ATTRIBUTE]
+    attributes = [value for number, value in parse(node) if number == ATTRIBUTE]
     names = list(chain.from_iterable(texts(one, _STRINGS) for one in attributes))
     return names or [number for one in attributes for number in _integers(one)]
 
@@ -189,29 +201,9 @@ def _integers(attribute: Value) -> Iterator[int]:
         if number != _INTEGERS:
             continue
         if isinstance(value, int | float):
-            yield _signed(int(value))
-            continue
-        view, at = memoryview(value), 0
-        while at < len(view):
-            one, at = varint(view, at, len(view))
-            yield _signed(one)
-
-
-def _signed(value: int) -> int:
-    return value - (1 << 64) if value >= 1 << 63 else value
-
-
-def _node(operator: str, inputs: Sequence[str], outputs: Sequence[str], **integers: int) -> bytes:
-    """Return an operator of ONNX's own with whole numbers as attributes."""
-    return encode([
-        *((1, name.encode()) for name in inputs),
-        *((2, name.encode()) for name in outputs),
-        (4, operator.encode()),
-        *(
-            (_ATTRIBUTE, encode([(1, name.encode()), (3, value), (_ATTRIBUTE_TYPE, _INTEGER)]))
-            for name, value in integers.items()
-        ),
-    ])  # fmt: skip
+            yield signed(int(value))
+        else:
+            yield from integers(memoryview(value), 0, len(value))
 
 
 def _tensor(name: str, element: int, *shape: int) -> bytes:

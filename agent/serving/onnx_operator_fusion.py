@@ -8,6 +8,8 @@ before, or at least without changing the order of the values in memory:
 - ``x * a + b`` with two numbers as ``BatchNormalization``,
 - ``x + x * h`` as ``x * (h + 1)``, where ``h`` has one value for each channel of a picture.
 
+Only float32 is fused: other types would need other constants, and ONNX Runtime may lack the new operators for them.
+
 Sources: onnx/onnx ``onnx/onnx.proto``, ``docs/Operators.md``; microsoft/onnxruntime
 ``onnxruntime/core/optimizer/conv_bn_fusion.cc`` and ``nchwc_transformer.cc``.
 """
@@ -18,8 +20,20 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Final
 
-from agent.serving.onnx_graph import Constant, Graph, Node, Unreadable, read_graph
-from agent.serving.onnx_protobuf_messages import Message, Value, encode, parse, text
+from agent.serving.onnx_graph import WITH_GRAPHS, Constant, Graph, Node, Unreadable, read_graph
+from agent.serving.onnx_protobuf_messages import (
+    FLOAT,
+    GRAPH,
+    NODE,
+    OUTPUT,
+    Message,
+    Value,
+    encode,
+    encode_node,
+    parse,
+    parse_graph,
+    text,
+)
 from agent.serving.protobuf_wire_format import DecodeError
 
 BYTES_MAX: Final = 256 << 20
@@ -27,16 +41,6 @@ BYTES_MAX: Final = 256 << 20
 OPSETS: Final = range(9, 27)
 """Versions of ONNX in which the new operators mean the same."""
 
-_GRAPH = 7
-"""Field number of ``ModelProto``."""
-_NODE, _OUTPUT = 1, 12
-"""Field numbers of ``GraphProto``."""
-_FLOAT = 1
-"""``TensorProto.DataType``. Other numbers would need other constants, and ONNX Runtime may lack the new operators for them."""
-_FLOAT_TYPE, _TENSOR_TYPE = 1, 4
-"""``AttributeProto.AttributeType``."""
-_WITH_GRAPHS = frozenset({"If", "Loop", "Scan", "SequenceMap"})
-"""Their inner graphs may use any tensor of the main graph."""
 _KEEP_CHANNELS = frozenset({
     "Add", "Clip", "Div", "GlobalAveragePool", "HardSigmoid", "Mul", "Relu", "Sigmoid",
 })  # fmt: skip
@@ -48,16 +52,15 @@ def with_fused_operators(content: bytes) -> bytes:
         return content
     try:
         graph, model = read_graph(content), parse(content)
-        place = [number for number, _ in model].index(_GRAPH)
-        parts = parse(model[place][1])
-        if graph.opset not in OPSETS or any(one.operator in _WITH_GRAPHS for one in graph.nodes):
+        place, parts = parse_graph(model)
+        if graph.opset not in OPSETS or any(one.operator in WITH_GRAPHS for one in graph.nodes):
             return content
-        new = _Fusion(graph, [text(value, 1) for number, value in parts if number == _OUTPUT]).new
+        new = _Fusion(graph, [text(value, 1) for number, value in parts if number == OUTPUT]).new
     except (DecodeError, LookupError, Unreadable):
         return content
     if not new:
         return content
-    model[place] = _GRAPH, encode(_replaced(parts, new))
+    model[place] = GRAPH, encode(_replaced(parts, new))
     return encode(model)
 
 
@@ -65,10 +68,10 @@ def _replaced(graph: Message, new: dict[int, list[bytes]]) -> Iterator[tuple[int
     """Yield the graph's fields with other operators in some places."""
     place = 0
     for number, value in graph:
-        if number != _NODE:
+        if number != NODE:
             yield number, value
             continue
-        yield from ((_NODE, one) for one in new.get(place, [value]))
+        yield from ((NODE, one) for one in new.get(place, [value]))
         place += 1
 
 
@@ -84,8 +87,8 @@ class _Fusion:
         }  # fmt: skip
         every = chain(outputs, *(node.inputs for node in graph.nodes))
         self._uses = Counter(every)
-        self._users = {name: at for at, node in enumerate(graph.nodes) for name in node.inputs}
-        self._makers = {name: at for at, node in enumerate(graph.nodes) for name in node.outputs}
+        self._consumers = {name: at for at, node in enumerate(graph.nodes) for name in node.inputs}
+        self._producers = {name: at for at, node in enumerate(graph.nodes) for name in node.outputs}
         self.new: dict[int, list[bytes]] = {}
         """What takes the place of each operator that is joined with others."""
         for at, node in enumerate(graph.nodes):
@@ -118,16 +121,16 @@ class _Fusion:
             return
         output = self._nodes[last].outputs[0]
         name = f"{output}/sigmoid" if factor else output
-        joined = [_node("HardSigmoid", [x], name, alpha=1 / 6, beta=0.5)]
+        joined = [encode_node("HardSigmoid", [x], [name], alpha=1 / 6, beta=0.5)]
         if factor:
-            joined.append(_node("Mul", [factor, name], output))
+            joined.append(encode_node("Mul", [factor, name], [output]))
         self.new |= {one: [] for one in found} | {last: joined}
 
     def _join_weighting(self, at: int, channels: Mapping[str, int]) -> None:
         """Replace ``x + x * h``, where ``x`` has channels."""
         output = self._nodes[at].outputs[0]
         for x, product in (self._nodes[at].inputs, self._nodes[at].inputs[::-1]):
-            last = self._makers.get(product)
+            last = self._producers.get(product)
             if (
                 x not in channels
                 or last is None
@@ -142,8 +145,8 @@ class _Fusion:
                 self.new[last] = []
                 self.new[at] = [
                     _constant(one, [1.0]),
-                    _node("Add", [weights[0], one], more),
-                    _node("Mul", [x, more], output),
+                    encode_node("Add", [weights[0], one], [more]),
+                    encode_node("Mul", [x, more], [output]),
                 ]
                 return
 
@@ -161,7 +164,7 @@ class _Fusion:
         self.new[at] = []
         self.new[last] = [
             *(_constant(n, [v] * channels) for n, v in zip(names, (scale, shift, 0, 1), strict=True)),
-            _node("BatchNormalization", [x, *names], output, epsilon=0.0),
+            encode_node("BatchNormalization", [x, *names], [output], epsilon=0.0),
         ]  # fmt: skip
 
     def _channels(self, node: Node, channels: dict[str, int]) -> int:
@@ -170,7 +173,7 @@ class _Fusion:
             return 0
         if node.operator == "Conv":
             weights = self._constants.get(node.inputs[1])
-            return weights.shape[0] if weights is not None and weights.datatype == _FLOAT else 0
+            return weights.shape[0] if weights is not None and weights.datatype == FLOAT else 0
         if node.operator not in _KEEP_CHANNELS:
             return 0
         found = {channels.get(one, 0) for one in node.inputs if one and self._number(one) is None}
@@ -181,7 +184,7 @@ class _Fusion:
         outputs = self._nodes[at].outputs
         if len(outputs) != 1 or self._uses[outputs[0]] != 1:
             return None
-        return self._users.get(outputs[0])
+        return self._consumers.get(outputs[0])
 
     def _with_number(self, at: int, *operators: str) -> tuple[str, float | None]:
         """Return the input and the number, if it is one of these operators on a tensor and a number; else None."""
@@ -204,21 +207,13 @@ class _Fusion:
     def _number(self, name: str) -> float | None:
         """Return the value of a constant with a single one."""
         found = self._constants.get(name)
-        if found is None or found.datatype != _FLOAT or found.shape not in ((), (1,)):
+        if found is None or found.datatype != FLOAT or found.shape not in ((), (1,)):
             return None
         return found.numbers[0] if found.numbers else None
-
-
-def _node(operator: str, inputs: Sequence[str], output: str, **numbers: float) -> bytes:
-    return encode([
-        *((1, name.encode()) for name in inputs), (2, output.encode()), (4, operator.encode()),
-        *((5, encode([(1, k.encode()), (2, v), (20, _FLOAT_TYPE)])) for k, v in numbers.items()),
-    ])  # fmt: skip
 
 
 def _constant(name: str, values: Sequence[float]) -> bytes:
     """Return an operator whose output is a list of numbers."""
     packed = struct.pack(f"<{len(values)}f", *values)
-    tensor = encode([(1, len(values)), (2, _FLOAT), (9, packed)])
-    attribute = encode([(1, b"value"), (5, tensor), (20, _TENSOR_TYPE)])
-    return encode([(2, name.encode()), (4, b"Constant"), (5, attribute)])
+    tensor = encode([(1, len(values)), (2, FLOAT), (9, packed)])
+    return encode_node("Constant", [], [name], value=tensor)

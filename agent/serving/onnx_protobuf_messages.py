@@ -1,10 +1,10 @@
 """Reads and writes protobuf messages field by field, so that a model can be changed without the schema.
 
-Source: Protocol Buffers, "Encoding".
+Source: Protocol Buffers, "Encoding"; onnx/onnx ``onnx/onnx.proto``.
 """
 
 import struct
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from agent.serving.protobuf_wire_format import DecodeError, Kind, fields
@@ -14,8 +14,19 @@ Value = int | float | bytes | memoryview
 Message = list[tuple[int, Value]]
 """Number and value of each field, in order."""
 
+GRAPH: Final = 7
+"""Field number of ``ModelProto``."""
+NODE, INPUT, OUTPUT = 1, 11, 12
+"""Field numbers of ``GraphProto``."""
+NODE_INPUT, NODE_OUTPUT, OPERATOR, ATTRIBUTE = 1, 2, 4, 5
+"""Field numbers of ``NodeProto``."""
+FLOAT: Final = 1
+"""``TensorProto.DataType``."""
+
+_ATTRIBUTE_FORMS: Final = {float: (2, 1), int: (3, 2), str: (4, 3), bytes: (5, 4)}
+"""Field of ``AttributeProto`` and ``AttributeType`` for each kind of value; bytes are an encoded tensor."""
 _LENGTH_FIRST: Final = 2
-_FLOAT: Final = 5
+_FIXED32: Final = 5
 """Protobuf's wire types of texts and messages, and of numbers of 32 bits."""
 
 
@@ -23,7 +34,7 @@ def parse(content: Value) -> Message:
     """Return the fields of a message, which share its memory.
 
     Raises:
-        Broken: it is not one, or has numbers of fixed length, which no message read here has.
+        DecodeError: it is not one, or has numbers of fixed length, which no message read here has.
     """
     view = memoryview(_bytes(content))
     found: Message = []
@@ -51,10 +62,37 @@ def encode(message: Iterable[tuple[int, Value]]) -> bytes:
         if isinstance(value, int):
             parts += [_varint(number << 3), _varint(value)]
         elif isinstance(value, float):
-            parts += [_varint(number << 3 | _FLOAT), struct.pack("<f", value)]
+            parts += [_varint(number << 3 | _FIXED32), struct.pack("<f", value)]
         else:
             parts += [_varint(number << 3 | _LENGTH_FIRST), _varint(len(value)), value]
     return b"".join(parts)
+
+
+def parse_graph(model: Message) -> tuple[int, Message]:
+    """Return the index of the graph among a model's fields, and the fields of the graph."""
+    index = [number for number, _ in model].index(GRAPH)
+    return index, parse(model[index][1])
+
+
+def encode_node(
+    operator: str, inputs: Sequence[str], outputs: Sequence[str], **attributes: float | str | bytes
+) -> bytes:
+    """Return a node with one of ONNX's own operators."""
+    return encode(
+        [
+            *((NODE_INPUT, name.encode()) for name in inputs),
+            *((NODE_OUTPUT, name.encode()) for name in outputs),
+            (OPERATOR, operator.encode()),
+            *((ATTRIBUTE, encode_attribute(name, value)) for name, value in attributes.items()),
+        ]
+    )
+
+
+def encode_attribute(name: str, value: float | str | bytes) -> bytes:
+    """Return an attribute of a node; bytes are an encoded tensor."""
+    number, kind = _ATTRIBUTE_FORMS[type(value)]
+    content = value.encode() if isinstance(value, str) else value
+    return encode([(1, name.encode()), (number, content), (20, kind)])
 
 
 def _bytes(value: Value) -> bytes | memoryview:

@@ -5,7 +5,7 @@ that every body is a form, and many people forget to name the type, so a body th
 of inputs is such a value, whatever its Content-Type says.
 
 The values are converted by the kinds of the model's inputs (``agent.serving.python_function_signature``). The worker
-checks the request against the model; here only that is refused which cannot be converted, or is certainly not what the
+checks the request against the model; this module refuses only what cannot be converted, or is certainly not what the
 input takes.
 """
 
@@ -289,18 +289,11 @@ def _file(one: _Input, given: _Given) -> bytes:
 
 
 def _checked(one: _Input, content: bytes) -> bytes:
-    match one.kind:
-        case "image":
-            is_right = may_be_image(content)
-        case "audio":
-            if recognize(content) != WAV:
-                raise one.wrong(describe(content), "convert it first: ffmpeg -i FILE speech.wav")
-            is_right = True
-        case "text":
-            is_right = text_of(content) is not None
-        case _:
-            is_right = True
-    if not is_right:
+    if one.kind == "audio" and recognize(content) != WAV:
+        raise one.wrong(describe(content), "convert it first: ffmpeg -i FILE speech.wav")
+    if (one.kind == "image" and not may_be_image(content)) or (
+        one.kind == "text" and text_of(content) is None
+    ):
         raise one.wrong(describe(content))
     return content
 

@@ -32,7 +32,7 @@ def fields(view: memoryview, at: int, end: int) -> Iterator[tuple[int, Kind, int
     """Yield number, kind, start and end of each field; for a number ``(0, value)`` instead of start and end.
 
     Raises:
-        Broken: not a protobuf message.
+        DecodeError: not a protobuf message.
     """
     while at < end:
         key, at = varint(view, at, end)
@@ -59,7 +59,7 @@ def varint(view: memoryview, at: int, end: int) -> tuple[int, int]:
     """Read a varint; return it and the position after it.
 
     Raises:
-        Broken: it does not end.
+        DecodeError: it does not end.
     """
     value = shift = 0
     for position in range(at, min(at + VARINT_BYTES_MAX, end)):
@@ -69,3 +69,15 @@ def varint(view: memoryview, at: int, end: int) -> tuple[int, int]:
             return value, position + 1
         shift += 7
     raise DecodeError("it is cut off" if end - at < VARINT_BYTES_MAX else "a number does not end")
+
+
+def integers(view: memoryview, at: int, end: int) -> Iterator[int]:
+    """Yield the signed integers of a packed field."""
+    while at < end:
+        value, at = varint(view, at, end)
+        yield signed(value)
+
+
+def signed(value: int) -> int:
+    """Return the value of a varint as a signed 64-bit integer."""
+    return value - (1 << 64) if value >= 1 << 63 else value

@@ -12,7 +12,7 @@ import inspect
 import types
 import typing
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Literal, get_args, get_origin
 
 import orjson
@@ -136,15 +136,15 @@ def read_signature(answer: Callable[..., Any], name: str, version: str) -> CodeS
             )
         spec, kinds[one.name] = _field(one.name, one.annotation, f"parameter {one.name}")
         is_optional = one.default is not one.empty
-        inputs.append(
-            TensorSpec(spec.name, spec.datatype, spec.shape, spec.is_any_shape, is_optional)
-        )
+        inputs.append(replace(spec, is_optional=is_optional))
         if is_optional:
             optional.append(one.name)
     returned, is_stream = _answers(answer, found.return_annotation)
     outputs = [_field(key, kind, f"output {key}") for key, kind in _outputs(returned).items()]
-    told = Kinds(kinds, {spec.name: kind for spec, kind in outputs}, frozenset(optional), is_stream)
-    notes = {"inputs": _json(told.inputs), "outputs": _json(told.outputs)}
+    all_kinds = Kinds(
+        kinds, {spec.name: kind for spec, kind in outputs}, frozenset(optional), is_stream
+    )
+    notes = {"inputs": _json(all_kinds.inputs), "outputs": _json(all_kinds.outputs)}
     if is_stream:
         notes["streams"] = "true"
     if optional:
@@ -161,7 +161,7 @@ def read_signature(answer: Callable[..., Any], name: str, version: str) -> CodeS
         if kind is not None and kinds[name] == "json"
     }
     return CodeSignature(
-        signature, told, MODELS in found.parameters, typing.is_typeddict(returned), json_types
+        signature, all_kinds, MODELS in found.parameters, typing.is_typeddict(returned), json_types
     )
 
 

@@ -130,7 +130,7 @@ def read_calls(value: Any, where: str) -> list[Mapping[str, Any]]:
                 function = {"name": name, "arguments": _object(arguments)}
             case _:
                 raise UsageError(
-                    f"tool_calls of {where} has an element that is no call of a function"
+                    f"tool_calls of {where} has an element that is not a function call"
                 )
         found.append({"id": call_id(more.get("id")), "type": "function", "function": function})
     return found

@@ -26,7 +26,7 @@ from agent.serving.batch_dimension_tracking import (
     with_shape,
 )
 from agent.serving.model_signature import FREE, Signature, TensorSpec
-from agent.serving.onnx_graph import Graph, Node, Unreadable, read_graph
+from agent.serving.onnx_graph import WITH_GRAPHS, Graph, Node, Unreadable, read_graph
 from agent.serving.row_independence_of_ml_operators import DOMAIN, ML_RULES
 from agent.serving.row_independence_of_operators import RULES, OperatorUse, Outcome, Rule, value_of
 
@@ -38,7 +38,6 @@ _RANDOM = frozenset({
     "Bernoulli", "Multinomial", "RandomNormal", "RandomNormalLike", "RandomUniform",
     "RandomUniformLike",
 })  # fmt: skip
-_WITH_GRAPHS = frozenset({"If", "Loop", "Scan", "SequenceMap"})
 _EXACT = frozenset({
     "Abs", "Add", "And", "ArrayFeatureExtractor", "ArgMax", "ArgMin", "BitShift", "BitwiseAnd",
     "BitwiseNot", "BitwiseOr", "BitwiseXor", "Binarizer", "Cast", "CategoryMapper", "Ceil",
@@ -91,7 +90,7 @@ def why_rows_depend(content: bytes | bytearray | memoryview, signature: Signatur
         if isinstance(value, Unproven):
             return str(value)
         if value.axis != 0 or value.shape is None or value.shape[0] != ROWS:
-            return f"output {spec.name!r} has not one row for each of the input's"
+            return f"output {spec.name!r} does not have one row for each input row"
     return ""
 
 
@@ -124,7 +123,7 @@ def _outcomes(
 ) -> Sequence[Outcome]:
     """Return what is known about each output of an operator."""
     inputs: list[Value | None] = []
-    later = Unproven("an operator takes a tensor that the graph has not made before")
+    later = Unproven("an operator uses a tensor before it is computed")
     for name in node.inputs:
         outcome = known.get(name, later) if name else None
         if isinstance(outcome, Unproven):
@@ -143,12 +142,12 @@ def _check_known(node: Node, graph: Graph) -> None:
     if (node.domain, node.operator) in graph.functions:
         raise Unproven("the model defines it")
     if node.domain not in _RULES:
-        raise Unproven("it is none of ONNX's own")
+        raise Unproven("it is not a standard ONNX operator")
     if not node.domain and not graph.opset:
-        raise Unproven("the file does not say which version of it")
+        raise Unproven("the file does not name its opset version")
     if node.operator in _RANDOM:
         raise Unproven("it draws random numbers")
-    if node.operator in _WITH_GRAPHS:
+    if node.operator in WITH_GRAPHS:
         raise Unproven("it has a graph of its own")
 
 
@@ -184,7 +183,7 @@ def _with_order(
     if all(before == ONE for before, _ in orders):
         return found
     if len(orders) > 1:
-        raise Unproven("rows meet rows in another order")
+        raise Unproven("its inputs have the rows in different orders")
     ((before, size),) = orders
     ordered: list[Outcome] = []
     for one in found:
@@ -206,7 +205,7 @@ def _with_bits(
         node.operator == "Cast" and node.attributes.get("to") not in _FLOATS_OR_BOOL
     )
     if was_rounded and makes_whole:
-        raise Unproven("it could make a visible difference of the last bit of a sum")
+        raise Unproven("it could turn the last bit of a sum into a visible difference")
     is_rounded = was_rounded or node.operator not in _EXACT
     chosen = _CHOICES.get(node.operator)
     return [

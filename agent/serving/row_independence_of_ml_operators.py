@@ -19,7 +19,7 @@ def _table(use: OperatorUse, index: int = 0) -> Shape:
     """Return the shape of a table with one row for each example."""
     shape = use.shape(index)
     if len(shape) != 2 or use.tensor(index).axis not in (None, 0):  # noqa: PLR2004 - a table
-        raise Unproven("its input is no table with one row for each of the batch")
+        raise Unproven("its input is not a table with one row for each example")
     return shape
 
 
@@ -43,7 +43,7 @@ def join_features(use: OperatorUse) -> Sequence[Outcome]:
     """``FeatureVectorizer``: concatenates tables by column."""
     rows = {_table(use, index)[0] for index in range(len(use.inputs))}
     if len(rows) != 1:
-        raise Unproven("rows meet a tensor that is none of rows")
+        raise Unproven("rows are combined with a tensor that has no batch dimension")
     return [with_shape([*rows, use.unknown()])]
 
 
@@ -55,7 +55,7 @@ def extract_features(use: OperatorUse) -> Sequence[Outcome]:
         if not value.is_shared:
             raise Unproven("it looks up rows of the batch")
         return [with_shape([ONE, count])]
-    use.share(1)
+    use.require_shared(1)
     if value.axis == len(shape) - 1:
         raise Unproven("it looks up rows of the batch")
     return [with_shape([*shape[:-1], count])]

@@ -50,11 +50,16 @@ class OperatorUse:
         """Return an optional input."""
         return self.inputs[index] if index < len(self.inputs) else None
 
-    def tensor(self, index: int = 0) -> Value:
-        """Return an input of arithmetic, which must not contain the number of rows."""
+    def required(self, index: int = 0) -> Value:
+        """Return an input, which may be a list of sizes that contains the number of rows."""
         found = self.optional(index)
         if found is None:
             raise Unproven("an input is missing")
+        return found
+
+    def tensor(self, index: int = 0) -> Value:
+        """Return an input of arithmetic, which must not contain the number of rows."""
+        found = self.required(index)
         if found.counts_rows:
             raise Unproven("something is computed from the number of rows")
         return found
@@ -66,11 +71,11 @@ class OperatorUse:
             raise Unproven("the shape of a tensor is unknown")
         return found
 
-    def share(self, first: int, last: int | None = None) -> None:
+    def require_shared(self, first: int, last: int | None = None) -> None:
         """Require that inputs are the same for all rows, like weights."""
         for value in self.inputs[first:last]:
             if value is not None and not value.is_shared:
-                raise Unproven("rows stand in the place of weights")
+                raise Unproven("its weights or parameters depend on the rows")
 
     def integer(self, name: str, default: int) -> int:
         """Return an attribute."""
@@ -99,7 +104,7 @@ class OperatorUse:
             return value.elements
         count = None if value.shape is None else total(value.shape).number
         if value.axis is not None or count is None or not 0 <= count <= ELEMENTS_MAX:
-            raise Unproven("it depends on what the request says")
+            raise Unproven("a shape or an axis depends on the request")
         return (None,) * count
 
     def numbers(self, index: int, name: str, since: int) -> tuple[int, ...] | None:
@@ -119,14 +124,14 @@ Outcome = Value | Unproven
 Rule = Callable[[OperatorUse], Sequence[Outcome]]
 
 
-def _place(axis: int, rank: int) -> int:
+def _axis(axis: int, rank: int) -> int:
     """Convert a negative axis."""
     if not -rank <= axis < rank:
-        raise Unproven("an axis is beyond the dimensions")
+        raise Unproven("an axis is out of range")
     return axis % rank
 
 
-def _keep_apart(value: Value, axes: Sequence[int]) -> None:
+def _require_no_rows(value: Value, axes: Sequence[int]) -> None:
     """Require that none of the axes holds the rows."""
     if value.axis in axes:
         raise Unproven("it works across the rows of the batch")
@@ -135,7 +140,7 @@ def _keep_apart(value: Value, axes: Sequence[int]) -> None:
 def _batch_first(use: OperatorUse) -> Shape:
     """Return the shape of the first input, whose first dimension must be the rows."""
     if use.tensor().axis not in (None, 0):
-        raise Unproven("rows stand in the place of channels")
+        raise Unproven("the batch is not the first dimension of its input")
     return use.shape()
 
 
@@ -144,12 +149,12 @@ def elementwise(use: OperatorUse) -> Sequence[Outcome]:
     """Elementwise with broadcasting."""
     values = [value for value in use.inputs if value is not None]
     if all(value.elements is not None and len(value.shape or ()) <= 1 for value in values):
-        return [_listed(use, [value.elements or () for value in values])]
+        return [_elementwise_on_sizes(use, [value.elements or () for value in values])]
     given = [use.tensor(index) for index, one in enumerate(use.inputs) if one is not None]
     return [broadcast(given, use.unknown)]
 
 
-def _listed(use: OperatorUse, lists: Sequence[tuple[Element, ...]]) -> Value:
+def _elementwise_on_sizes(use: OperatorUse, lists: Sequence[tuple[Element, ...]]) -> Value:
     """Elementwise on short lists of sizes."""
     length = max(map(len, lists), default=0)
     columns = [one * length if len(one) == 1 else one for one in lists]
@@ -160,13 +165,13 @@ def _listed(use: OperatorUse, lists: Sequence[tuple[Element, ...]]) -> Value:
 
 def unary(use: OperatorUse) -> Sequence[Outcome]:
     """Elementwise on the first input; the others are parameters such as bounds."""
-    use.share(1)
+    use.require_shared(1)
     first = use.tensor()
     found = Value(first.shape, first.axis)
     return [found] * len(use.node.outputs)
 
 
-def same(use: OperatorUse) -> Sequence[Outcome]:
+def identity(use: OperatorUse) -> Sequence[Outcome]:
     """Identity, also for lists of sizes."""
     first = use.optional(0)
     return [UNKNOWN if first is None else Value(first.shape, first.axis, first.elements)]
@@ -174,7 +179,7 @@ def same(use: OperatorUse) -> Sequence[Outcome]:
 
 def cast(use: OperatorUse) -> Sequence[Outcome]:
     """``Cast``: sizes stay sizes as 32 or 64 bit integers."""
-    return same(use) if use.node.attributes.get("to") in {6, 7} else unary(use)
+    return identity(use) if use.node.attributes.get("to") in {6, 7} else unary(use)
 
 
 def dropout(use: OperatorUse) -> Sequence[Outcome]:
@@ -187,12 +192,12 @@ def dropout(use: OperatorUse) -> Sequence[Outcome]:
 
 def quantize(use: OperatorUse) -> Sequence[Outcome]:
     """Quantization with one scale for the tensor or one for each index along an axis."""
-    use.share(1)
+    use.require_shared(1)
     value, scale = use.tensor(), use.tensor(1)
     if value.axis is not None and not scale.is_single:
         if scale.shape is None or len(scale.shape) != 1:
             raise Unproven("its scales have several dimensions")
-        _keep_apart(value, [_place(use.integer("axis", 1), len(use.shape()))])
+        _require_no_rows(value, [_axis(use.integer("axis", 1), len(use.shape()))])
     return [Value(value.shape, value.axis)]
 
 
@@ -201,8 +206,8 @@ def softmax(use: OperatorUse) -> Sequence[Outcome]:
     """``Softmax`` and the like: before opset 13 over all axes from ``axis`` on, then along one axis."""
     rank = len(use.shape())
     is_old = use.opset < 13  # noqa: PLR2004 - a version of the operator
-    axis = _place(use.integer("axis", 1 if is_old else -1), rank)
-    _keep_apart(use.tensor(), range(axis, rank) if is_old else [axis])
+    axis = _axis(use.integer("axis", 1 if is_old else -1), rank)
+    _require_no_rows(use.tensor(), range(axis, rank) if is_old else [axis])
     return unary(use)
 
 
@@ -210,7 +215,7 @@ def along_axis(default: int) -> Rule:
     """Independent along one axis."""
 
     def rule(use: OperatorUse) -> Sequence[Outcome]:
-        _keep_apart(use.tensor(), [_place(use.integer("axis", default), len(use.shape()))])
+        _require_no_rows(use.tensor(), [_axis(use.integer("axis", default), len(use.shape()))])
         return unary(use)
 
     return rule
@@ -221,16 +226,16 @@ def cumulate(use: OperatorUse) -> Sequence[Outcome]:
     axes = use.numbers(1, "axis", since=0)
     if axes is None or len(axes) != 1:
         raise Unproven("its axis is computed")
-    _keep_apart(use.tensor(), [_place(axes[0], len(use.shape()))])
+    _require_no_rows(use.tensor(), [_axis(axes[0], len(use.shape()))])
     return unary(use)
 
 
 def normalize_layer(use: OperatorUse) -> Sequence[Outcome]:
     """Normalization over all axes from ``axis`` on."""
-    use.share(1)
+    use.require_shared(1)
     shape = use.shape()
-    axis = _place(use.integer("axis", -1), len(shape))
-    _keep_apart(use.tensor(), range(axis, len(shape)))
+    axis = _axis(use.integer("axis", -1), len(shape))
+    _require_no_rows(use.tensor(), range(axis, len(shape)))
     found = broadcast([value for value in use.inputs if value is not None], use.unknown)
     if found.axis != use.tensor().axis:
         raise Unproven("its scale has more dimensions than the tensor")
@@ -242,8 +247,8 @@ def normalize_variance(use: OperatorUse) -> Sequence[Outcome]:
     """``MeanVarianceNormalization``, by default over the batch too."""
     axes = use.integers("axes")
     rank = len(use.shape())
-    _keep_apart(
-        use.tensor(), [_place(axis, rank) for axis in ((0, 2, 3) if axes is None else axes)]
+    _require_no_rows(
+        use.tensor(), [_axis(axis, rank) for axis in ((0, 2, 3) if axes is None else axes)]
     )
     return unary(use)
 
@@ -252,12 +257,12 @@ def normalize_batch(use: OperatorUse) -> Sequence[Outcome]:
     """``BatchNormalization`` with the mean and variance of training, which are weights."""
     if use.integer("training_mode", 0) or len([one for one in use.node.outputs if one]) > 1:
         raise Unproven("it normalizes by the batch")
-    return in_channels(use)
+    return normalize_channels(use)
 
 
-def in_channels(use: OperatorUse) -> Sequence[Outcome]:
+def normalize_channels(use: OperatorUse) -> Sequence[Outcome]:
     """Normalization of each row, with the channels along the second axis."""
-    use.share(1)
+    use.require_shared(1)
     return [with_shape(_batch_first(use))]
 
 
@@ -270,12 +275,12 @@ def reduce(since: int) -> Rule:
         is_noop = not axes and use.integer("noop_with_empty_axes", 0)
         if value is not None and value.counts_rows and use.node.operator == "ReduceProd":
             if is_noop:
-                return same(use)
+                return identity(use)
             return [_product(use, value, axes)]
         shape = use.shape()
         if is_noop:
             return unary(use)
-        return [_without(use, [_place(axis, len(shape)) for axis in axes or range(len(shape))])]
+        return [_without(use, [_axis(axis, len(shape)) for axis in axes or range(len(shape))])]
 
     return rule
 
@@ -291,31 +296,31 @@ def _product(use: OperatorUse, value: Value, axes: tuple[int, ...] | None) -> Va
 
 def _without(use: OperatorUse, axes: Sequence[int]) -> Value:
     """Return the first input without some axes, or with size 1 along them."""
-    _keep_apart(use.tensor(), axes)
+    _require_no_rows(use.tensor(), axes)
     keeps = use.integer("keepdims", 1)
     sizes = enumerate(use.shape())
     return with_shape([ONE if i in axes else size for i, size in sizes if keeps or i not in axes])
 
 
-def choose(use: OperatorUse) -> Sequence[Outcome]:
+def arg_extreme(use: OperatorUse) -> Sequence[Outcome]:
     """``ArgMax`` and ``ArgMin``, by default along the first axis."""
-    return [_without(use, [_place(use.integer("axis", 0), len(use.shape()))])]
+    return [_without(use, [_axis(use.integer("axis", 0), len(use.shape()))])]
 
 
-def top(use: OperatorUse) -> Sequence[Outcome]:
+def top_k(use: OperatorUse) -> Sequence[Outcome]:
     """``TopK``: the largest values along one axis, and their indices."""
-    use.share(1)
+    use.require_shared(1)
     shape = list(use.shape())
-    axis = _place(use.integer("axis", -1), len(shape))
-    _keep_apart(use.tensor(), [axis])
+    axis = _axis(use.integer("axis", -1), len(shape))
+    _require_no_rows(use.tensor(), [axis])
     shape[axis] = use.unknown()
     return [with_shape(shape)] * 2
 
 
-def upper(use: OperatorUse) -> Sequence[Outcome]:
+def trilu(use: OperatorUse) -> Sequence[Outcome]:
     """``Trilu``: a triangle of the last two dimensions."""
     rank = len(use.shape())
-    _keep_apart(use.tensor(), [rank - 1, rank - 2])
+    _require_no_rows(use.tensor(), [rank - 1, rank - 2])
     return unary(use)
 
 
@@ -334,7 +339,7 @@ def multiply(one: Value, other: Value, unknown: Unknowns) -> Value:
     return with_shape([*front, *left[-2:-1], *(right[-1:] if len(right) > 1 else ())])
 
 
-def matrices(second: int, singles: Sequence[int] = ()) -> Rule:
+def matmul(second: int, singles: Sequence[int] = ()) -> Rule:
     """Two matrices.
 
     Args:
@@ -343,8 +348,8 @@ def matrices(second: int, singles: Sequence[int] = ()) -> Rule:
     """
 
     def rule(use: OperatorUse) -> Sequence[Outcome]:
-        use.share(1, second)
-        use.share(second + 1)
+        use.require_shared(1, second)
+        use.require_shared(second + 1)
         for index in singles:
             value = use.optional(index)
             if value is not None and not value.is_single:
@@ -354,13 +359,13 @@ def matrices(second: int, singles: Sequence[int] = ()) -> Rule:
     return rule
 
 
-def general_matrices(use: OperatorUse) -> Sequence[Outcome]:
+def gemm(use: OperatorUse) -> Sequence[Outcome]:
     """``Gemm``: either operand may be transposed, and a third one is added."""
     sides = []
     for index, name in enumerate(("transA", "transB")):
         shape = use.shape(index)
         if len(shape) != 2:  # noqa: PLR2004 - a matrix
-            raise Unproven("a matrix has other than two dimensions")
+            raise Unproven("a matrix does not have two dimensions")
         sides.append(with_shape(shape[::-1] if use.integer(name, 0) else shape))
     product = multiply(sides[0], sides[1], use.unknown)
     if use.optional(2) is None:
@@ -371,7 +376,7 @@ def general_matrices(use: OperatorUse) -> Sequence[Outcome]:
     return [found]
 
 
-def sum_products(use: OperatorUse) -> Sequence[Outcome]:
+def einsum(use: OperatorUse) -> Sequence[Outcome]:
     """``Einsum`` with one letter for the rows, which must be in the result."""
     equation = use.node.attributes.get("equation")
     terms, arrow, result = str(equation).replace(" ", "").partition("->")
@@ -386,7 +391,7 @@ def sum_products(use: OperatorUse) -> Sequence[Outcome]:
     for index, term in enumerate(letters):
         for letter, size in zip(term, use.shape(index), strict=True):
             if sizes.setdefault(letter, size) != size and (size.has_rows or sizes[letter].has_rows):
-                raise Unproven("rows meet a dimension that is none of rows")
+                raise Unproven("rows are combined with a dimension that is not the batch")
         if len(set(term)) != len(term):
             raise Unproven("it takes a diagonal")
     if [one for one, size in sizes.items() if size.has_rows and one not in result]:
@@ -399,7 +404,7 @@ def convolve(weights: int) -> Rule:
     """Convolution of each row; ``weights`` is the index of the kernels."""
 
     def rule(use: OperatorUse) -> Sequence[Outcome]:
-        use.share(1)
+        use.require_shared(1)
         shape, kernels = _batch_first(use), use.shape(weights)
         sizes = [size.number for size in kernels[2:]]
         return [with_shape([shape[0], kernels[0], *_windows(use, shape, sizes)])]
@@ -407,9 +412,9 @@ def convolve(weights: int) -> Rule:
     return rule
 
 
-def spread(use: OperatorUse) -> Sequence[Outcome]:
+def conv_transpose(use: OperatorUse) -> Sequence[Outcome]:
     """``ConvTranspose``."""
-    use.share(1)
+    use.require_shared(1)
     shape, kernels = _batch_first(use), use.shape(1)
     channels = kernels[1] * Size(use.integer("group", 1))
     return [with_shape([shape[0], channels, *[use.unknown() for _ in shape[2:]]])]
@@ -420,10 +425,10 @@ def pool(use: OperatorUse) -> Sequence[Outcome]:
     shape = _batch_first(use)
     kernels = use.integers("kernel_shape") or ()
     found = with_shape([*shape[:2], *_windows(use, shape, kernels)])
-    return [found, Unproven("the places that MaxPool tells count from the beginning of the batch")]
+    return [found, Unproven("the indices that MaxPool returns count from the start of the batch")]
 
 
-def pool_all(use: OperatorUse) -> Sequence[Outcome]:
+def global_pool(use: OperatorUse) -> Sequence[Outcome]:
     """Global pooling: one element for each channel."""
     shape = _batch_first(use)
     return [with_shape([*shape[:2], *[ONE] * (len(shape) - 2)])]
@@ -458,7 +463,7 @@ def resize(use: OperatorUse) -> Sequence[Outcome]:
     """``Resize`` without a change of the batch dimension."""
     shape = list(use.shape())
     if use.node.attributes.get("coordinate_transformation_mode") == "tf_crop_and_resize":
-        raise Unproven("it cuts out a part")
+        raise Unproven("it crops its input")
     if use.node.attributes.get("keep_aspect_ratio_policy", "stretch") != "stretch":
         raise Unproven("its scales depend on each other")
     is_old = use.opset < 11  # noqa: PLR2004 - a version of the operator
@@ -466,49 +471,44 @@ def resize(use: OperatorUse) -> Sequence[Outcome]:
     sizes = use.elements(3) or ()
     axes = use.integers("axes") or range(len(shape))
     for index, axis in enumerate(axes):
-        place = _place(axis, len(shape))
+        place = _axis(axis, len(shape))
         scale = scales[index] if scales else None
         size = sizes[index] if sizes else None
         if scale in (1.0, ONE) or size == shape[place]:
             continue
-        _keep_apart(use.tensor(), [place])
+        _require_no_rows(use.tensor(), [place])
         if isinstance(size, Size) and size.has_rows:
             raise Unproven("it stretches something to the number of rows")
         shape[place] = size if isinstance(size, Size) else use.unknown()
     return [with_shape(shape)]
 
 
-def blocks(use: OperatorUse) -> Sequence[Outcome]:
+def rearrange_blocks(use: OperatorUse) -> Sequence[Outcome]:
     """``DepthToSpace`` and ``SpaceToDepth``."""
     shape = _batch_first(use)
     return [with_shape([shape[0], *[use.unknown() for _ in shape[1:]]])]
 
 
-def recur(use: OperatorUse) -> Sequence[Outcome]:
+def recurrent(use: OperatorUse) -> Sequence[Outcome]:
     """``RNN``, ``GRU`` and ``LSTM``: time first, then the batch, unless ``layout`` is 1."""
     axis = 0 if use.integer("layout", 0) else 1
     shape, rows = use.shape(), use.shape()[axis]
     if use.tensor().axis != axis:
-        raise Unproven("rows stand in the place of time")
-    use.share(1, 4)
-    use.share(7)
+        raise Unproven("the batch is not the dimension that its layout names")
+    use.require_shared(1, 4)
+    use.require_shared(7)
     for index, place in ((4, 0), (5, axis), (6, axis)):
         state = use.optional(index)
         if state is not None and (state.axis != place or use.shape(index)[place] != rows):
-            raise Unproven("a first state is not one for each row")
+            raise Unproven("an initial state does not have one entry for each row")
     directions = Size(2 if use.node.attributes.get("direction") == "bidirectional" else 1)
-    hidden = (
-        Size(use.integer("hidden_size", 0))
-        if "hidden_size" in use.node.attributes
-        else use.unknown()
-    )
+    has_size = "hidden_size" in use.node.attributes
+    hidden = Size(use.integer("hidden_size", 0)) if has_size else use.unknown()
     if axis:
-        return [with_shape([shape[0], directions, rows, hidden])] + 2 * [
-            with_shape([directions, rows, hidden])
-        ]
-    return [with_shape([rows, shape[1], directions, hidden])] + 2 * [
-        with_shape([rows, directions, hidden])
-    ]
+        output, last = [shape[0], directions, rows, hidden], [directions, rows, hidden]
+    else:
+        output, last = [rows, shape[1], directions, hidden], [rows, directions, hidden]
+    return [with_shape(output), with_shape(last), with_shape(last)]
 
 
 # --- shapes ---------------------------------------------------------------------------------------
@@ -526,13 +526,9 @@ def constant(use: OperatorUse) -> Sequence[Outcome]:
 
 def element_of(number: object) -> Element:
     """Convert a number; an integer becomes a size."""
-    return (
-        Size(int(number))
-        if isinstance(number, int)
-        else number
-        if isinstance(number, float)
-        else None
-    )
+    if isinstance(number, int):
+        return Size(int(number))
+    return number if isinstance(number, float) else None
 
 
 def value_of(found: Constant) -> Value:
@@ -563,9 +559,8 @@ def _shape_of_any(use: OperatorUse) -> Shape:
 
 def reshape(use: OperatorUse) -> Sequence[Outcome]:
     """``Reshape``."""
-    value = use.optional(0)
-    wanted = use.elements(1)
-    if value is None or wanted is None:
+    value, wanted = use.required(), use.elements(1)
+    if wanted is None:
         raise Unproven("an input is missing")
     is_zero_copied = not use.integer("allowzero", 0)
     return [reshaped(value, wanted, is_zero_copied=is_zero_copied, unknown=use.unknown)]
@@ -582,28 +577,28 @@ def flatten(use: OperatorUse) -> Sequence[Outcome]:
 
 def squeeze(use: OperatorUse) -> Sequence[Outcome]:
     """``Squeeze``."""
-    value, shape = use.optional(0), _shape_of_any(use)
+    value, shape = use.required(), _shape_of_any(use)
     axes = use.numbers(1, "axes", since=13)
-    if value is None or (not axes and any(size.number is None for size in shape)):
-        raise Unproven("which dimensions go depends on their sizes")
+    if not axes and any(size.number is None for size in shape):
+        raise Unproven("which dimensions it removes depends on their sizes")
     gone = (
-        [_place(axis, len(shape)) for axis in axes]
+        [_axis(axis, len(shape)) for axis in axes]
         if axes
         else [place for place, size in enumerate(shape) if size == ONE]
     )
-    _keep_apart(value, gone)
+    _require_no_rows(value, gone)
     left = [size for place, size in enumerate(shape) if place not in gone]
     return [with_shape(left, value.elements)]
 
 
 def unsqueeze(use: OperatorUse) -> Sequence[Outcome]:
     """``Unsqueeze``."""
-    value, shape = use.optional(0), list(_shape_of_any(use))
+    value, shape = use.required(), list(_shape_of_any(use))
     axes = use.numbers(1, "axes", since=13)
-    if value is None or axes is None:
+    if axes is None:
         raise Unproven("its axes are missing")
     rank = len(shape) + len(axes)
-    for place in sorted(_place(axis, rank) for axis in axes):
+    for place in sorted(_axis(axis, rank) for axis in axes):
         shape.insert(place, ONE)
     return [with_shape(shape, value.elements)]
 
@@ -613,7 +608,7 @@ def transpose(use: OperatorUse) -> Sequence[Outcome]:
     shape = use.shape()
     order = use.integers("perm") or range(len(shape))[::-1]
     if sorted(order) != list(range(len(shape))):
-        raise Unproven("its order has not each dimension once")
+        raise Unproven("its permutation is not valid")
     elements = use.tensor().elements
     if elements is not None:
         sizes = [size.number or 0 for size in shape]
@@ -632,12 +627,12 @@ def concat(use: OperatorUse) -> Sequence[Outcome]:
             raise Unproven("a list of sizes is long")
         return [with_shape([Size(len(elements))], elements)]
     shapes = [use.shape(index) for index in range(len(use.inputs))]
-    axis = _place(use.integer("axis", 1), len(shapes[0]))
+    axis = _axis(use.integer("axis", 1), len(shapes[0]))
     along = [shape[axis] for shape in shapes]
     if any(size.has_rows for size in along):
-        raise Unproven("it puts rows behind rows")
+        raise Unproven("it concatenates along the batch dimension")
     if len({value.axis for value in use.inputs if value is not None}) > 1:
-        raise Unproven("rows meet a tensor that is none of rows")
+        raise Unproven("rows are combined with a tensor that has no batch dimension")
     rests = [with_shape([*shape[:axis], ONE, *shape[axis + 1 :]]) for shape in shapes]
     found = list(broadcast(rests, use.unknown).shape or ())
     numbers = [size.number for size in along if size.number is not None]
@@ -648,8 +643,8 @@ def concat(use: OperatorUse) -> Sequence[Outcome]:
 def split(use: OperatorUse) -> Sequence[Outcome]:
     """``Split``, by default along the first axis."""
     shape = list(use.shape())
-    axis = _place(use.integer("axis", 0), len(shape))
-    _keep_apart(use.tensor(), [axis])
+    axis = _axis(use.integer("axis", 0), len(shape))
+    _require_no_rows(use.tensor(), [axis])
     parts = use.numbers(1, "split", since=13)
     count = len(use.node.outputs)
     whole = shape[axis].number
@@ -662,9 +657,9 @@ def split(use: OperatorUse) -> Sequence[Outcome]:
     return found
 
 
-def cut(use: OperatorUse) -> Sequence[Outcome]:
+def slice_(use: OperatorUse) -> Sequence[Outcome]:
     """``Slice``."""
-    value, shape = use.optional(0), list(_shape_of_any(use))
+    value, shape = use.required(), list(_shape_of_any(use))
     is_old = use.opset < 10  # noqa: PLR2004 - a version of the operator
     given: list[tuple[Element, ...] | None] = (
         [_sizes(use.integers(name)) for name in ("starts", "ends", "axes")] + [None]
@@ -672,7 +667,7 @@ def cut(use: OperatorUse) -> Sequence[Outcome]:
         else [use.elements(index) for index in (1, 2, 3, 4)]
     )
     starts, ends, axes, steps = given
-    if value is None or starts is None or ends is None:
+    if starts is None or ends is None:
         raise Unproven("an input is missing")
     places = _sizes(range(len(starts))) if axes is None else axes
     elements = value.elements
@@ -681,13 +676,13 @@ def cut(use: OperatorUse) -> Sequence[Outcome]:
     ):
         if not isinstance(axis, Size) or axis.number is None:
             raise Unproven("its axes are computed")
-        place = _place(axis.number, len(shape))
+        place = _axis(axis.number, len(shape))
         bounds = [one.number if isinstance(one, Size) else None for one in (start, end, step)]
         if start == Size(0) and step == ONE and (end == shape[place] or (bounds[1] or 0) >= END):
             continue  # all of it
         if any(isinstance(one, Size) and one.has_rows for one in (start, end, step)):
-            raise Unproven("it cuts off by the number of rows")
-        _keep_apart(value, [place])
+            raise Unproven("its bounds depend on the number of rows")
+        _require_no_rows(value, [place])
         first, last, stride = bounds
         size = shape[place].number
         is_known = first is not None and last is not None and size is not None
@@ -728,12 +723,10 @@ def _sizes(numbers: Sequence[int] | None) -> tuple[Element, ...] | None:
 
 def gather(use: OperatorUse) -> Sequence[Outcome]:
     """``Gather``, by default along the first axis."""
-    value, places = use.optional(0), use.tensor(1)
+    value, places = use.required(), use.tensor(1)
     shape, wanted = _shape_of_any(use), use.shape(1)
-    axis = _place(use.integer("axis", 0), len(shape))
-    if value is None:
-        raise Unproven("an input is missing")
-    _keep_apart(value, [axis])
+    axis = _axis(use.integer("axis", 0), len(shape))
+    _require_no_rows(value, [axis])
     if value.axis is not None and places.axis is not None:
         raise Unproven("each row looks up all the others")
     elements = None
@@ -747,21 +740,21 @@ def gather(use: OperatorUse) -> Sequence[Outcome]:
     return [with_shape([*shape[:axis], *wanted, *shape[axis + 1 :]], elements)]
 
 
-def gather_each(use: OperatorUse) -> Sequence[Outcome]:
+def gather_elements(use: OperatorUse) -> Sequence[Outcome]:
     """``GatherElements`` within each row."""
     value, places = use.tensor(), use.tensor(1)
     shape, wanted = use.shape(), use.shape(1)
-    _keep_apart(value, [_place(use.integer("axis", 0), len(shape))])
+    _require_no_rows(value, [_axis(use.integer("axis", 0), len(shape))])
     if value.axis != places.axis or (
         value.axis is not None and shape[value.axis] != wanted[value.axis]
     ):
-        raise Unproven("rows meet a tensor that is none of rows")
+        raise Unproven("rows are combined with a tensor that has no batch dimension")
     return [with_shape(wanted)]
 
 
 def scatter(use: OperatorUse) -> Sequence[Outcome]:
     """``ScatterElements`` and the like, on shared tensors only."""
-    use.share(0)
+    use.require_shared(0)
     return [Value(use.shape())]
 
 
@@ -784,7 +777,7 @@ def tile(use: OperatorUse) -> Sequence[Outcome]:
     """``Tile``."""
     shape, times = use.shape(), use.elements(1)
     if times is None or len(times) != len(shape):
-        raise Unproven("how often is missing")
+        raise Unproven("its repeats are missing")
     found = []
     for size, element in zip(shape, times, strict=True):
         count = _size(element, use)
@@ -794,7 +787,7 @@ def tile(use: OperatorUse) -> Sequence[Outcome]:
     return [with_shape(found)]
 
 
-def filled(use: OperatorUse) -> Sequence[Outcome]:
+def constant_of_shape(use: OperatorUse) -> Sequence[Outcome]:
     """``ConstantOfShape``."""
     wanted = use.elements(0)
     if wanted is None:
@@ -810,25 +803,25 @@ def filled(use: OperatorUse) -> Sequence[Outcome]:
 
 def pad(use: OperatorUse) -> Sequence[Outcome]:
     """``Pad``."""
-    use.share(2)
+    use.require_shared(2)
     shape = list(use.shape())
     pads = use.numbers(1, "pads", since=11)
     chosen = use.numbers(3, "axes", since=18)
     axes = range(len(shape)) if chosen is None else chosen
     if pads is None or len(pads) != 2 * len(axes):
-        raise Unproven("how much is missing")
+        raise Unproven("its pads are missing")
     for index, axis in enumerate(axes):
-        place, more = _place(axis, len(shape)), (pads[index], pads[index + len(axes)])
+        place, more = _axis(axis, len(shape)), (pads[index], pads[index + len(axes)])
         if more != (0, 0):
-            _keep_apart(use.tensor(), [place])
+            _require_no_rows(use.tensor(), [place])
             number = shape[place].number
             shape[place] = use.unknown() if number is None else Size(number + sum(more))
     return [with_shape(shape)]
 
 
-def count(use: OperatorUse) -> Sequence[Outcome]:
+def range_(use: OperatorUse) -> Sequence[Outcome]:
     """``Range``, if it does not depend on the requests."""
-    use.share(0)
+    use.require_shared(0)
     start, limit, step = ((use.elements(index) or (None,))[0] for index in range(3))
     is_plain = start == Size(0) and step == ONE and isinstance(limit, Size) and limit.factor >= 0
     return [with_shape([limit if is_plain and isinstance(limit, Size) else use.unknown()])]
@@ -836,10 +829,10 @@ def count(use: OperatorUse) -> Sequence[Outcome]:
 
 def one_hot(use: OperatorUse) -> Sequence[Outcome]:
     """``OneHot``: a new dimension, by default the last."""
-    use.share(1)
+    use.require_shared(1)
     shape = list(use.shape())
     depth = use.elements(1) or (None,)
-    shape.insert(_place(use.integer("axis", -1), len(shape) + 1), _size(depth[0], use))
+    shape.insert(_axis(use.integer("axis", -1), len(shape) + 1), _size(depth[0], use))
     return [with_shape(shape)]
 
 
@@ -857,50 +850,50 @@ RULES: Final[Mapping[str, Rule]] = {
     **dict.fromkeys(["Softmax", "LogSoftmax", "Hardmax"], softmax),
     **dict.fromkeys(["CumSum", "CumProd"], cumulate),
     **dict.fromkeys(["LayerNormalization", "RMSNormalization"], normalize_layer),
-    **dict.fromkeys(["InstanceNormalization", "GroupNormalization", "LRN"], in_channels),
-    **dict.fromkeys(["ArgMax", "ArgMin"], choose),
+    **dict.fromkeys(["InstanceNormalization", "GroupNormalization", "LRN"], normalize_channels),
+    **dict.fromkeys(["ArgMax", "ArgMin"], arg_extreme),
     **dict.fromkeys(["AveragePool", "LpPool", "MaxPool"], pool),
-    **dict.fromkeys(["GlobalAveragePool", "GlobalLpPool", "GlobalMaxPool"], pool_all),
-    **dict.fromkeys(["DepthToSpace", "SpaceToDepth"], blocks),
-    **dict.fromkeys(["GRU", "LSTM", "RNN"], recur),
+    **dict.fromkeys(["GlobalAveragePool", "GlobalLpPool", "GlobalMaxPool"], global_pool),
+    **dict.fromkeys(["DepthToSpace", "SpaceToDepth"], rearrange_blocks),
+    **dict.fromkeys(["GRU", "LSTM", "RNN"], recurrent),
     **dict.fromkeys(["DequantizeLinear", "QuantizeLinear"], quantize),
     "BatchNormalization": normalize_batch,
     "Cast": cast,
     "Concat": concat,
     "Constant": constant,
-    "ConstantOfShape": filled,
+    "ConstantOfShape": constant_of_shape,
     "Conv": convolve(1),
     "ConvInteger": convolve(1),
-    "ConvTranspose": spread,
+    "ConvTranspose": conv_transpose,
     "Dropout": dropout,
-    "Einsum": sum_products,
+    "Einsum": einsum,
     "Expand": expand,
     "Flatten": flatten,
     "Gather": gather,
-    "GatherElements": gather_each,
-    "Gemm": general_matrices,
-    "Identity": same,
+    "GatherElements": gather_elements,
+    "Gemm": gemm,
+    "Identity": identity,
     "LpNormalization": along_axis(-1),
-    "MatMul": matrices(1),
-    "MatMulInteger": matrices(1, singles=[2]),
+    "MatMul": matmul(1),
+    "MatMulInteger": matmul(1, singles=[2]),
     "MeanVarianceNormalization": normalize_variance,
     "OneHot": one_hot,
     "Pad": pad,
     "QLinearConv": convolve(3),
-    "QLinearMatMul": matrices(3, singles=[1, 2, 6, 7]),
-    "Range": count,
+    "QLinearMatMul": matmul(3, singles=[1, 2, 6, 7]),
+    "Range": range_,
     "ReduceSum": reduce(13),
     "Reshape": reshape,
     "Resize": resize,
     **dict.fromkeys(["ScatterElements", "ScatterND"], scatter),
     "Shape": shape_of,
     "Size": size_of,
-    "Slice": cut,
+    "Slice": slice_,
     "Split": split,
     "Squeeze": squeeze,
     "Tile": tile,
-    "TopK": top,
+    "TopK": top_k,
     "Transpose": transpose,
-    "Trilu": upper,
+    "Trilu": trilu,
     "Unsqueeze": unsqueeze,
 }  # fmt: skip

@@ -126,10 +126,10 @@ def read_text_request(content: Any, defaults: Mapping[str, Any] = NO_DEFAULTS) -
     prompt = _single(given.get("prompt", ""))
     if (messages is None) == ("prompt" not in given) or not isinstance(prompt, str):
         raise UsageError("the request needs either messages (a list) or prompt (a text)")
-    tokens_max = _number(given, "max_completion_tokens", 1, 1 << 31, whole=True)
+    tokens_max = _number(given, "max_completion_tokens", 1, 1 << 31, is_integer=True)
     if tokens_max is None:
-        tokens_max = _number(given, "max_tokens", 1, 1 << 31, whole=True)
-    seed = _number(given, "seed", -(1 << 63), (1 << 64) - 1, whole=True)
+        tokens_max = _number(given, "max_tokens", 1, 1 << 31, is_integer=True)
+    seed = _number(given, "seed", -(1 << 63), (1 << 64) - 1, is_integer=True)
     return TextRequest(
         messages,
         prompt,
@@ -141,7 +141,7 @@ def read_text_request(content: Any, defaults: Mapping[str, Any] = NO_DEFAULTS) -
         _logprobs(given),
         _flag(given, "stream", default=True),
         read_tools(given),
-        int(_number(given, "n", 1, CHOICES_MAX, whole=True) or 1),
+        int(_number(given, "n", 1, CHOICES_MAX, is_integer=True) or 1),
         _template_options(given),
         _flag(given, "continue_final_message", default=True) and _is_begun(messages),
     )
@@ -187,7 +187,7 @@ def _sampling(given: Mapping[str, Any]) -> Sampling:
     found = {name: _number(given, name, *ends) for name, ends in ranges.items()}
     if found["min_p"] is None:
         found["min_p"] = MIN_P
-    top_k = _number(given, "top_k", -1, 1 << 31, whole=True)
+    top_k = _number(given, "top_k", -1, 1 << 31, is_integer=True)
     return Sampling(
         top_k=max(0, int(top_k or 0)),  # others write -1 for all
         logit_bias=_biases(given.get("logit_bias", {})),
@@ -266,14 +266,14 @@ def _part(part: Any, where: str) -> str:
 
 
 def _number(
-    given: Mapping[str, Any], name: str, least: float, most: float, *, whole: bool = False
+    given: Mapping[str, Any], name: str, least: float, most: float, *, is_integer: bool = False
 ) -> float | None:
     value = given.get(name)
     if value is None:
         return None
-    kinds = (int,) if whole else (int, float)
+    kinds = (int,) if is_integer else (int, float)
     if type(value) not in kinds or not least <= value <= most:
-        kind = "whole number" if whole else "number"
+        kind = "whole number" if is_integer else "number"
         raise UsageError(
             f"{name} is not a {kind} from {_shown(least)} to {_shown(most)}",
             why=f"given {value!r:.40}",
@@ -334,13 +334,13 @@ def _schema(value: Any) -> str | None:
 
 def _logprobs(given: Mapping[str, Any]) -> int | None:
     """Return the number of alternatives: chat completions have a flag and a number, completions a number."""
-    found = _number(given, "top_logprobs", 0, LOGPROBS_MAX, whole=True)
+    found = _number(given, "top_logprobs", 0, LOGPROBS_MAX, is_integer=True)
     if "messages" not in given:
         if found:
             raise UsageError("top_logprobs is for chat completions", mend=f"send logprobs: {found}")
         if given.get("logprobs", False) is False:
             return None
-        return int(_number(given, "logprobs", 0, LOGPROBS_MAX, whole=True) or 0)
+        return int(_number(given, "logprobs", 0, LOGPROBS_MAX, is_integer=True) or 0)
     if _flag(given, "logprobs", default=False):
         return int(found or 0)
     if found:

@@ -110,7 +110,7 @@ class TokenStore:
         if not over:
             raise UsageError(
                 f"{TOKENS_MAX} applications have a valid token",
-                why="that is the most one site keeps",
+                why="that is the limit for one site",
                 mend="revoke those that are not used (atoll app token list)",
             )
         return TokenChange(token, min(over, key=lambda one: (one.over_at, one.name)).name)

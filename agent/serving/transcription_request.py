@@ -50,7 +50,7 @@ class TranscriptionRequest:
             raise UsageError(
                 f"model {signature.name!r} does not take {min(missing)}", mend="leave it out"
             )
-        fields = [FormField(_sound(signature), self.file)]
+        fields = [FormField(_audio_input(signature), self.file)]
         return fields + [FormField(name, value) for name, value in self.options.items()]
 
     def response(self, answer: Converted) -> tuple[str, bytes]:
@@ -73,15 +73,15 @@ def is_transcriber(signature: Signature) -> bool:
     """Whether a model is code that turns a sound file into a text, or into an object with one."""
     kinds = kinds_of(signature)
     outputs = [*kinds.outputs.values()]
-    return bool(_sound(signature)) and outputs in (["text"], ["json"]) and not kinds.is_stream
+    return bool(_audio_input(signature)) and outputs in (["text"], ["json"]) and not kinds.is_stream
 
 
-def _sound(signature: Signature) -> str:
+def _audio_input(signature: Signature) -> str:
     """Return the name of the only file that the model needs; empty if there is none."""
     kinds = kinds_of(signature)
     needed = [name for name in kinds.inputs if name not in kinds.optional]
-    is_sound = len(needed) == 1 and kinds.inputs[needed[0]] in ("audio", "file")
-    return needed[0] if is_sound else ""
+    is_audio = len(needed) == 1 and kinds.inputs[needed[0]] in ("audio", "file")
+    return needed[0] if is_audio else ""
 
 
 def read_transcription(body: bytes, content_type: str) -> TranscriptionRequest:
@@ -92,7 +92,8 @@ def read_transcription(body: bytes, content_type: str) -> TranscriptionRequest:
     """
     if content_type.partition(";")[0].strip().lower() != MULTIPART:
         raise UsageError(
-            f"the request is no {MULTIPART}", mend="curl -F file=@speech.wav -F model=NAME sends it"
+            f"the request is not {MULTIPART}",
+            mend="curl -F file=@speech.wav -F model=NAME sends it",
         )
     given = {field.name: field.content for field in read_multipart(body, content_type)}
     for name in ("file", "model"):

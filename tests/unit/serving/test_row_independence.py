@@ -40,7 +40,7 @@ KEEPS = ""
         ("s = Size(x)\nf = Cast<to = 1>(s)\ny = Div(x, f)", "number of rows"),
         ("s = Shape(x)\ng = Constant<value_int = 0>()\nn = Gather(s, g)\nf = Cast<to = 1>(n)\ny = Div(x, f)",
          "number of rows"),
-        ("y = Concat<axis = 0>(x, x)", "rows behind rows"),
+        ("y = Concat<axis = 0>(x, x)", "concatenates along the batch"),
         ("i = Constant<value_ints = [0]>()\nf = Gather<axis = 0>(x, i)\ny = Add(x, f)", "across the rows"),
         ("s = Constant<value_ints = [0]>()\ne = Constant<value_ints = [1]>()\nf = Slice(x, s, e, s)\ny = Add(x, f)",
          "across the rows"),
@@ -48,13 +48,13 @@ KEEPS = ""
          "a = Constant<value_ints = [0]>()\ny = Slice(x, s, e, a, s)"), "across the rows"),
         ("l = Constant<value_ints = [1]>()\ny = ReverseSequence<batch_axis = 1, time_axis = 0>(x, l)", "not known"),
         ("c = Constant<value = bool[4] {1, 0, 1, 0}>()\ny = Compress<axis = 1>(x, c)", "not known"),
-        ("y = mine.Relu(x)", "none of ONNX's own"),
-        ("y = com.microsoft.Gelu(x)", "none of ONNX's own"),
+        ("y = mine.Relu(x)", "not a standard ONNX operator"),
+        ("y = com.microsoft.Gelu(x)", "not a standard ONNX operator"),
         ("y = Unheard(x)", "not known"),
         ("n = NonZero(x)\nf = Cast<to = 1>(n)\ny = Transpose(f)", "not known"),
-        ("i = Constant<value_ints = [0, 1, 1, 2]>()\ny = ScatterElements(x, i, x)", "rows stand in the place"),
+        ("i = Constant<value_ints = [0, 1, 1, 2]>()\ny = ScatterElements(x, i, x)", "parameters depend on the rows"),
         ("w = Constant<value_floats = [1.0, 2.0]>()\nm = MatMul(x, x)\ny = Add(m, w)", "adds up the rows"),
-        ("y = Sub(x, t)\nt = Relu(x)", "has not made before"),
+        ("y = Sub(x, t)\nt = Relu(x)", "before it is computed"),
         ("s = ReduceSum(x)\ny = Relu(x)", "across the rows"),
         ("w = Constant<value = float[4,4] {1,2,3,4,5,6,7,8,9,1,2,3,4,5,6,7}>()\nm = MatMul(x, w)\ny = Floor(m)",
          "last bit"),
@@ -107,8 +107,8 @@ def test_a_first_dimension_that_requests_do_not_choose_is_no_batch(given: str, m
 
 
 def test_an_output_without_one_row_for_each_is_no_batch() -> None:
-    assert "output 'y' has not one row" in why("y = Transpose(x)", made="float[4,N] y")
-    assert "output 'z' has not one row" in why(
+    assert "output 'y' does not have one row" in why("y = Transpose(x)", made="float[4,N] y")
+    assert "output 'z' does not have one row" in why(
         "y = Relu(x)\nz = Constant<value_floats = [1.0, 2.0]>()", made="float[N,4] y, float[2] z"
     )
 
@@ -201,7 +201,7 @@ def test_margins_that_are_computed_as_pytorch_does() -> None:
 
 def test_the_places_that_a_pool_tells_count_over_the_batch() -> None:
     body = "y, z = MaxPool<kernel_shape = [2, 2]>(x)"
-    assert "count from the beginning" in why(
+    assert "count from the start" in why(
         body, "float[N,1,8,8] x", "float[N,1,7,7] y, int64[N,1,7,7] z"
     )
 

@@ -83,5 +83,5 @@ def test_answers_have_the_form_that_the_client_wants(wanted: str, expected: Any)
 def test_what_is_wrong_with_a_form_is_named(fields: dict[str, str], told: str) -> None:
     with pytest.raises(UsageError, match=told):
         read_transcription(form(**fields), TYPE)
-    with pytest.raises(UsageError, match="is no multipart/form-data"):
+    with pytest.raises(UsageError, match="is not multipart/form-data"):
         read_transcription(b"{}", "application/json")
