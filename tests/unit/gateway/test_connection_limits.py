@@ -22,7 +22,7 @@ Client = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 @pytest.fixture
-async def door() -> AsyncIterator[Listener]:
+async def listener() -> AsyncIterator[Listener]:
     async def read(request: web.Request) -> web.Response:
         return web.Response(body=await request.read())
 
@@ -39,8 +39,9 @@ async def door() -> AsyncIterator[Listener]:
     async def stream(request: web.Request) -> web.StreamResponse:
         response = web.StreamResponse()
         await response.prepare(request)
+        piece = bytes(1 << 20)
         while True:
-            await response.write(bytes(1 << 20))
+            await response.write(piece)
 
     routes = [
         web.get("/stream", stream),
@@ -54,8 +55,8 @@ async def door() -> AsyncIterator[Listener]:
     await opened.close()
 
 
-async def come(door: Listener, start: bytes = b"") -> Client:
-    reader, writer = await asyncio.open_connection("127.0.0.1", door.port)
+async def connect(listener: Listener, start: bytes = b"") -> Client:
+    reader, writer = await asyncio.open_connection("127.0.0.1", listener.port)
     writer.write(start)
     await writer.drain()
     return reader, writer
@@ -71,9 +72,9 @@ async def status_of(client: Client) -> int:
     return int(line.split()[1]) if line else 0
 
 
-async def settle(door: Listener, connections: int) -> None:
+async def settle(listener: Listener, connections: int) -> None:
     """Wait until there are so many connections."""
-    server = door._runner.server
+    server = listener._runner.server
     assert server is not None
     async with asyncio.timeout(5):
         while len(server.connections) != connections:  # noqa: ASYNC110 - the door tells nobody
@@ -82,16 +83,16 @@ async def settle(door: Listener, connections: int) -> None:
 
 @pytest.mark.parametrize("held", [SILENT, b"GET /small HTTP/1.1\r\nHost:", DRIPPING])
 async def test_the_connection_that_keeps_the_door_waiting_longest_gives_way(
-    door: Listener, monkeypatch: pytest.MonkeyPatch, held: bytes
+    listener: Listener, monkeypatch: pytest.MonkeyPatch, held: bytes
 ) -> None:
     monkeypatch.setattr(connection_limits, "CONNECTIONS_MAX", 3)
     monkeypatch.setattr(connection_limits, "REPLACED_AFTER_S", 0.05)
     slow = []
     for number in range(3):
-        slow.append(await come(door, held))
-        await settle(door, number + 1)
+        slow.append(await connect(listener, held))
+        await settle(listener, number + 1)
     await asyncio.sleep(0.1)
-    client = await come(door, GET)
+    client = await connect(listener, GET)
     assert await status_of(client) == 200
     assert await status_of(slow[0]) == 0
     for _, writer in (*slow, client):
@@ -99,17 +100,17 @@ async def test_the_connection_that_keeps_the_door_waiting_longest_gives_way(
 
 
 async def test_of_a_slow_body_and_one_who_has_just_come_the_slow_one_gives_way(
-    door: Listener, monkeypatch: pytest.MonkeyPatch
+    listener: Listener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection_limits, "CONNECTIONS_MAX", 2)
     monkeypatch.setattr(connection_limits, "SPARED_S", 60.0)
     monkeypatch.setattr(connection_limits, "REPLACED_AFTER_S", 0.0)
-    slow = await come(door, DRIPPING)
-    await settle(door, 1)
+    slow = await connect(listener, DRIPPING)
+    await settle(listener, 1)
     await asyncio.sleep(0.05)
-    new = await come(door)
-    await settle(door, 2)
-    client = await come(door, GET)
+    new = await connect(listener)
+    await settle(listener, 2)
+    client = await connect(listener, GET)
     assert await status_of(client) == 200
     assert await status_of(slow) == 0
     new[1].write(GET)
@@ -119,30 +120,32 @@ async def test_of_a_slow_body_and_one_who_has_just_come_the_slow_one_gives_way(
 
 
 async def test_an_idle_connection_gives_way_after_a_moment_and_not_before(
-    door: Listener, monkeypatch: pytest.MonkeyPatch
+    listener: Listener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection_limits, "CONNECTIONS_MAX", 1)
     monkeypatch.setattr(connection_limits, "REPLACED_AFTER_S", 0.3)
-    idle = await come(door, GET)
+    idle = await connect(listener, GET)
     assert await status_of(idle) == 200
-    refused = await come(door, GET)
+    refused = await connect(listener, GET)
     assert await status_of(refused) == 503
     await asyncio.sleep(0.4)
-    client = await come(door, GET)
+    client = await connect(listener, GET)
     assert await status_of(client) == 200
     for _, writer in (idle, refused, client):
         writer.close()
 
 
 async def test_a_door_full_of_requests_at_work_turns_away_with_a_short_answer(
-    door: Listener, monkeypatch: pytest.MonkeyPatch
+    listener: Listener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection_limits, "CONNECTIONS_MAX", 1)
     monkeypatch.setattr(connection_limits, "REPLACED_AFTER_S", 0.0)
-    working = await come(door, b"POST /work HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n")
-    await settle(door, 1)
+    working = await connect(
+        listener, b"POST /work HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n"
+    )
+    await settle(listener, 1)
     await asyncio.sleep(0.05)
-    reader, writer = await come(door, GET)
+    reader, writer = await connect(listener, GET)
     answer = await asyncio.wait_for(reader.read(), 5)
     assert answer.startswith(b"HTTP/1.1 503 ")
     assert answer.endswith(b'\r\n\r\n{"error":"too many connections"}')
@@ -151,26 +154,26 @@ async def test_a_door_full_of_requests_at_work_turns_away_with_a_short_answer(
 
 
 async def test_an_answer_that_nobody_reads_does_not_keep_its_connection(
-    door: Listener, monkeypatch: pytest.MonkeyPatch
+    listener: Listener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name, value in (("REVIEW_S", 0.05), ("BODY_TIMEOUT_S", 0.2)):
         monkeypatch.setattr(connection_limits, name, value)
     monkeypatch.setattr(connection_limits, "BODY_BYTES_PER_S_MIN", 1 << 30)
-    reader, writer = await come(door, b"GET /large HTTP/1.1\r\nHost: x\r\n\r\n")
-    await settle(door, 1)
-    await settle(door, 0)
+    reader, writer = await connect(listener, b"GET /large HTTP/1.1\r\nHost: x\r\n\r\n")
+    await settle(listener, 1)
+    await settle(listener, 0)
     with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
         await reader.readexactly(ANSWER_BYTES)
     writer.close()
 
 
 async def test_an_answer_that_is_read_steadily_may_take_long(
-    door: Listener, monkeypatch: pytest.MonkeyPatch
+    listener: Listener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name, value in (("REVIEW_S", 0.02), ("BODY_TIMEOUT_S", 0.0)):
         monkeypatch.setattr(connection_limits, name, value)
     monkeypatch.setattr(connection_limits, "BODY_BYTES_PER_S_MIN", 4 << 20)  # 8 s for the whole
-    reader, writer = await come(door, b"GET /large HTTP/1.1\r\nHost: x\r\n\r\n")
+    reader, writer = await connect(listener, b"GET /large HTTP/1.1\r\nHost: x\r\n\r\n")
     await asyncio.sleep(0.3)
     await reader.readuntil(b"\r\n\r\n")
     assert len(await reader.readexactly(ANSWER_BYTES)) == ANSWER_BYTES
@@ -179,14 +182,15 @@ async def test_an_answer_that_is_read_steadily_may_take_long(
 
 @pytest.mark.slow
 async def test_a_stream_goes_on_while_its_client_reads(
-    door: Listener, monkeypatch: pytest.MonkeyPatch
+    listener: Listener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its connection always has data that the client has not received yet."""
-    now_s, connections = 0.0, door._connections
+    now_s, connections = 0.0, listener._connections
     monkeypatch.setattr(connection_limits, "_now", lambda: now_s)
-    reader, writer = await come(door, b"GET /stream HTTP/1.1\r\nHost: x\r\n\r\n")
+    reader, writer = await connect(listener, b"GET /stream HTTP/1.1\r\nHost: x\r\n\r\n")
     for _ in range(20):
-        await reader.readexactly(16 << 20)  # more than all buffers hold
+        for _ in range(256):  # 16 MiB are more than all buffers hold
+            await reader.readexactly(64 << 10)
         now_s += connection_limits.BODY_TIMEOUT_S / 2
         connections._review()
         assert len(connections) == 1
@@ -197,15 +201,15 @@ async def test_a_stream_goes_on_while_its_client_reads(
     writer.close()
 
 
-async def test_many_who_come_and_go_leave_nothing_behind(door: Listener) -> None:
-    server = door._runner.server
+async def test_many_who_come_and_go_leave_nothing_behind(listener: Listener) -> None:
+    server = listener._runner.server
     assert server is not None
     for _ in range(50):
-        _, writer = await come(door)
+        _, writer = await connect(listener)
         writer.close()
-    client = await come(door, GET)
+    client = await connect(listener, GET)
     assert await status_of(client) == 200
-    await settle(door, 1)
+    await settle(listener, 1)
     (one,) = server.connections
     assert isinstance(one, connection_limits.Connection)
     assert len(one._connections) == 1
@@ -228,9 +232,9 @@ async def test_many_who_come_and_go_leave_nothing_behind(door: Listener) -> None
     ],
 )
 async def test_what_is_no_http_is_refused_in_the_protocols_form_without_noise(
-    door: Listener, caplog: pytest.LogCaptureFixture, start: bytes, told: str
+    listener: Listener, caplog: pytest.LogCaptureFixture, start: bytes, told: str
 ) -> None:
-    reader, writer = await come(door, start)
+    reader, writer = await connect(listener, start)
     head = await reader.readuntil(b"\r\n\r\n")
     assert head.split(b"\r\n")[0].endswith(b" 400 Bad Request")
     assert b"Content-Type: application/json" in head

@@ -66,7 +66,7 @@ async def rig() -> AsyncIterator[Rig]:
     made.control._channel.close()
 
 
-async def test_figures_are_asked_for_once_for_all_who_read_them(rig: Rig) -> None:
+async def test_metrics_are_asked_for_once_for_all_who_read_them(rig: Rig) -> None:
     readers = [asyncio.create_task(rig.control.control_metrics()) for _ in range(3)]
     assert await rig.asked() == MetricsAsked()
     await rig.say(ControlMetrics("x 1\n"))
@@ -146,12 +146,12 @@ async def test_while_the_disk_does_not_answer_one_request_waits_for_it_and_the_o
     monkeypatch.setattr(control_module, "AUDIT_TIMEOUT_S", 0.01)
     assert "disk does not answer" in await leaving(rig)
     monkeypatch.setattr(control_module, "AUDIT_TIMEOUT_S", 60.0)
-    queue_metrics = asyncio.create_task(leaving(rig))
+    waiting = asyncio.create_task(leaving(rig))
     await asyncio.sleep(0)
     assert "disk does not answer" in await leaving(rig), "at once"
     await rig.asked()
     await rig.say(Audited((await rig.asked()).call, ""))
-    assert await queue_metrics == ""
+    assert await waiting == ""
     following = asyncio.create_task(leaving(rig))
     await rig.say(Audited((await rig.asked()).call, "full"))
     assert "full" in await following
