@@ -8,9 +8,10 @@ import logging
 import os
 import socket
 import sys
+from functools import partial
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import uvloop
 
@@ -37,7 +38,6 @@ from agent.gateway.peer_health_checks import HealthChecker
 from agent.gateway.request_bodies import BodyReader
 from agent.gateway.request_spans import RequestSpans
 from agent.gateway.shared_state import GatewayLimits, SiteState
-from agent.gateway.shutdown import Shutdown
 from agent.serving.fair_queue import read_share
 from agent.wire.gateway_control_messages import View
 
@@ -101,7 +101,7 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     return parser.parse_args(arguments)
 
 
-async def serve(options: argparse.Namespace) -> None:
+async def serve(options: argparse.Namespace) -> None:  # noqa: PLR0915 - connects all parts in one place
     """Serve until the control process ends, or until it stops the site and every request is answered.
 
     Raises:
@@ -115,14 +115,15 @@ async def serve(options: argparse.Namespace) -> None:
     peers = PeerClient(keys, callers, options.request_bytes_max)
     channel = Channel.from_descriptor(options.channel_fd)
     control = ControlChannel(channel, state, options.audit_journal)
-    inference = InferenceHandler(state, peers, control, control)
+    inference = InferenceHandler(state, peers, control)
     server_metadata = ServerMetadata(state, inference.forwarding)
     repository = Repository(state, control)
     bodies = BodyReader(options.request_bytes_max)
-    endpoints = Endpoints(state, inference, bodies, server_metadata, repository)
-    blobs = BlobEndpoints(
-        state, callers, options.blob_dir, control, options.blob_bytes_per_s, control.blob_unreadable
+    endpoints = Endpoints(
+        state, inference, bodies, server_metadata, repository, control.control_metrics
     )
+    openai = OpenAiApi(state, inference, bodies, server_metadata, endpoints, authorizer)
+    blobs = BlobEndpoints(state, callers, options.blob_dir, control, options.blob_bytes_per_s)
     context = tls.server_context(keys)
 
     def follow(view: View) -> None:
@@ -141,13 +142,23 @@ async def serve(options: argparse.Namespace) -> None:
 
     data: Listener | None = None
     control.on_view, control.on_renewed = follow, use_renewed_certificate
-    calls = ModelCallServer(state, inference, server_metadata)
-    control.answer_call, state.control_metrics = calls.answer, control.control_metrics
-    certificate = _certificate(options)
-    http, metrics = await _open_http(
-        options, certificate, endpoints, OpenAiApi(state, inference, bodies, server_metadata, endpoints, authorizer),
-        authorizer, state.shutdown,
-    )  # fmt: skip
+    control.answer_call = ModelCallServer(state, inference, server_metadata).answer
+    certificate = None
+    if options.http_certificate is not None:
+        certificate = ServedCertificate(options.http_certificate, options.http_key)
+    listen = partial(
+        open_listener,
+        options.http_host,
+        names=options.http_name,
+        context=None if certificate is None else certificate.context,
+        shutdown=state.shutdown,
+    )
+    routes = [*endpoints.routes(authorizer), *openai.routes()]
+    http = await listen(options.http_port, routes, listening=_inherited(options.http_fd))
+    state.shutdown.leave_connections.append(http.leave_connections)
+    metrics = grpc = None
+    if options.metrics_port >= 0:
+        metrics = await listen(options.metrics_port, endpoints.routes(authorizer, METRICS))
     data = await open_members_listener(
         options.data_host,
         options.data_port,
@@ -157,9 +168,13 @@ async def serve(options: argparse.Namespace) -> None:
         state.members_hosts,
         state.shutdown,
     )
-    grpc = await _open_grpc(
-        options, certificate, state, authorizer, inference, server_metadata, repository
-    )
+    if options.grpc_port >= 0:
+        from agent.gateway.grpc_server import GrpcServer  # noqa: PLC0415 - 12 MiB that not every site needs
+
+        grpc = GrpcServer(state, authorizer, inference, server_metadata, repository)
+        kept = _inherited(options.grpc_fd)
+        await grpc.open(options.http_host, options.grpc_port, certificate, kept)
+        state.shutdown.leave_connections.append(grpc.leave_connections)
     await control.say_ready(
         http.port, data.port, *(0 if one is None else one.port for one in (grpc, metrics))
     )
@@ -209,10 +224,8 @@ async def _start_when_settled(listener: "Listener | GrpcServer", state: SiteStat
     await listener.start()
 
 
-def _certificate(options: argparse.Namespace) -> ServedCertificate | None:
-    if options.http_certificate is None:
-        return None
-    return ServedCertificate(options.http_certificate, options.http_key)
+def _inherited(descriptor: int | None) -> socket.socket | None:
+    return None if descriptor is None else socket.socket(fileno=descriptor)
 
 
 def _new_state(options: argparse.Namespace, site: str) -> SiteState:
@@ -236,52 +249,6 @@ def _new_state(options: argparse.Namespace, site: str) -> SiteState:
         export = SpanExport(options.collector, site, agent.__version__)
         state.spans = RequestSpans(export, options.trace_share, Random())  # noqa: S311 - chooses some requests
     return state
-
-
-async def _open_http(
-    options: argparse.Namespace,
-    certificate: ServedCertificate | None,
-    endpoints: Endpoints,
-    openai: OpenAiApi,
-    authorizer: Authorizer,
-    shutdown: Shutdown,
-) -> tuple[Listener, Listener | None]:
-    """Listen for the protocols and, if the metrics have a port of their own, for those."""
-    shared: dict[str, Any] = {
-        "names": options.http_name,
-        "context": None if certificate is None else certificate.context,
-        "shutdown": shutdown,
-    }
-    routes = [*endpoints.routes(authorizer), *openai.routes()]
-    listening = None if options.http_fd is None else socket.socket(fileno=options.http_fd)
-    http = await open_listener(
-        options.http_host, options.http_port, routes, **shared, listening=listening
-    )
-    shutdown.leave_connections.append(http.leave_connections)
-    if options.metrics_port < 0:
-        return http, None
-    routes = endpoints.routes(authorizer, METRICS)
-    return http, await open_listener(options.http_host, options.metrics_port, routes, **shared)
-
-
-async def _open_grpc(
-    options: argparse.Namespace,
-    certificate: ServedCertificate | None,
-    state: SiteState,
-    authorizer: Authorizer,
-    inference: InferenceHandler,
-    server_metadata: ServerMetadata,
-    repository: Repository,
-) -> "GrpcServer | None":
-    if options.grpc_port < 0:
-        return None
-    from agent.gateway.grpc_server import GrpcServer  # noqa: PLC0415 - 12 MiB that not every site needs
-
-    server = GrpcServer(state, authorizer, inference, server_metadata, repository)
-    kept = None if options.grpc_fd is None else socket.socket(fileno=options.grpc_fd)
-    await server.open(options.http_host, options.grpc_port, certificate, kept)
-    state.shutdown.leave_connections.append(server.leave_connections)
-    return server
 
 
 def main(arguments: list[str] | None = None) -> int:

@@ -7,11 +7,9 @@ before a site gets the first part of a blob, and again before it resumes after `
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable
 from functools import partial
 from math import inf
 from pathlib import Path
-from typing import Protocol
 
 from aiohttp import web
 
@@ -21,6 +19,7 @@ from agent.drivers.blobs import BlobStore
 from agent.drivers.clock import monotonic_s
 from agent.foundation.errors import Corruption, NotFound, Refused, UsageError
 from agent.foundation.ids import ID_BYTES, Digest, SiteId, short
+from agent.gateway.control_channel import ControlChannel
 from agent.gateway.open_inference_http import CALLER
 from agent.gateway.peer_calls import Callers
 from agent.gateway.shared_state import SiteState
@@ -33,16 +32,6 @@ BLOBS_MAX = 64
 READS_AT_ONCE = 8
 """Disk reads in progress; further ones wait here rather than in the executor's queue."""
 _BYTES = "application/octet-stream"
-
-
-class BlobAudit(Protocol):
-    """Writes an audit entry before a blob leaves the site."""
-
-    async def blob(
-        self, digest: Digest, receiver: SiteId, label: tuple[str, ...], size: int
-    ) -> None:
-        """Return when the entry is on disk; ``Busy`` if it cannot be written."""
-        ...
 
 
 class Readers:
@@ -108,18 +97,13 @@ class BlobEndpoints:
         state: SiteState,
         callers: Callers,
         directory: Path,
-        audit: BlobAudit,
-        bytes_per_s: float = 0.0,
-        unreadable: Callable[[Digest], object] = lambda _: None,
+        control: ControlChannel,
+        bytes_per_s: float,
     ) -> None:
-        """``bytes_per_s``: upload limit for all blobs together; 0 means no limit.
-
-        ``unreadable`` is called with each blob that is found to be damaged.
-        """
-        self._unreadable = unreadable
+        """``bytes_per_s``: upload limit for all blobs together; 0 means no limit."""
         self._state = state
         self._uploads = UploadQueue(bytes_per_s) if bytes_per_s else None
-        self._audit = audit
+        self._control = control
         self._entries: dict[tuple[Digest, SiteId], asyncio.Task[None]] = {}
         """Audit entries that are being written; limited by the number of requests in progress."""
         self._callers = callers
@@ -161,7 +145,7 @@ class BlobEndpoints:
             try:
                 data = await asyncio.to_thread(self._store.read_chunk, digest, int(index))
             except Corruption as error:  # it is fetched again; the caller tries another site
-                self._unreadable(digest)
+                self._control.blob_unreadable(digest)
                 raise NotFound(f"chunk {index} of blob {short(digest)} is not here") from error
         if self._uploads is not None:
             await self._uploads.turn(request[CALLER], len(data))
@@ -196,11 +180,11 @@ class BlobEndpoints:
         try:
             manifest = await asyncio.to_thread(self._store.manifest, digest)
         except Corruption as error:  # as in ``chunk``
-            self._unreadable(digest)
+            self._control.blob_unreadable(digest)
             raise NotFound(f"blob {short(digest)} is not here") from error
         key = (digest, site)
         if (entry := self._entries.get(key)) is None:
-            writing = self._audit.blob(digest, site, label, manifest.bytes)
+            writing = self._control.blob(digest, site, label, manifest.bytes)
             entry = self._entries[key] = asyncio.create_task(writing)
             entry.add_done_callback(partial(self._written, key))
         await asyncio.shield(entry)

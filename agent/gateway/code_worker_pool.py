@@ -209,8 +209,6 @@ class CodeWorkerPool:
         """
         received_at, lost, has_answered = monotonic_s(), 0, False
         while True:
-            if not self._processes and not is_patient:
-                raise _no_process()
             if not is_patient:
                 self._check_room(turn)
             process = await self._acquire(request, turn)
@@ -238,17 +236,19 @@ class CodeWorkerPool:
                 self._abandon(process, turn)
 
     def _check_room(self, turn: QueueTurn) -> None:
-        """Raise ``Busy`` if a text request would have to wait although a process is free."""
+        """Raise if there is no process, or if a text request would have to wait although one is free."""
+        if not self._processes:
+            raise _no_process()
         if self.meter is None:
             return
         if self._places.are_reserved(turn):
-            why = "the last free place is for other applications"
-        elif not any(one.link.has_room for one in self._processes):
-            why = "the requests in progress leave no memory for this one"
-        else:
-            return
+            raise self._busy("the last free place is for other applications")
+        if not any(one.link.has_room for one in self._processes):
+            raise self._busy("the requests in progress leave no memory for this one")
+
+    def _busy(self, why: str) -> Busy:
         wait_s = self.admission.wait_s(self.runners)
-        raise Busy("the site is busy", why=why, mend="try again later", retry_after_s=wait_s)
+        return Busy("the site is busy", why=why, mend="try again later", retry_after_s=wait_s)
 
     async def _acquire(self, request: InferenceRequest, turn: QueueTurn) -> CodeProcess:
         if not self.is_up:
@@ -266,11 +266,7 @@ class CodeWorkerPool:
         except DeadlineExceeded:
             if not request.text_until:  # the caller has set the deadline
                 raise
-            wait_s = self.admission.wait_s(self.runners)
-            raise Busy(
-                "the site is busy", why="the requests before this one take longer than expected",
-                mend="try again later", retry_after_s=wait_s,
-            ) from None  # fmt: skip
+            raise self._busy("the requests before this one take longer than expected") from None
         process.turn, process.taken_at, process.server = turn, monotonic_s(), server
         process.calls.begin(request)
         return process

@@ -92,11 +92,7 @@ class _AuditWrite:
 
 
 class ControlChannel:
-    """The gateway's end of the channel.
-
-    Implements ``request_outcomes.ForwardAudit``, ``blob_serving.BlobAudit``, ``idempotency.KeyStore`` and
-    ``model_repository.ModelControlClient``.
-    """
+    """The gateway's end of the channel."""
 
     def __init__(
         self, channel: Channel, state: SiteState, audit_journal: Path | None = None
@@ -235,7 +231,10 @@ class ControlChannel:
         size: int,
         trace: str,
     ) -> "asyncio.Future[None]":
-        """Begin to write the audit entry of a forward; see ``request_outcomes.ForwardAudit``."""
+        """Begin to write the audit entry of a forward, and return a future that is done when it is on disk.
+
+        The future fails with ``Busy`` if the entry cannot be written; the request must not leave then.
+        """
         entry = partial(
             AuditForward, request=request_id, model=f"{model.name}:{model.version}",
             receiver=receiver, label=label, bytes=size, trace=trace,
@@ -331,7 +330,7 @@ class ControlChannel:
             raise error_of(answer.status, answer.error)
 
     async def claim(self, key: bytes) -> bool:
-        """See ``agent.gateway.idempotency.KeyStore``."""
+        """Return when an idempotency key is on disk: True if it is new. ``Unreachable`` if it cannot be written."""
         answer = await self._ask(partial(ClaimKey, key=key), AUDIT_TIMEOUT_S)
         error = answer.error if isinstance(answer, KeyClaimed) else "it was not written in time"
         if error:
@@ -339,7 +338,7 @@ class ControlChannel:
         return isinstance(answer, KeyClaimed) and answer.is_new
 
     def release(self, key: bytes) -> None:
-        """See ``agent.gateway.idempotency.KeyStore``."""
+        """Allow an idempotency key to be claimed again, as its request did not run."""
         try:
             self._channel.post(FROM_GATEWAY.pack(ReleaseKey(key)))
         except (Busy, Unreachable) as error:

@@ -58,6 +58,7 @@ from agent.serving.error_responses import (
     status_of,
 )
 from agent.serving.fair_queue import Priority, read_priority
+from agent.serving.model_signature import Signature
 from agent.serving.token_authentication import LOCAL
 
 CALLS_MAX = 2048
@@ -292,16 +293,16 @@ class GrpcServer:
         return message("ModelReadyResponse")(ready=self._metadata.is_ready(routing))
 
     async def _model_metadata(self, request: Any, context: Context) -> Any:
+        signature = await self._signature(request, context)
+        return message("ModelMetadataResponse")(**signature.description())
+
+    async def _signature(self, request: Any, context: Context) -> Signature:
         headers = _headers(context)
         routing = self._routing(request.name, request.version, headers)
-        signature = await self._metadata.signature(routing, read_request_id(headers))
-        described = signature.description()
-        return message("ModelMetadataResponse")(**described)
+        return await self._metadata.signature(routing, read_request_id(headers))
 
     async def _model_config(self, request: Any, context: Context) -> Any:
-        headers = _headers(context)
-        routing = self._routing(request.name, request.version, headers)
-        signature = await self._metadata.signature(routing, read_request_id(headers))
+        signature = await self._signature(request, context)
         config = signature.configuration(self._state.limits.request_bytes_max)
         policy = config.pop("version_policy")["specific"]["versions"]
         for tensor in (*config["input"], *config["output"]):
@@ -517,7 +518,8 @@ async def _refuse(error: AtollError, _: AsyncIterator[Any], context: Context) ->
 
 
 def _failure(error: AtollError) -> tuple[grpc.StatusCode, str]:
-    code = _CODES.get(_status(error), grpc.StatusCode.INTERNAL)
+    status = error.status if isinstance(error, _Failed) else status_of(error)
+    code = _CODES.get(status, grpc.StatusCode.INTERNAL)
     if isinstance(error, FilesInLoad):
         code = grpc.StatusCode.INTERNAL  # what Triton answers for files that it cannot take
     return code, error_text(str(error))
@@ -535,10 +537,6 @@ def _response(answered: InferenceResponse) -> Any:
     if answered.status >= CLIENT_ERROR:
         raise _Failed(answered.status, error_message(answered.body))
     return response_of(answered.body, answered.json_bytes)
-
-
-def _status(error: AtollError) -> int:
-    return error.status if isinstance(error, _Failed) else status_of(error)
 
 
 def _tokens(context: Context) -> list[str]:

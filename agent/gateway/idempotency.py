@@ -16,10 +16,10 @@ import hashlib
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
-from typing import Protocol
 
 from agent.drivers.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Unreachable
+from agent.gateway.control_channel import ControlChannel
 from agent.gateway.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.serving.error_responses import (
     CLIENT_ERROR,
@@ -40,18 +40,6 @@ ANSWERS_BYTES_MAX = 16 << 20
 KEY_BYTES = 16
 
 
-class KeyStore(Protocol):
-    """Stores keys on disk."""
-
-    async def claim(self, key: bytes) -> bool:
-        """Return when the key is on disk: True if it is new. ``Unreachable`` if it cannot be written."""
-        ...
-
-    def release(self, key: bytes) -> None:
-        """Allow the key to be claimed again, as its request did not run."""
-        ...
-
-
 @dataclass(slots=True)
 class _KeyRecord:
     digest: bytes
@@ -64,8 +52,8 @@ class _KeyRecord:
 class IdempotencyCache:
     """The keys that this process has seen, and their responses."""
 
-    def __init__(self, keys: KeyStore) -> None:
-        """Needs a running loop when it is used."""
+    def __init__(self, keys: ControlChannel) -> None:
+        """``keys`` stores the keys on disk. Needs a running loop when it is used."""
         self._keys = keys
         self._known: OrderedDict[bytes, _KeyRecord] = OrderedDict()
         self._answers: OrderedDict[bytes, int] = OrderedDict()

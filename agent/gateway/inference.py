@@ -13,12 +13,13 @@ from math import ceil
 from agent.drivers.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Refused, Unreachable, UsageError
 from agent.gateway.code_worker_pool import CodeWorkerPool
+from agent.gateway.control_channel import ControlChannel
 from agent.gateway.forwarding import TRY_ELSEWHERE, Forwarding
-from agent.gateway.idempotency import IdempotencyCache, KeyStore
+from agent.gateway.idempotency import IdempotencyCache
 from agent.gateway.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.peer_calls import PeerClient
 from agent.gateway.prefix_aware_routing import PrefixAwareRouting
-from agent.gateway.request_outcomes import ForwardAudit, RequestRecorder
+from agent.gateway.request_outcomes import RequestRecorder
 from agent.gateway.shared_state import SiteState
 from agent.gateway.worker_link import Reply, WorkerGone
 from agent.routing.site_eligibility import Eligibility, RoutingRequest, evaluate_local, resolve
@@ -36,13 +37,11 @@ WORKERS_LOST_MAX = 2
 class InferenceHandler:
     """Answers requests by the site's own workers and by other sites."""
 
-    def __init__(
-        self, state: SiteState, peers: PeerClient, audit: ForwardAudit, keys: KeyStore
-    ) -> None:
+    def __init__(self, state: SiteState, peers: PeerClient, control: ControlChannel) -> None:
         self._state = state
-        self._idempotency = IdempotencyCache(keys)
+        self._idempotency = IdempotencyCache(control)
         self._texts = PrefixAwareRouting(state)
-        self.recorder = RequestRecorder(state, audit)
+        self.recorder = RequestRecorder(state, control)
         self.forwarding = Forwarding(state, peers, self.recorder)
 
     async def answer(self, request: InferenceRequest) -> InferenceResponse:

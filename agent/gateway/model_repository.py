@@ -8,12 +8,13 @@ Source: triton-inference-server/server ``docs/protocol/extension_model_repositor
 """
 
 from collections.abc import Mapping
-from typing import Any, Protocol
+from typing import Any
 
 import orjson
 
 from agent.foundation.errors import NotFound, Refused, UsageError
 from agent.foundation.ids import SiteId
+from agent.gateway.control_channel import ControlChannel
 from agent.gateway.shared_state import SiteState
 
 PUSH = "atoll model push"
@@ -26,18 +27,10 @@ class FilesInLoad(UsageError):
     """A load contains model files, which this server does not accept."""
 
 
-class ModelControlClient(Protocol):
-    """Has the control process load and unload models."""
-
-    async def repository(self, model: str, who: str, *, is_load: bool) -> None:
-        """Return when it is done and the view shows it; ``AtollError`` if it fails."""
-        ...
-
-
 class Repository:
     """Checks loads and unloads that arrive over HTTP or gRPC, and has them carried out."""
 
-    def __init__(self, state: SiteState, control: ModelControlClient) -> None:
+    def __init__(self, state: SiteState, control: ControlChannel) -> None:
         self._state, self._control = state, control
 
     async def load(

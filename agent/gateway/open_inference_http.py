@@ -137,12 +137,14 @@ class Endpoints:
         bodies: BodyReader,
         server_metadata: ServerMetadata,
         repository: Repository,
+        control_metrics: Callable[[], Awaitable[str]],
     ) -> None:
         self._state = state
         self._inference = inference
         self._bodies = bodies
         self._server_metadata = server_metadata
         self._repository = repository
+        self._control_metrics = control_metrics
 
     def routes(
         self, authorizer: Authorizer | None, operations: Sequence[Operation] = OPERATIONS
@@ -198,7 +200,7 @@ class Endpoints:
         )
         text = state.metrics.render(gauges) + state.render_workers()
         text += state.lag.render() + state.queue_metrics.render()
-        text += await state.control_metrics()
+        text += await self._control_metrics()
         return web.Response(text=text, content_type="text/plain", charset="utf-8")
 
     async def repository_index(self, request: web.Request) -> web.Response:

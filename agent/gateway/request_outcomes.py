@@ -2,14 +2,14 @@
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
-from typing import Protocol
 
 from agent.drivers.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
+from agent.gateway.control_channel import ControlChannel
 from agent.gateway.failed_and_slow_request_log import RequestLog
 from agent.gateway.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.request_spans import Kind
@@ -28,32 +28,6 @@ from agent.serving.trace_context import SPAN_BYTES, Trace
 from agent.wire.gateway_control_messages import KnownModel
 
 OUTCOME_CHARS_MAX = 200
-
-
-class ForwardAudit(Protocol):
-    """Writes the audit entries of forwarded requests."""
-
-    def forward(
-        self,
-        request_id: str,
-        model: KnownModel,
-        receiver: SiteId,
-        label: tuple[str, ...],
-        size: int,
-        trace: str,
-    ) -> Awaitable[None]:
-        """Begin to write an entry, and return a future that is done when the entry is on disk.
-
-        Raises:
-            Busy: (when awaited) it cannot be written, so the request must not leave.
-        """
-        ...
-
-    def outcome(
-        self, request_id: str, receiver: SiteId, label: tuple[str, ...], size: int, text: str
-    ) -> None:
-        """Have the outcome written soon: the size of the answer, and its status or the error."""
-        ...
 
 
 @dataclass(slots=True)
@@ -122,7 +96,7 @@ def _measured(record: Callable[[RequestOutcome], None]) -> Iterator[RequestOutco
 class RequestRecorder:
     """Measures requests, their runs at this site, and their forwards to others."""
 
-    def __init__(self, state: SiteState, audit: ForwardAudit) -> None:
+    def __init__(self, state: SiteState, audit: ControlChannel) -> None:
         self._state = state
         self._audit = audit
         self._log = RequestLog()

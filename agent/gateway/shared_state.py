@@ -3,7 +3,7 @@
 The control process sends complete views. The gateway decides by the latest one, also while the control process is busy.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 from random import Random
@@ -87,8 +87,6 @@ class SiteState:
         self.access: TokenAuthenticator | None = None
         """Checks tokens; None until the control process has sent them, which it does before the first view."""
         self.lag = EventLoopLag("atoll_loop_lag_seconds", "Delay of the gateway's event loop")
-        self.control_metrics: Callable[[], Awaitable[str]] = _no_metrics
-        """Returns the control process's metrics in the Prometheus text format; set when its channel is open."""
         self.workers: dict[int, WorkerLink] = {}
         self.code = CodeModels(new_admission)
         self.texts: dict[bytes, TextAsked] = {}
@@ -305,7 +303,3 @@ class SiteState:
         if not self._has_started:
             return "no model is ready"
         return ""
-
-
-async def _no_metrics() -> str:
-    return ""

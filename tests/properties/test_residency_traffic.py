@@ -149,8 +149,8 @@ class World:
     async def ask(self) -> None:
         state = SiteState(GatewayLimits())
         state.replace_view(self.view())
-        audit = Audit()
-        inference = InferenceHandler(state, self, audit, Keys())  # type: ignore[arg-type]
+        audit = Control()
+        inference = InferenceHandler(state, self, audit)  # type: ignore[arg-type]
         headers = {"Atoll-Residency": ",".join(self.asked)} if self.asked else {}
         if self.is_filter_off:
             headers = {}
@@ -171,7 +171,9 @@ class World:
         assert len(audit.receivers) >= len(self.sent), "an entry before each effect"
 
 
-class Audit:
+class Control:
+    """Takes audit entries and idempotency keys in place of the control process."""
+
     def __init__(self) -> None:
         self.receivers: list[SiteId] = []
 
@@ -181,8 +183,6 @@ class Audit:
     def outcome(self, *_: object) -> None:
         pass
 
-
-class Keys:
     async def claim(self, _: bytes) -> bool:
         return True
 

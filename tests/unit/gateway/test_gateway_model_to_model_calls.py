@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import orjson
 import pytest
@@ -78,7 +78,7 @@ class Site:
         self.state.replace_view(VIEW)
         self.sent: list[tuple[str, dict[str, str], bytes]] = []
         members = Mock(under_way={}, call=self._other_site)
-        self.inference = InferenceHandler(self.state, members, self.audit, AsyncMock())
+        self.inference = InferenceHandler(self.state, members, self.audit)
         calls = ModelCallServer(
             self.state, self.inference, ServerMetadata(self.state, self.inference.forwarding)
         )

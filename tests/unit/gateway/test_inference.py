@@ -89,9 +89,16 @@ class Keys(NoKeys):
         return len(key) == 16
 
 
+def handler(state: SiteState, peers: Any, audit: Any, keys: Any) -> InferenceHandler:
+    control = Mock(
+        forward=audit.forward, outcome=audit.outcome, claim=keys.claim, release=keys.release
+    )
+    return InferenceHandler(state, peers, control)
+
+
 def alone(state: SiteState, keys: NoKeys) -> InferenceHandler:
     """The handler of a site from which nothing may leave."""
-    return InferenceHandler(state, Mock(under_way={}), NoAudit(), keys)
+    return handler(state, Mock(under_way={}), NoAudit(), keys)
 
 
 @pytest.fixture
@@ -264,7 +271,7 @@ async def test_a_member_that_lies_about_its_answer_has_not_answered(
     headers = {"Inference-Header-Content-Length": length}
     members = peers_that(return_value=PeerResponse(200, headers, b"{}"))
     state.replace_view(replace(VIEW, local=(), sites=(REMOTE,)))
-    inference = InferenceHandler(state, members, Willing(), NoKeys())
+    inference = handler(state, members, Willing(), NoKeys())
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 1)
     with pytest.raises(Unreachable, match="site other sent an invalid answer"):
@@ -288,7 +295,7 @@ async def test_what_becomes_of_a_request_that_left_is_written_down(
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 1)
     with contextlib.suppress(Unreachable, asyncio.CancelledError):
-        await InferenceHandler(state, members, audit, NoKeys()).answer(asked)
+        await handler(state, members, audit, NoKeys()).answer(asked)
     await asyncio.sleep(0)  # it is written down when the response is on its way
     assert audit.outcomes == [outcome]
 
@@ -303,7 +310,7 @@ async def test_what_has_ended_a_worker_of_another_site_is_given_to_no_third(
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 1)
     with pytest.raises(RequestLost, match="site other: it has stopped") as raised:
-        await InferenceHandler(state, members, Willing(), NoKeys()).answer(asked)
+        await handler(state, members, Willing(), NoKeys()).answer(asked)
     assert status_of(raised.value) == 503
     assert members.answer.await_count == 1
 
@@ -317,7 +324,7 @@ async def test_requests_for_texts_and_code_are_sent_as_long_ones(
     state.replace_view(replace(VIEW, local=(), known=known, sites=(REMOTE,)))
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 50)
-    await InferenceHandler(state, members, Willing(), NoKeys()).answer(asked)
+    await handler(state, members, Willing(), NoKeys()).answer(asked)
     assert members.answer.await_args.kwargs["is_long"] is bool(kind)
 
 
@@ -414,7 +421,7 @@ async def test_with_an_idempotency_key_a_site_that_may_have_run_it_is_the_last(
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 1, idempotency_key="k")
     claims = Mock(claim=AsyncMock(return_value=True))
     with pytest.raises(error):
-        await InferenceHandler(state, members, Mock(forward=AsyncMock()), claims).answer(asked)
+        await handler(state, members, Mock(forward=AsyncMock()), claims).answer(asked)
     is_run = error is RequestLost
     assert members.answer.await_count == (1 if is_run else 2)
     assert claims.release.called is not is_run
@@ -486,9 +493,7 @@ async def test_a_site_that_can_answer_itself_asks_others_not_to_let_the_request_
     occupy(state, 1)
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 30, "x")
-    assert (
-        await InferenceHandler(state, members, Willing(), Keys()).answer(asked)
-    ).served_by == "home"
+    assert (await handler(state, members, Willing(), Keys()).answer(asked)).served_by == "home"
     assert members.answer.await_args.kwargs["headers"]["Atoll-Impatient"] == "true"
 
 
@@ -499,7 +504,7 @@ async def test_a_text_goes_to_another_site_until_the_models_process_is_connected
     state.replace_view(replace(VIEW, known=(model,), sites=(REMOTE,)))
     state.workers = {0: worker(0)}  # of other models
     members = peers_that(return_value=PeerResponse(200, {}, b"{}"))
-    inference = InferenceHandler(state, members, Willing(), NoKeys())
+    inference = handler(state, members, Willing(), NoKeys())
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 1)
     async with contextlib.aclosing(inference.stream(asked)) as answers:

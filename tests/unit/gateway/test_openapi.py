@@ -12,7 +12,7 @@ from agent.gateway.openapi import OPERATIONS, document
 
 def routes() -> list[web.RouteDef]:
     nobody: Any = None
-    return Endpoints(nobody, nobody, nobody, nobody, nobody).routes(None)
+    return Endpoints(*[nobody] * 6).routes(None)
 
 
 def references(content: object) -> set[str]:
