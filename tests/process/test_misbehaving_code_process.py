@@ -185,8 +185,8 @@ CASES = {
     ),
     "sends an answer itself": Case(
         """
-        from agent.training.trainer_messages import Attempted
-        send(Attempted(((row, 1.0),), 1.0))
+        from agent.training.trainer_messages import TrainReply
+        send(TrainReply(((row, 1.0),), 1.0))
         time.sleep(20)
         """,
         "cannot read|is not there|metric 'Rosebud'",
@@ -194,8 +194,8 @@ CASES = {
     ),
     "sends an error itself": Case(
         """
-        from agent.training.trainer_messages import Failed
-        send(Failed(row, row))
+        from agent.training.trainer_messages import RequestFailed
+        send(RequestFailed(row, row))
         time.sleep(20)
         """,
         "Rosebud", "the job's code failed",
@@ -203,9 +203,9 @@ CASES = {
     "sends noise": Case("os.write(channel().fileno(), b'\\xff' * 64)", "was ended", "the job's code failed"),
     "reports progress without end": Case(
         """
-        from agent.training.trainer_messages import Underway
+        from agent.training.trainer_messages import TrainProgress
         while True:
-            send(Underway(0.5, 1))
+            send(TrainProgress(0.5, 1))
         """,
         "progress too often", "the job's code failed",
     ),
