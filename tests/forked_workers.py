@@ -20,6 +20,8 @@ from pathlib import Path
 import msgpack
 import pytest
 
+from tests.huge_pages import use_huge_pages
+
 INDEX_BYTES = 4
 LOWEST = 19
 STARVED_S = 1200
@@ -49,6 +51,7 @@ def pytest_runtestloop(session: pytest.Session) -> bool | None:
     if "torch" in sys.modules:  # each process would import it for its first optimizer
         importlib.import_module("torch._dynamo")
     session.config._tmp_path_factory.getbasetemp()  # one for all
+    use_huge_pages()
     if option.give_way:
         _give_way(session)
     files = [[*items] for _, items in itertools.groupby(session.items, lambda item: item.path)]

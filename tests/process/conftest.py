@@ -2,9 +2,12 @@
 
 import pytest
 from daemon_cluster import PATIENCE, Daemon
-from preloaded import preloaded
+from preloaded import CHEAP_SCRYPT_N, preloaded
+
+from agent.drivers import keystore
 
 Daemon.program = ()
+keystore._SCRYPT_N = CHEAP_SCRYPT_N
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -3,6 +3,7 @@
 import contextlib
 import ipaddress
 import json
+import mmap
 import os
 import shutil
 import signal
@@ -395,7 +396,8 @@ def write_digits(folder: Path, *, part: int, samples: int = 900) -> Path:
     """A small data set in the recipe's format: a slice of MNIST, else scikit-learn's digits."""
     folder.mkdir(parents=True)
     if (MNIST / "train-images-idx3-ubyte").exists():
-        images = (MNIST / "train-images-idx3-ubyte").read_bytes()[16:]
+        with (MNIST / "train-images-idx3-ubyte").open("rb") as file:
+            images = memoryview(mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ))[16:]
         labels = (MNIST / "train-labels-idx1-ubyte").read_bytes()[8:]
         side = 28
     else:

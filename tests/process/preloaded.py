@@ -11,8 +11,10 @@ import atexit
 import contextlib
 import ctypes
 import gc
+import importlib
 import json
 import os
+import pkgutil
 import runpy
 import select
 import shutil
@@ -32,6 +34,10 @@ import forked_children
 ROOT = Path(__file__).parents[2]
 REQUEST_BYTES_MAX = 1 << 20
 CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
+IMPORTED_LATE = ("cryptography.hazmat.backends.openssl", "encodings.idna")
+"""What libraries import at their first use."""
+CHEAP_SCRYPT_N = 2
+"""Protects the root keys of tests. Installed systems and the release's state use the real cost, a tenth of a second."""
 MS_REC, MS_SLAVE, MNT_DETACH = 0x4000, 0x80000, 2
 
 
@@ -248,12 +254,19 @@ def enter(space: str) -> None:
 def load(*, has_children: bool) -> None:
     """Import what the verbs import when they run."""
     from agent.drivers import memory_tuning  # noqa: PLC0415 - see ``__main__``
+    from tests.huge_pages import use_huge_pages  # noqa: PLC0415
 
     with memory_tuning.importing():
         import agent.cli.main  # noqa: PLC0415
         import agent.daemon.run  # noqa: PLC0415
+        from agent.drivers import keystore  # noqa: PLC0415
         from agent.hardware import machine_type_profiles  # noqa: PLC0415
 
+        for module in pkgutil.iter_modules(agent.cli.__path__, "agent.cli."):
+            importlib.import_module(module.name)
+        for name in IMPORTED_LATE:
+            importlib.import_module(name)
+        keystore._SCRYPT_N = CHEAP_SCRYPT_N
         agent.cli.parser.build()
         machine_type_profiles.parse_profile = cache(machine_type_profiles.parse_profile)
         machine_type_profiles.load_profiles([machine_type_profiles.shipped_dir()])
@@ -264,6 +277,7 @@ def load(*, has_children: bool) -> None:
     weakref.finalize._registry.clear()
     atexit.register(weakref.finalize._exitfunc)
     gc.freeze()
+    use_huge_pages()
 
 
 if __name__ == "__main__":
