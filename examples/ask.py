@@ -1,4 +1,4 @@
-"""Ask a model through this site, wherever in the mesh it is served: the ordinary Triton client.
+"""Call a model with the standard Triton client. The local site forwards the request to wherever the model is served.
 
 Run: pip install 'tritonclient[http]' numpy; python ask.py [127.0.0.1:8000]
 """

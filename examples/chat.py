@@ -1,4 +1,4 @@
-"""Chat with a language model through this site, wherever in the mesh it is served: the official OpenAI client.
+"""Chat with a language model using the official OpenAI client. The local site forwards to wherever the model is served.
 
 Run: pip install openai; python chat.py MODEL [http://127.0.0.1:8000/v1]
 """

@@ -1,4 +1,4 @@
-"""Trains the transformer to guess left-out words in the documentation of Python's standard library.
+"""Trains the transformer to predict masked words in the documentation of Python's standard library.
 
 It writes base.safetensors into the folder given, a copy of this one.
 """

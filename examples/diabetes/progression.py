@@ -17,5 +17,5 @@ def model():
 
 
 def load(table):
-    """The target is in hundreds, so that the first steps are not too long."""
+    """The target is divided by 100, so that the first gradient steps are not too large."""
     return torch.stack([table[name] for name in INPUTS], 1), table["progression"] / 100

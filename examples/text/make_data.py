@@ -1,4 +1,4 @@
-"""Writes texts.jsonl into the folder given: what functions of three installed libraries say about themselves."""
+"""Writes texts.jsonl into the folder given: docstrings of functions from three installed libraries."""
 
 import importlib
 import inspect

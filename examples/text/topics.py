@@ -1,4 +1,4 @@
-"""Tells which library a text documents: each word has a number and a vector, and their mean is classified."""
+"""Predicts which library a docstring is from, by classifying the mean of its word embeddings."""
 
 import re
 import zlib
@@ -20,7 +20,7 @@ class Model(nn.Module):
 
 
 def numbers(text):
-    """The first words' hashes, which are the same at every site: no site has to tell its vocabulary."""
+    """The first words' hashes, which are the same at every site: no site has to reveal its vocabulary."""
     found = [
         1 + zlib.crc32(word.encode()) % (WORDS - 1) for word in re.findall(r"\w+", text.lower())
     ]

@@ -1,4 +1,4 @@
-"""Fine-tunes a small transformer with LoRA (Hu et al. 2021): only adapters and the last layer travel."""
+"""Fine-tunes a small transformer with LoRA (Hu et al. 2021): only the adapters and the last layer are exchanged."""
 
 import re
 import zlib
@@ -25,7 +25,7 @@ class Layer(nn.Module):
 
 
 class Transformer(nn.Module):
-    """Gives a vector for each word; make_base.py has trained it."""
+    """Returns an embedding for each word; pretrained by make_base.py."""
 
     def __init__(self):
         super().__init__()
@@ -38,7 +38,7 @@ class Transformer(nn.Module):
 
 
 def adapt(layer):
-    """Add a correction of low rank to a linear layer, which keeps its names in the state dict."""
+    """Add a low-rank update to a linear layer, which keeps its names in the state dict."""
     layer.down = nn.Linear(layer.in_features, RANK, bias=False)
     layer.up = nn.Linear(RANK, layer.out_features, bias=False)
     nn.init.zeros_(layer.up.weight)

@@ -1,4 +1,4 @@
-"""Turns sentences into vectors: the nearer their meaning, the larger the dot product."""
+"""Computes sentence embeddings; similar sentences have a larger dot product."""
 
 from pathlib import Path
 

@@ -39,7 +39,7 @@ def decoded(outputs):
 
 
 def strongest(scores, boxes):
-    """Yield the best box of each object, the most certain first."""
+    """Yield the best box of each object, in order of confidence."""
     labels, scores = scores.argmax(1), scores.max(1)
     order = [one for one in np.argsort(-scores) if scores[one] > SCORE_MIN]
     while order:

@@ -1,4 +1,4 @@
-"""Tells when somebody speaks in a recording, each time as soon as it is known."""
+"""Voice activity detection: streams each segment of speech in a recording as soon as it is found."""
 
 from collections.abc import Iterator
 from wave import Wave_read

@@ -1,4 +1,4 @@
-"""Writes down what is said in a recording, with OpenAI's Whisper. FFmpeg reads WAV, MP3, M4A, WebM and many more."""
+"""Transcribes a recording with OpenAI's Whisper. FFmpeg reads WAV, MP3, M4A, WebM and many more."""
 
 import io
 import json
@@ -34,7 +34,7 @@ def answer(file: bytes, models, language: str = "") -> str:
 
 
 def written(sound, language, models):
-    """The text of up to 30 s: each call of the decoder gives its next token, and what it need not compute again."""
+    """Transcribe up to 30 s. Each call of the decoder returns the next token and its KV cache."""
     heard = models.whisper_encoder(input_features=features(sound))["last_hidden_state"]
     tokens, said, known = [START], [], NOTHING
     while tokens != [END] and len(said) < TOKENS_MAX:
@@ -54,7 +54,7 @@ def written(sound, language, models):
 
 
 def features(sound):
-    """The logarithm of the power of 80 frequencies, each 10 ms."""
+    """Log-mel spectrogram: 80 bands, one frame every 10 ms."""
     padded = np.pad(np.pad(sound, (0, PIECE - len(sound))), WINDOW // 2, "reflect")
     windows = np.lib.stride_tricks.sliding_window_view(padded, WINDOW)[:-1:STEP]
     power = np.abs(np.fft.rfft(windows * np.hanning(WINDOW + 1)[:-1])) ** 2
