@@ -4,7 +4,7 @@ import argparse
 import sys
 from collections.abc import Iterator, Mapping
 
-from commands_page import COMMON, EXIT_CODES, ROOT, arguments, groups, leaves, told
+from commands_page import COMMON, EXIT_CODES, ROOT, arguments, groups, help_text, leaves, syntax
 
 sys.path.insert(0, str(ROOT))
 from agent.cli.parser import build
@@ -76,34 +76,31 @@ def files() -> Mapping[str, str]:
 def manual(parser: argparse.ArgumentParser) -> str:
     """The manual page, in the language of man(7)."""
     lines = [
-        ".TH ATOLL 1", ".SH NAME", f"atoll \\- {_plain(parser.description)}", ".SH SYNOPSIS", ".B atoll",
+        ".TH ATOLL 1", ".SH NAME", f"atoll \\- {_escape(parser.description)}", ".SH SYNOPSIS", ".B atoll",
         "COMMAND [OPTIONS]", ".SH DESCRIPTION",
         "Every command takes --config FILE (default /etc/atoll/atoll.toml), --socket PATH and --json.", ".SH COMMANDS",
     ]  # fmt: skip
     for title, leaf in leaves(parser, parser.prog):
-        lines += [f".SS {title}", _plain(leaf.description)]
+        lines += [f".SS {title}", _escape(leaf.description)]
         for action in arguments(leaf):
-            names = ", ".join(action.option_strings)
-            value = "" if action.nargs == 0 else str(action.metavar or action.dest.upper())
-            lines += [".TP", f".B {_plain(' '.join(part for part in (names, value) if part))}"]
-            lines.append(_plain(told(action)))
+            lines += [".TP", f".B {_escape(syntax(action))}", _escape(help_text(action))]
     lines += [
         ".SH FILES", ".TP", ".I /etc/atoll/atoll.toml", "settings", ".TP", ".I /var/lib/atoll", "keys, database and models",
         ".SH EXIT STATUS",
     ]  # fmt: skip
     for code, meaning in EXIT_CODES.items():
-        lines += [".TP", f".B {code}", _plain(meaning)]
+        lines += [".TP", f".B {code}", _escape(meaning)]
     return "\n".join(line or " " for line in lines) + "\n"
 
 
-def _plain(text: str | None) -> str:
-    """Text that troff leaves as it is."""
+def _escape(text: str | None) -> str:
+    """Escape text for troff."""
     escaped = (text or "").replace("\\", "\\e").replace("-", "\\-").replace("`", "")
     return f"\\&{escaped}" if escaped.startswith((".", "'")) else escaped
 
 
 def _words(parser: argparse.ArgumentParser, path: str) -> Iterator[tuple[str, list[str]]]:
-    """What may follow each command, which ends with a blank."""
+    """Yield each command, with a trailing space, and the words that may follow it."""
     inner = {word: one for group in groups(parser) for word, one in group.choices.items()}
     options = [name for action in arguments(parser) for name in action.option_strings]
     yield path, [*inner, *(name for name in (*options, *sorted(COMMON)) if name.startswith("--"))]
@@ -120,7 +117,7 @@ def _fish(parser: argparse.ArgumentParser, path: str) -> Iterator[str]:
     for action in arguments(parser):
         for name in action.option_strings:
             value = "" if action.nargs == 0 else " -r"
-            about = _quoted(told(action))
+            about = _quoted(help_text(action))
             yield f"complete -c atoll -n '__atoll_at {path}' -l {name.lstrip('-')}{value} -d '{about}'\n"
 
 

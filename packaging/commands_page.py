@@ -41,7 +41,7 @@ def page(parser: argparse.ArgumentParser) -> str:
 def _sections(parser: argparse.ArgumentParser, prog: str) -> Iterator[str]:
     for title, leaf in leaves(parser, prog):
         yield f"## {title}\n\n{leaf.description or ''}\n"
-        lines = [f"| {_written(one)} | {_cell(told(one))} |" for one in arguments(leaf)]
+        lines = [f"| {_syntax_cell(one)} | {_cell(help_text(one))} |" for one in arguments(leaf)]
         if lines:
             yield "\n".join(["| argument | meaning |", "|---|---|", *lines]) + "\n"
 
@@ -50,7 +50,7 @@ def arguments(parser: argparse.ArgumentParser) -> list[argparse.Action]:
     """The arguments of a command, without those that all commands have."""
     return [
         action
-        for action in parser._actions  # noqa: SLF001 - argparse tells its arguments nowhere else
+        for action in parser._actions  # noqa: SLF001 - argparse has no public list of arguments
         if not set(action.option_strings) & COMMON
         and not isinstance(action, argparse._SubParsersAction)  # noqa: SLF001 - as above
     ]
@@ -59,7 +59,7 @@ def arguments(parser: argparse.ArgumentParser) -> list[argparse.Action]:
 def groups(
     parser: argparse.ArgumentParser,
 ) -> "list[argparse._SubParsersAction[argparse.ArgumentParser]]":
-    """What chooses among the commands of a group."""
+    """Return the parser's subcommand groups."""
     return [
         action
         for action in parser._actions  # noqa: SLF001 - as above
@@ -70,10 +70,10 @@ def groups(
 def leaves(
     parser: argparse.ArgumentParser, prefix: str
 ) -> Iterator[tuple[str, argparse.ArgumentParser]]:
-    """Every command that does something, with all of its words."""
+    """Yield the full name and parser of every runnable command."""
     found = groups(parser)
     if not found or not all(group.required for group in found):
-        yield prefix, parser  # it does something on its own
+        yield prefix, parser  # it can run without a subcommand
     for group in found:
         for word, inner in group.choices.items():
             yield from leaves(inner, f"{prefix} {word}")
@@ -83,16 +83,19 @@ def _cell(text: str) -> str:
     return text.replace("|", "\\|")
 
 
-def _written(action: argparse.Action) -> str:
+def _syntax_cell(action: argparse.Action) -> str:
+    required = " (required)" if action.option_strings and action.required else ""
+    return f"`{_cell(syntax(action))}`{required}"
+
+
+def syntax(action: argparse.Action) -> str:
+    """Return an argument as it is typed, such as ``--name NAME``."""
     value = "" if action.nargs == 0 else str(action.metavar or action.dest.upper())
-    names = ", ".join(action.option_strings)
-    is_optional = bool(action.option_strings) and not action.required
-    text = _cell(" ".join(part for part in (names, value) if part))
-    return f"`{text}`" if is_optional or not action.option_strings else f"`{text}` (required)"
+    return f"{', '.join(action.option_strings)} {value}".strip()
 
 
-def told(action: argparse.Action) -> str:
-    """What an argument means."""
+def help_text(action: argparse.Action) -> str:
+    """Return an argument's help, or else its choices."""
     choices = f"one of {', '.join(map(str, action.choices))}" if action.choices else ""
     return (action.help or choices).replace("%(default)s", str(action.default))
 

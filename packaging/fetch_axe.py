@@ -1,4 +1,4 @@
-"""Puts axe-core into ``.cache/axe.min.js``: tests let it look for barriers on the page. It is not shipped.
+"""Puts axe-core into ``.cache/axe.min.js``: tests use it to check the web UI for accessibility. It is not shipped.
 
 Run: python packaging/fetch_axe.py
 """
@@ -30,7 +30,7 @@ def main() -> None:
             assert file is not None, "a regular file in every release"
             content = file.read()
     if hashlib.sha256(content).hexdigest() != SHA256:
-        raise SystemExit(f"{PACKAGE} has another content than expected")
+        raise SystemExit(f"{PACKAGE} does not have the expected SHA-256")
     OUT.parent.mkdir(exist_ok=True)
     OUT.write_bytes(content)
 
