@@ -4,7 +4,6 @@ Run: make bench-aggregation     (or: python benchmarks/bench_aggregation.py [--u
 Updates and their mean are files in the page cache.
 """
 
-import argparse
 import asyncio
 import os
 import sys
@@ -12,24 +11,24 @@ import tempfile
 import time
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
+import harness
 import numpy as np
 import psutil
 from report import Row, publish, row
 
-if TYPE_CHECKING:
-    from agent.drivers.training_processes import WeightedUpdate
+from agent.drivers.training_processes import Trainers, WeightedUpdate
+from agent.foundation.ids import JobId, SiteId
+from agent.wire.catalog_documents import Job
+from agent.workers.parameter_files import Parameters, write
 
-ROOT = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(ROOT)]
 RUNS = 5
 THREADS = min(4, len(os.sched_getaffinity(0)))
 
 
 def main() -> int:
     """Measure and publish."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
+    parser = harness.argument_parser(__doc__)
     parser.add_argument("--updates", type=int, default=16)
     parser.add_argument("--elements", type=int, default=25_000_000)
     asked = parser.parse_args()
@@ -40,10 +39,6 @@ def main() -> int:
 
 
 async def _measure(folder: Path, count: int, elements: int) -> list[Row]:
-    from agent.drivers.training_processes import Trainers
-    from agent.foundation.ids import JobId, SiteId
-    from agent.wire.catalog_documents import Job
-
     job = Job(
         JobId("bench-00000001"), "mnist-2nn", "d", (SiteId(bytes(32)),), 1, 1, 8, 0.1, 1, 1, 60.0, "", ()
     )  # fmt: skip
@@ -100,10 +95,7 @@ def _anonymous_mib(process: psutil.Process) -> float:
     return int(text.split("RssAnon:")[1].split()[0]) / 1024
 
 
-def _updates(folder: Path, count: int, elements: int) -> "list[WeightedUpdate]":
-    from agent.drivers.training_processes import WeightedUpdate
-    from agent.workers.parameter_files import Parameters, write
-
+def _updates(folder: Path, count: int, elements: int) -> list[WeightedUpdate]:
     values = np.random.default_rng(0).standard_normal(elements, np.float32)
     found = []
     for number in range(count):

@@ -1,14 +1,14 @@
-"""Distribution of a large blob to several sites at once, beside one plain file transfer over TLS.
+"""Distribution of a large blob to several sites at once, compared with one plain file transfer over TLS.
 
 Run: make bench-blobs       (or: python benchmarks/bench_blobs.py [--quick])
 Needs 20 GB of disk while it runs.
 
 Each site has a real gateway process, which serves chunks, and a process that fetches as the control process does:
-the same store, calls over mutual TLS, hashing, and fsync at the end. What the origin sends is the kernel's count of
-bytes that its gateway writes. The plain transfer is aiohttp's FileResponse, read by aiohttp's client.
+the same store, calls over mutual TLS, hashing, and fsync at the end. The origin's upload is measured with the kernel's
+count of bytes that its gateway writes. The plain transfer is aiohttp's FileResponse, read by aiohttp's client.
 """
 
-import argparse
+import asyncio
 import contextlib
 import json
 import os
@@ -20,10 +20,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import harness
+import psutil
 from report import Row, publish, row, show
+from serving_site import found, join, open_site
 
-ROOT = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(ROOT), str(ROOT / "tests" / "process")]
+from agent.drivers.blobs import BlobStore
+from agent.wire.gateway_control_messages import BlobLabel
 
 FETCHER = """
 import asyncio, json, sys, time
@@ -97,7 +100,7 @@ PLAIN_PORT = 18_473
 
 def main() -> int:
     """Measure and publish."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
+    parser = harness.argument_parser(__doc__)
     parser.add_argument("--quick", action="store_true", help="small blobs; prints only")
     asked = parser.parse_args()
     large, small = (64 << 20, 16 << 20) if asked.quick else (1 << 30, 100 << 20)
@@ -147,8 +150,6 @@ class _Place:
 @contextlib.contextmanager
 def _sites(count: int, size: int) -> Iterator[tuple[_Place, list[_Place], Path]]:
     """An origin with a blob of random bytes, ``count`` others without, and the blob's file."""
-    from serving_site import found, join, open_site
-
     with (
         tempfile.TemporaryDirectory(prefix="atoll-blobs-") as name,
         contextlib.ExitStack() as stack,
@@ -170,7 +171,7 @@ def _sites(count: int, size: int) -> Iterator[tuple[_Place, list[_Place], Path]]
 
 def _plain(folder: Path, file: Path) -> float:
     """Seconds of one transfer."""
-    arguments = [str(ROOT), str(folder / "identity")]
+    arguments = [str(harness.ROOT), str(folder / "identity")]
     server = subprocess.Popen(
         [sys.executable, "-c", SERVER, *arguments, str(file), str(PLAIN_PORT)],
         stdout=subprocess.PIPE, text=True,
@@ -190,11 +191,6 @@ def _plain(folder: Path, file: Path) -> float:
 
 def _fetch(origin: _Place, others: list[_Place], size: int) -> tuple[float, float]:
     """Seconds until the last site has the blob, and copies of it that the origin sent."""
-    import asyncio
-
-    from agent.drivers.blobs import BlobStore
-    from agent.wire.gateway_control_messages import BlobLabel
-
     places = [origin, *others]
     store = BlobStore(origin.folder / "blobs")
     digest = next(iter(store.list()), None) or asyncio.run(
@@ -205,7 +201,7 @@ def _fetch(origin: _Place, others: list[_Place], size: int) -> tuple[float, floa
     fetchers = []
     for place in others:
         process = subprocess.Popen(
-            [sys.executable, "-c", FETCHER, str(ROOT)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+            [sys.executable, "-c", FETCHER, str(harness.ROOT)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )  # fmt: skip
         assert process.stdin is not None
         sources = [origin.source(), *(one.source() for one in others if one is not place)][:16]
@@ -235,8 +231,6 @@ def _fetch(origin: _Place, others: list[_Place], size: int) -> tuple[float, floa
 
 
 def _written(place: _Place) -> int:
-    import psutil
-
     return int(psutil.Process(place.site.gateway.process.pid).io_counters().write_chars)
 
 

@@ -8,7 +8,6 @@ gateway and model worker, on loopback in a network namespace of their own. The r
 sites (``tests/process/daemon_cluster.py``).
 """
 
-import argparse
 import asyncio
 import os
 import signal
@@ -18,28 +17,28 @@ import tempfile
 import time
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
 
+import harness
+from mesh_agents import Atoll, make_identities
+from mesh_cluster import AtollWorld, set_up_network
+from mesh_scenarios import running
 from report import Row, publish, row, show
 
-ROOT = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(ROOT), str(ROOT / "tests" / "process")]
+from agent.cli.catalog_document_submission import submit_bodies
+from agent.cli.client import AdminClient
+from agent.drivers.keystore import load_admin
+from agent.wire.catalog_documents import Body, Deployment
+
 IN_NAMESPACE = "ATOLL_BENCH_CATALOG_NAMESPACE"
 AWAY_DOCUMENTS = 5000
 AWAY_SITES = 3
 PER_REQUEST = 64
 LIMIT_S = 120.0
 
-if TYPE_CHECKING:
-    from mesh_agents import Atoll
-    from mesh_cluster import AtollWorld
-
-    from agent.wire.catalog_documents import Body
-
 
 def main() -> int:
     """Measure and publish."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
+    parser = harness.argument_parser(__doc__)
     parser.add_argument("--sites", type=int, default=20)
     parser.add_argument("--quick", action="store_true", help="fewer changes; prints only")
     asked = parser.parse_args()
@@ -59,10 +58,6 @@ def main() -> int:
 
 # --- twenty sites ----------------------------------------------------------------------------------
 async def _mesh(sites: int, *, is_quick: bool) -> list[Row]:
-    from mesh_agents import make_identities
-    from mesh_cluster import AtollWorld, set_up_network
-    from mesh_scenarios import running
-
     set_up_network()
     with tempfile.TemporaryDirectory(prefix="atoll-catalog-") as folder:
         identities = Path(folder) / "identities"
@@ -90,18 +85,14 @@ async def _mesh(sites: int, *, is_quick: bool) -> list[Row]:
     ]
 
 
-async def _submit(agent: "Atoll", bodies: "Sequence[Body]") -> None:
-    from agent.cli.catalog_document_submission import submit_bodies
-    from agent.cli.client import AdminClient
-    from agent.drivers.keystore import load_admin
-
+async def _submit(agent: Atoll, bodies: Sequence[Body]) -> None:
     client = AdminClient(agent.folder / "run" / "agent.sock")
     signer = load_admin(agent.folder / "identity" / "admin.key")
     for first in range(0, len(bodies), PER_REQUEST):
         await asyncio.to_thread(submit_bodies, client, signer, bodies[first : first + PER_REQUEST])
 
 
-async def _equal(world: "AtollWorld", agents: "Sequence[Atoll]", was: str) -> float:
+async def _equal(world: AtollWorld, agents: Sequence[Atoll], was: str) -> float:
     """When all ``agents`` have the same catalog and the first one's digest is no longer ``was``."""
     at = await world.until(
         lambda: agents[0].catalog != was and len({one.catalog for one in agents}) == 1, LIMIT_S
@@ -111,24 +102,20 @@ async def _equal(world: "AtollWorld", agents: "Sequence[Atoll]", was: str) -> fl
     return at
 
 
-async def _change(world: "AtollWorld", number: int) -> float:
+async def _change(world: AtollWorld, number: int) -> float:
     """Seconds until a changed deployment is everywhere; begins at varying points of the gossip period."""
-    from agent.wire.catalog_documents import Deployment
-
     await asyncio.sleep(0.7 + 0.13 * number)
     was, began = world.agents[0].catalog, time.monotonic()
     await _submit(world.agents[0], [Deployment("m", f"{number}", ("elsewhere",))])
     return await _equal(world, world.agents, was) - began
 
 
-async def _away(world: "AtollWorld", count: int) -> tuple[float, float, float]:
+async def _away(world: AtollWorld, count: int) -> tuple[float, float, float]:
     """Kill a site, change ``count`` documents, start it again.
 
     Returns:
         Seconds for the changes to spread to the others, from start to equal, and from ready to equal.
     """
-    from agent.wire.catalog_documents import Deployment
-
     *rest, victim = world.agents
     bodies = [Deployment(f"d{number}", "1", ("elsewhere",)) for number in range(count)]
     victim.signal(signal.SIGKILL)

@@ -1,14 +1,13 @@
-"""The text of a picture: RapidOCR behind Atoll and behind BentoML.
+"""OCR throughput and latency: RapidOCR served by Atoll and by BentoML.
 
-Both run the same library with the same three models. At Atoll, the code of `examples/serving/ocr` calls them as models
-of the site. BentoML also runs with a worker for each core, which is not its default. All servers run all the time and are
-asked in turn, each client over a connection of its own. `atoll` and `bentoml` in `benchmarks/bench_code_models.py` have
-their settings.
+Both run the same library with the same three models. In Atoll, the Python model `examples/serving/ocr` calls them as ONNX
+models of the site. BentoML is also measured with one worker per core, which is not its default. All servers stay running and
+are loaded in turn, with one connection per client. Their settings are in the functions `atoll` and `bentoml` of
+`benchmarks/bench_code_models.py`.
 
 Run: make bench-code_models      (or: python benchmarks/bench_code_models.py [--seconds 10] [--rounds 3])
 """
 
-import argparse
 import contextlib
 import http.client
 import io
@@ -21,25 +20,26 @@ import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+import harness
 from inference_peers.payloads import BOUNDARY
 from inference_servers import ATOLL, START_S_MAX, Body, Server, Site, scratch
-from inference_setup import ROOT, python_of, set_up
+from inference_setup import python_of, set_up
 from PIL import Image, ImageDraw, ImageFont
 from report import Row, publish, row
 
-EXAMPLES = ROOT / "examples" / "serving"
+EXAMPLES = harness.ROOT / "examples" / "serving"
 PACKAGES = ("opencv-python-headless", "pillow", "pyclipper", "pyyaml", "shapely", "six")
 LINES = ("Atoll serves models", "at 200 sites", "everywhere")
 CLIENTS = (1, 8)
 IDLE_CPU_S = 0.1
 """CPU time that all servers together take in an idle second."""
 FASTER_MIN = 1.5
-"""Goal: requests a second with eight clients, by those of BentoML."""
+"""Goal: throughput with eight clients, relative to BentoML's."""
 
 
 def main() -> int:
     """Measure and publish."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
+    parser = harness.argument_parser(__doc__)
     parser.add_argument("--seconds", type=float, default=10.0)
     parser.add_argument("--rounds", type=int, default=3)
     asked = parser.parse_args()
@@ -57,7 +57,7 @@ def main() -> int:
 
 
 def atoll(folder: Path) -> Server:
-    """A site with the three models and the code. Each run has one core, and the site joins the models' operators."""
+    """A site with the three models and the code. Each run has one core, and operator fusion is on."""
     made = Site(folder / "site", "fuse_operators = true", models=())
     made.path = "/v2/models/%s/ask"
     return made

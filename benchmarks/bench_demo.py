@@ -1,9 +1,8 @@
-"""The steps of ``atoll demo``: discovery, serving, federated training and recovery, beside plain PyTorch.
+"""The steps of ``atoll demo``: discovery, serving, federated training and recovery, compared with plain PyTorch.
 
 Run: make bench-demo        (or: python benchmarks/bench_demo.py [--runs 3])
 """
 
-import argparse
 import json
 import os
 import statistics
@@ -16,19 +15,18 @@ from multiprocessing import get_context
 from pathlib import Path
 from typing import Any
 
+import harness
 from report import Row, publish, row
 
-os.environ["ORT_DISABLE_TELEMETRY"] = "1"
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 
-ROOT = Path(__file__).resolve().parents[1]
 ROUNDS = 10
 """The first four, before the kill, have all five sites; only these are compared with plain PyTorch."""
 
 
 def main() -> int:
     """Measure and publish."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
+    parser = harness.argument_parser(__doc__)
     parser.add_argument("--runs", type=int, default=3)
     asked = parser.parse_args()
     demos = [_demo() for _ in range(asked.runs)]
@@ -40,7 +38,7 @@ def _demo() -> dict[str, Any]:
     with tempfile.NamedTemporaryFile(suffix=".json") as file:
         subprocess.run(
             [sys.executable, "-m", "agent", "demo", "--figures", file.name, "--rounds", str(ROUNDS)],
-            check=True, stdout=subprocess.DEVNULL, cwd=ROOT,
+            check=True, stdout=subprocess.DEVNULL, cwd=harness.ROOT,
         )  # fmt: skip
         return dict(json.loads(Path(file.name).read_text()))
 
@@ -94,15 +92,21 @@ def _shares() -> list[tuple[Any, Any]]:
     return _SHARES
 
 
+def _network() -> Any:
+    from torch import nn
+
+    return nn.Sequential(
+        nn.Linear(784, 200), nn.ReLU(), nn.Linear(200, 200), nn.ReLU(), nn.Linear(200, 10)
+    )
+
+
 def _local(task: tuple[int, dict[str, Any]]) -> tuple[dict[str, Any], int]:
     import torch
     from torch import nn
 
     index, state = task
     images, labels = _shares()[index]
-    net = nn.Sequential(
-        nn.Linear(784, 200), nn.ReLU(), nn.Linear(200, 200), nn.ReLU(), nn.Linear(200, 10)
-    )
+    net = _network()
     net.load_state_dict(state)
     parameters = list(net.parameters())
     for batch in torch.randperm(len(labels)).split(32):
@@ -117,12 +121,8 @@ def _local(task: tuple[int, dict[str, Any]]) -> tuple[dict[str, Any], int]:
 
 def _plain_training() -> dict[str, float]:
     """Median seconds of a round of the same work in plain PyTorch."""
-    from torch import nn
-
     _shares()
-    net = nn.Sequential(
-        nn.Linear(784, 200), nn.ReLU(), nn.Linear(200, 200), nn.ReLU(), nn.Linear(200, 10)
-    )
+    net = _network()
 
     def rounds(run: Callable[[list[Any]], list[Any]]) -> float:
         state, times = net.state_dict(), []

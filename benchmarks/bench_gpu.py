@@ -1,16 +1,13 @@
 """Serving and training on an NVIDIA GPU, with the same models on the CPU for comparison.
 
 One site with two model workers, in their sandbox, serves the text-recognition models of rapidocr. Another generates text with
-SmolLM2-135M-Instruct. A job with code of its own trains in bfloat16. A figure of 0 or 1 says whether something works.
+SmolLM2-135M-Instruct. A job with custom code trains in bfloat16. A figure of 0 or 1 says whether something works.
 
-Run: make gpu      (or: python benchmarks/bench_gpu.py; --cpu tries the program itself without a GPU, and publishes nothing)
+Run: make gpu      (or: python benchmarks/bench_gpu.py; --cpu tests this script without a GPU, and publishes nothing)
 """
 
-import argparse
 import contextlib
 import json
-import os
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -20,17 +17,14 @@ from pathlib import Path
 from typing import Any
 from urllib.request import Request, urlopen
 
-os.environ["ORT_DISABLE_TELEMETRY"] = "1"
-ROOT = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(ROOT / "tests" / "process")]
-
-import numpy as np  # noqa: E402
-import tritonclient.http as triton  # noqa: E402
-from daemon_cluster import Daemon, found, running, scratch, wait_for  # noqa: E402
-from own_code_task import write_sites  # noqa: E402
-from report import Row, publish, row, show  # noqa: E402
-from serving_models import CLS, DET, REC, raw_runtime  # noqa: E402
-from smollm import smollm  # noqa: E402
+import harness
+import numpy as np
+import tritonclient.http as triton
+from daemon_cluster import Daemon, found, running, scratch, wait_for
+from own_code_task import write_sites
+from report import Row, meets_goal, publish, row, show
+from serving_models import CLS, DET, REC, raw_runtime
+from smollm import smollm
 
 SHAPES = {
     "cls": (CLS, (1, 3, 48, 192)),
@@ -82,7 +76,7 @@ def evaluate(model, data):
 
 def main() -> int:
     """Measure and publish; 1 if a goal is missed."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
+    parser = harness.argument_parser(__doc__)
     parser.add_argument("--cpu", action="store_true", help="try this program without a GPU")
     is_trial = parser.parse_args().cpu
     if not is_trial and not any(Path("/dev", name).exists() for name in ("nvidiactl", "nvmap")):
@@ -101,12 +95,7 @@ def main() -> int:
             show(rows)
         return 0
     publish("gpu", tables)
-    return int(not all(_is_met(one) for rows in tables.values() for one in rows))
-
-
-def _is_met(one: Row) -> bool:
-    value, goal = one["value"], one.get("goal")
-    return goal is None or (value >= goal if one["is_least"] else value <= goal)
+    return int(not all(meets_goal(one) for rows in tables.values() for one in rows))
 
 
 def serving() -> Iterator[Row]:

@@ -1,27 +1,22 @@
-"""Traffic of a site that does nothing, on an unlimited and on a metered link.
+"""Traffic of an idle site, on an unlimited and on a metered link.
 
 Run: make bench-idle_traffic      (or: python benchmarks/bench_idle_traffic.py [--minutes 32])
 Needs root (network namespaces), iproute2 and nftables. In less than half an hour only ``link = "wan"`` is measured.
 
-Six complete sites, each in a network namespace of its own: five with ``link = "wan"`` and one with ``link = "metered"``. All are
-left alone, ten minutes for what follows a start, then for at least as long as a metered site needs between two state syncs.
-The kernel counts the bytes of each site's network interface, with all headers, in both directions; those by kind lack the
-headers of Ethernet.
+Six complete sites, each in a network namespace of its own: five with ``link = "wan"`` and one with ``link = "metered"``. They
+settle for ten minutes after the start, and are then measured for at least one state sync interval of a metered site. Totals are
+the kernel's byte counts of each site's network interface, in both directions and with all headers. The figures by kind of traffic
+exclude Ethernet headers.
 """
 
-import argparse
 import json
 import sys
 import time
-from pathlib import Path
 
+import harness
+from daemon_cluster import Daemon, make_cluster, running, scratch
+from mesh_network import Network, all_see_all, network, run, settings, tool
 from report import publish, row
-
-ROOT = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(ROOT), str(ROOT / "tests" / "process")]
-
-from daemon_cluster import Daemon, make_cluster, running, scratch  # noqa: E402
-from mesh_network import Network, all_see_all, network, run, settings, tool  # noqa: E402
 
 SITES = 6
 METERED = SITES - 1
@@ -39,7 +34,7 @@ KINDS = {
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = harness.argument_parser(__doc__)
     parser.add_argument("--minutes", type=float, default=32.0)
     minutes = parser.parse_args().minutes
     with scratch() as folder, network(SITES) as net:

@@ -1,47 +1,41 @@
-"""Inference at one site: speed beside other model servers, and behavior under faults and overload.
+"""Inference at one site: speed compared with other model servers, and behavior under faults and overload.
 
 Run: make bench-inference       (or: python benchmarks/bench_inference.py [--only PART ...])
 Installs what it needs: BentoML, MLServer, LitServe and PyTriton in environments of their own, three ONNX models from
 packages, and wrk (as root, from Debian).
 
-The models: ``vad`` detects speech (tiny), ``cls`` the angle of a text, ``det`` text in an image (large). Each run has one
-thread without spinning, two run at once, and batches are off except where their gain is measured. Atoll is the
-complete daemon with identity, gateway, sandboxed worker, admission, audit and metrics; see ``inference_servers``.
+The models: ``vad`` detects speech (tiny), ``cls`` classifies text orientation, ``det`` detects text in an image (large). Each
+inference uses one thread without spinning, and two run concurrently. Batching is off except where its gain is measured.
+Atoll is the complete daemon with identity, gateway, sandboxed worker, admission, audit and metrics; see ``inference_servers``.
 """
 
-import argparse
 import sys
 import time
 import traceback
 from functools import partial
-from pathlib import Path
 
+import harness
+import inference_comparison
+import inference_scenarios
+from inference_setup import PEERS, set_up
 from report import publish
-
-ROOT = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(ROOT), str(ROOT / "tests" / "process")]
 
 
 def main() -> int:
     """Measure and publish; 1 if a part failed."""
-    import inference_comparison
-    import inference_scenarios
-    from inference_setup import PEERS, set_up
-
-    parts = {
-        "other_servers": partial(inference_comparison.measure, list(PEERS)),
-        **inference_scenarios.PARTS,
-    }
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
-    parser.add_argument("--only", choices=parts, nargs="+", help="measure only these parts")
+    names = ["other_servers", *inference_scenarios.PARTS]
+    parser = harness.argument_parser(__doc__)
+    parser.add_argument("--only", choices=names, nargs="+", help="measure only these parts")
     parser.add_argument(
         "--peers", choices=PEERS, nargs="*", default=list(PEERS), help="packaged servers"
     )
     parser.add_argument("--drift-requests", type=int, default=inference_scenarios.DRIFT_REQUESTS)
     asked = parser.parse_args()
-    parts["other_servers"] = partial(inference_comparison.measure, asked.peers)
-    parts["memory_drift"] = partial(inference_scenarios.drift, asked.drift_requests)
-    wanted = asked.only or list(parts)
+    parts = inference_scenarios.PARTS | {
+        "other_servers": partial(inference_comparison.measure, asked.peers),
+        "memory_drift": partial(inference_scenarios.drift, asked.drift_requests),
+    }
+    wanted = asked.only or names
     set_up(asked.peers if "other_servers" in wanted else [])
     failed = 0
     for name in wanted:

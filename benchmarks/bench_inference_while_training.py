@@ -1,32 +1,26 @@
 """Inference at a site that trains at the same time: latency with and without a training job.
 
-One site serves magika, a packaged model that takes some 8 ms on one core. A job's own code trains a convolutional network
-there without pause. Blocks of requests with the job alternate with blocks during which its trainer is stopped, so that
-other programs on the machine disturb both alike.
+One site serves magika, a packaged model that takes about 8 ms on one core. A job with custom code continuously trains a
+convolutional network at the same site. Blocks of requests with the trainer running alternate with blocks with the trainer
+suspended, so that background noise affects both equally.
 
 Run: make bench-inference_while_training   (or: python benchmarks/bench_inference_while_training.py [--blocks 20])
 """
 
-import argparse
 import json
-import os
 import signal
-import sys
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection
 from pathlib import Path
 
-os.environ["ORT_DISABLE_TELEMETRY"] = "1"
-ROOT = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(ROOT), str(ROOT / "tests" / "process")]
+import harness
+import psutil
+from daemon_cluster import Daemon, that_met, wait_for, write_digits
+from report import Row, publish, row
 
-import psutil  # noqa: E402
-from daemon_cluster import Daemon, that_met, wait_for, write_digits  # noqa: E402
-from report import Row, publish, row  # noqa: E402
-
-from agent.cli.demo.triton_client import FileTypes  # noqa: E402
+from agent.cli.demo.triton_client import FileTypes
 
 CODE = """
 import torch
@@ -57,13 +51,13 @@ LOADS = {"one client, 50 requests a second": (1, 0.02), "four clients without pa
 """Number of clients, and seconds from the start of a request to that of the next."""
 BLOCK_S = 2.0
 SETTLED_S = 0.2
-"""After this the trainer runs, or is stopped, for sure."""
+"""Time for SIGSTOP or SIGCONT to take effect."""
 Ask = Callable[[HTTPConnection], None]
 
 
 def main() -> int:
     """Measure and publish."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
+    parser = harness.argument_parser(__doc__)
     parser.add_argument("--blocks", type=int, default=20, help="of each kind")
     blocks = parser.parse_args().blocks
     with that_met({"clinic": "DE"}, _bind) as (site,):
@@ -128,7 +122,7 @@ def _rows(
             shares.append(share)
     trainer.send_signal(signal.SIGCONT)
     p50, p50_without, p99, p99_without = (
-        _quantile(took_ms[one], part) for part in (0.5, 0.99) for one in (True, False)
+        harness.quantile(took_ms[one], part) for part in (0.5, 0.99) for one in (True, False)
     )
     return [
         row("p50 with a job", p50, "ms", others={"without": p50_without}),
@@ -166,10 +160,6 @@ def _share(process: psutil.Process, work: Callable[[], object]) -> float:
     began, before_s = time.perf_counter(), cpu_s()
     work()
     return (cpu_s() - before_s) / (time.perf_counter() - began)
-
-
-def _quantile(values: Sequence[float], part: float) -> float:
-    return sorted(values)[int(len(values) * part)]
 
 
 if __name__ == "__main__":

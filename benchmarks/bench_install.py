@@ -1,19 +1,19 @@
-"""Size of the Debian package, time until new machines answer, requests lost in an upgrade, and faults that the doctor names.
+"""Size of the Debian package, time until new machines answer, requests lost in an upgrade, and faults that `atoll doctor` diagnoses.
 
 Run: make bench-install       (as root; up to ten minutes)
 
-The machines are containers with a fresh Debian 12 that runs systemd, each in a network namespace of its own. Their files lie in
-memory, so a slow disk adds to the times.
+The machines are containers with a fresh Debian 12 that runs systemd, each in a network namespace of its own. Their files are in
+memory, so a real machine with a slow disk takes longer.
 
 Two machines install the package at the same time. Then one runs `atoll init` and `atoll token create`, the other `atoll join`,
-and a model is pushed to each. The time ends when each has answered a request that the other one got.
+and a model is pushed to each. The clock stops when each has served a request forwarded by the other.
 
 Five sites serve a model and get a complete package with a higher version number: `atoll upgrade --all --waves 10,50 --observe 10s`.
-At each site, one client asks over HTTP and one over gRPC, up to 20 times a second. Neither asks another site or tries again.
+At each site, one HTTP client and one gRPC client each send up to 20 requests a second, without retries or failover.
 Every request without a correct answer counts as lost.
 
-The faults are those of `tests/unit/cli/test_doctor_planted_faults.py`, which plants them in files, sockets, stand-ins for the kernel's
-answers, and a site in virtual time. One counts if the doctor names both its cause and its fix. The healthy site is one of the
+The faults are those of `tests/unit/cli/test_doctor_planted_faults.py`, which injects them into files, sockets, fake kernel
+responses and a simulated site. A fault counts as diagnosed if `atoll doctor` reports both its cause and its fix. The healthy site is one of the
 five after the upgrade.
 """
 
@@ -31,17 +31,14 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import harness
+from booted_system import System, booted, fresh_debian
+from booted_upgrades import ended
+from daemon_cluster import wait_for
+from debian_package import BYTES_MAX, site_package
+from namespaces import lan
 from report import Row, publish, row
-
-ROOT = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(ROOT), str(ROOT / "tests/process"), str(ROOT / "packaging")]
-
-from booted_system import System, booted, fresh_debian  # noqa: E402
-from booted_upgrades import ended  # noqa: E402
-from daemon_cluster import wait_for  # noqa: E402
-from debian_package import BYTES_MAX, site_package  # noqa: E402
-from namespaces import lan  # noqa: E402
-from test_package_process import (  # noqa: E402
+from test_package_process import (
     ANSWERING_S,
     NEWER,
     answer_each_other,
@@ -95,7 +92,9 @@ def _systems(debian: Path, count: int) -> Iterator[list[System]]:
         for number, machine in enumerate(machines.values(), 1):
             machine.add(f"10.99.0.{number}/24")
             systems.append(stack.enter_context(booted(machine, debian)))
-        shutil.copytree(ROOT / "examples", systems[0].root / "root/examples", ignore=_not_double)
+        shutil.copytree(
+            harness.ROOT / "examples", systems[0].root / "root/examples", ignore=_not_double
+        )
         yield systems
 
 
@@ -184,7 +183,7 @@ def _ask() -> int:
 def _planted_faults() -> Row:
     test = "tests/unit/cli/test_doctor_planted_faults.py::test_a_fault_is_named_with_what_helps"
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-rpf", test], cwd=ROOT, capture_output=True, text=True, check=False
+        [sys.executable, "-m", "pytest", "-rpf", test], cwd=harness.ROOT, capture_output=True, text=True, check=False
     )  # fmt: skip
     outcomes = re.findall(r"^(PASSED|FAILED) ", done.stdout, re.MULTILINE)
     name = f"doctor: planted faults named, of {len(outcomes)}"

@@ -1,4 +1,4 @@
-"""Ten thousand simulated training jobs under faults: safety rules that are broken, and speed.
+"""Ten thousand simulated training jobs under faults: safety violations and simulation speed.
 
 Run: make bench-jobs_simulated      (or: python benchmarks/bench_jobs_simulated.py [--jobs N]; nine minutes on two cores)
 
@@ -7,20 +7,15 @@ pauses, clock jumps, slow disks, killed aggregators, lost disks, and up to four 
 another. ``job_checks``, which shares no code with the machines, checks the rules. ``make prove`` runs seeds 1 to 500.
 """
 
-import sys
 import time
-from argparse import ArgumentParser
 from concurrent.futures import ProcessPoolExecutor
 from itertools import chain
 from multiprocessing import get_context
-from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(ROOT), str(ROOT / "benchmarks")]
+import harness
+from report import publish, row
 
-from report import publish, row  # noqa: E402
-
-from agent.simulation.job_chaos import JobSeedResult, live_all, told  # noqa: E402
+from agent.simulation.job_chaos import JobSeedResult, live_all, told
 
 FIRST = 501
 SEEDS_EACH = 25
@@ -28,7 +23,7 @@ SEEDS_EACH = 25
 
 def main() -> None:
     """Measure and publish."""
-    parser = ArgumentParser()
+    parser = harness.argument_parser(__doc__)
     parser.add_argument("--jobs", type=int, default=10_000)
     jobs = parser.parse_args().jobs
     parts = [

@@ -1,12 +1,12 @@
-"""Text generation by a site's language worker, beside onnxruntime-genai and llama.cpp.
+"""Text generation by a site's language worker, compared with onnxruntime-genai and llama.cpp.
 
 Run: make bench-language       (or: python benchmarks/bench_language.py [--model FOLDER] [--gguf FILE])
 Needs the packages of atoll-agent[language]; for llama.cpp also llama-cpp-python and a file that llama.cpp's
 convert_hf_to_gguf.py and llama-quantize have made.
 
-The model is SmolLM2-135M-Instruct with weights of 4 bits; its prompts have 127 tokens. Each engine has one thread. The
-engines take turns every few tokens. Times are processor time, so other work on the machine counts little. A late request
-comes while three others generate. Atoll runs with the environment variables of a site's process.
+The model is SmolLM2-135M-Instruct with 4-bit weights; its prompts have 127 tokens. Each engine has one thread. The
+engines take turns every few tokens. Times are CPU time, so other load on the machine has little effect. A late request
+is one that arrives while three others are generating. Atoll runs with the environment variables of a site's process.
 """
 
 import argparse
@@ -25,10 +25,8 @@ from itertools import product
 from pathlib import Path
 from typing import Any
 
+import harness
 from report import Row, publish, row
-
-ROOT = Path(__file__).resolve().parents[1]
-sys.path.insert(0, str(ROOT))
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 PROMPT_TOKENS, TOKENS = 127, 32
@@ -49,7 +47,7 @@ Figures = dict[tuple[str, str], dict[str, list[float]]]
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = harness.argument_parser(__doc__)
     parser.add_argument("--model", type=Path, help="folder with the model; default: download it")
     parser.add_argument("--gguf", type=Path, help="the same model for llama.cpp, in Q4_0")
     parser.add_argument("--built", type=Path, help="folder that keeps the converted models")
@@ -95,7 +93,9 @@ def build(model: Path, folder: Path) -> dict[str, Path]:
         if not built.exists():
             command = [sys.executable, "-m", *commands[engine]]
             environment = os.environ | ENVIRONMENT
-            subprocess.run(command, check=True, capture_output=True, env=environment, cwd=ROOT)
+            subprocess.run(
+                command, check=True, capture_output=True, env=environment, cwd=harness.ROOT
+            )
     return found
 
 
@@ -300,14 +300,13 @@ def take_turns(built: dict[str, Path], tasks: dict[str, list[Any]], rounds: int)
     from agent.daemon.dedicated_model_workers import HUGE_PAGES
 
     found: Figures = defaultdict(lambda: defaultdict(list))
-    environment = os.environ | {"ORT_DISABLE_TELEMETRY": "1"}
-    environments = {ATOLL: environment | {"GLIBC_TUNABLES": HUGE_PAGES}}
+    environments = {ATOLL: os.environ | {"GLIBC_TUNABLES": HUGE_PAGES}}
     with ExitStack() as running:
         engines = {
             engine: running.enter_context(
                 subprocess.Popen(
                     [sys.executable, __file__, "--engine", engine, str(path)], text=True,
-                    stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environments.get(engine, environment),
+                    stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environments.get(engine),
                 )
             )
             for engine, path in built.items()

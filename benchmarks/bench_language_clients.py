@@ -1,16 +1,15 @@
-"""Clients of a language model that connect, leave in the middle of an answer, and come back.
+"""Clients of a language model that connect, disconnect in the middle of a response, and reconnect.
 
 Run: make bench-language_clients      (or: python benchmarks/bench_language_clients.py [--seconds 60])
 Needs onnx, of atoll-agent[language].
 
-A real site serves SmolLM2-135M-Instruct to 100 clients. Each asks for answers of random length, and closes most connections
-at a random moment: in the queue, while the prompt is read, or in the text. A refused client asks again a moment later.
-Afterwards as many answers have to be under way at once as the model has places, and memory is compared with that after a fifth
-of the time. The memory of texts is shown apart, because the model keeps conversations that have ended. Speed is not judged: on a
-busy machine, some answers end because nothing came for a minute.
+A real site serves SmolLM2-135M-Instruct to 100 clients. Each requests responses of random length, and closes most connections
+at a random moment: while queued, during prompt processing, or during generation. A rejected client retries shortly afterwards.
+At the end, all of the model's batch slots must still be usable, and memory is compared with its level after a fifth of the run.
+The KV cache is reported separately, because the model keeps finished conversations in it. Speed has no goal: on a busy machine,
+some responses time out after a minute without progress.
 """
 
-import argparse
 import asyncio
 import contextlib
 import json
@@ -18,6 +17,7 @@ import random
 from collections import Counter
 from collections.abc import AsyncIterator
 
+import harness
 import psutil
 from bench_language import download
 from inference_servers import START_S_MAX, Site, scratch
@@ -35,7 +35,7 @@ TEXT_BYTES = 160 << 20
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = harness.argument_parser(__doc__)
     parser.add_argument("--seconds", type=float, default=600.0)
     seconds = parser.parse_args().seconds
     FOLDER.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""The mesh beside HashiCorp serf: joining, failure detection, gossip, partitions, and idle cost.
+"""The mesh compared with HashiCorp serf: joining, failure detection, gossip, partitions, and idle cost.
 
 Run: make bench-mesh        (or: python benchmarks/bench_mesh.py [--sizes 10 20 40] [--short] [--quick] [--only NAME])
 Needs root (network namespaces, nft) and the packages serf, nftables, iproute2, which it installs with
@@ -25,15 +25,13 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
+import harness
+import mesh_scenarios as scene
+from mesh_agents import Agent, Atoll, Serf, make_identities
+from mesh_cluster import set_up_network
 from report import Row, publish, row, show
 
-if TYPE_CHECKING:
-    from mesh_agents import Agent
-
-ROOT = Path(__file__).resolve().parents[1]
-sys.path.insert(0, str(ROOT))
 IN_NAMESPACE = "ATOLL_BENCH_MESH_NAMESPACE"
 PACKAGES = {"serf": "serf", "nft": "nftables", "ip": "iproute2"}
 CUT_SITES, STALL_SITES = 20, 20
@@ -45,7 +43,7 @@ Found = dict[tuple[str, int], dict[str, list[float]]]
 
 def main() -> int:
     """Measure and publish."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
+    parser = harness.argument_parser(__doc__)
     parser.add_argument("--sizes", type=int, nargs="+", default=[10, 20, 40])
     parser.add_argument("--quick", action="store_true", help="one run of everything; prints only")
     parser.add_argument(
@@ -80,10 +78,6 @@ def main() -> int:
 
 # --- measuring -----------------------------------------------------------------------------------
 async def _measure(asked: argparse.Namespace) -> Found:
-    import mesh_scenarios as scene
-    from mesh_agents import Atoll, Serf, make_identities
-    from mesh_cluster import set_up_network
-
     set_up_network()
     plan = scene.Plan()
     if asked.quick:
@@ -98,7 +92,8 @@ async def _measure(asked: argparse.Namespace) -> Found:
         identities.mkdir()
         make_identities(identities, max(*asked.sizes, CUT_SITES, STALL_SITES))
 
-        for name, kind, sites in _programme(asked, [Atoll] if asked.no_serf else [Serf, Atoll]):
+        kinds: list[type[Agent]] = [Atoll] if asked.no_serf else [Serf, Atoll]
+        for name, kind, sites in _schedule(asked, kinds):
             began = time.monotonic()
             try:
                 figures = await scene.SCENES[name](kind, sites, identities, plan)
@@ -110,18 +105,17 @@ async def _measure(asked: argparse.Namespace) -> Found:
             took_s = time.monotonic() - began
             print(f"{name:<6} {kind.peer:<6}{sites:>3}  {took_s:5.1f} s  {short}", flush=True)
         if "stall" in (asked.only or ONLY):
-            both = [Atoll] if asked.no_serf else [Serf, Atoll]
-            # At the same time: each needs little of the machine, and what counts is whether it errs.
-            stalls = [scene.stall(kind, STALL_SITES, identities, plan) for kind in both]
-            for kind, figures in zip(both, await asyncio.gather(*stalls), strict=True):
+            # At the same time: each needs little of the machine, and only false positives are counted.
+            stalls = [scene.stall(kind, STALL_SITES, identities, plan) for kind in kinds]
+            for kind, figures in zip(kinds, await asyncio.gather(*stalls), strict=True):
                 found.setdefault((kind.peer, STALL_SITES), {}).update(figures)
                 print(f"stall  {kind.peer:<6} {figures}", flush=True)
     return found
 
 
-def _programme(
-    asked: argparse.Namespace, kinds: Sequence["type[Agent]"]
-) -> Iterator[tuple[str, "type[Agent]", int]]:
+def _schedule(
+    asked: argparse.Namespace, kinds: Sequence[type[Agent]]
+) -> Iterator[tuple[str, type[Agent], int]]:
     """(scenario, kind, sites) in order. Both kinds run right after each other, so that noise affects both."""
     wanted = asked.only or ONLY
     for sites in asked.sizes:

@@ -1,31 +1,28 @@
 """A data scientist's own PyTorch code at four sites: Atoll, Flower and NVFlare on the same work.
 
 Breast-cancer data that scikit-learn ships: 234, 119, 51 and 22 patients at four sites, 143 held out. Five rounds of five
-epochs with BatchNorm and AdamW (`examples/breast_cancer`). Sites are warm: each framework had a run before. A run is
+epochs with BatchNorm and AdamW (`examples/breast_cancer`). Sites are warm: each framework has completed one run already. A run is
 timed from its submission to the end of the last round; Atoll's also evaluates the result.
 
 Run: make bench-own_code      (or: python benchmarks/bench_own_code.py [--runs 3] [--only atoll])
 """
 
-import argparse
 import os
 import statistics
-import sys
 import tempfile
 import time
 from pathlib import Path
 from typing import Any
 
-os.environ["ORT_DISABLE_TELEMETRY"] = "1"
-os.environ.setdefault("OMP_NUM_THREADS", "1")
-ROOT = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(ROOT / "tests" / "process")]
+import harness
 
-from daemon_cluster import Daemon, that_met, wait_for  # noqa: E402
-from own_code_peers import PEERS  # noqa: E402
-from own_code_task import EXAMPLE, ROUNDS, ROWS, auc, lines, pooled, write_sites  # noqa: E402
-from report import Row, publish, row  # noqa: E402
-from safetensors.torch import load_file  # noqa: E402
+os.environ.setdefault("OMP_NUM_THREADS", "1")
+
+from daemon_cluster import Daemon, that_met, wait_for
+from own_code_peers import PEERS
+from own_code_task import EXAMPLE, ROUNDS, ROWS, auc, lines, pooled, write_sites
+from report import Row, publish, row
+from safetensors.torch import load_file
 
 SEEDS = 10
 """Trainings on the pooled data: their AUC varies more than the frameworks differ."""
@@ -35,7 +32,7 @@ RUN_S = 120.0
 
 def main() -> int:
     """Measure and publish."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
+    parser = harness.argument_parser(__doc__)
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--only", nargs="+", choices=("atoll", *PEERS))
     asked = parser.parse_args()

@@ -1,25 +1,21 @@
-"""The page of ``atoll ui`` with 200 simulated sites and 1,000 models, in headless Chromium.
+"""The web UI (``atoll ui``) with 200 simulated sites and 1,000 models, in headless Chromium.
 
 Run: make bench-page
 
-The figures are CPU time of the page's main thread: scripts, styles and layout, without the drawing of pixels, which a graphics
-card does. A screen shows a new frame every 17 ms, and people notice a pause of 50 ms. Figures change once a second at most.
+The figures are CPU time of the page's main thread: scripts, styles and layout, without painting, which the GPU
+does. A screen shows a new frame every 17 ms, and people notice a pause of 50 ms. The displayed values change at most once a second.
 """
 
 import asyncio
-import sys
 import tempfile
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import aiohttp
+import harness  # noqa: F401 - sets the import path
+from chromium import FRAMES, Chromium
 from report import Row, publish, row
-
-ROOT = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(ROOT), str(ROOT / "tests" / "process")]
-
-from chromium import FRAMES, Chromium  # noqa: E402 - after the path
-from simulated_page import SimulatedPage  # noqa: E402
+from simulated_page import SimulatedPage
 
 RUNS = 5
 ZOOMS = 60

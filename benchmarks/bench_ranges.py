@@ -7,8 +7,6 @@ The model is ``mnist-2nn`` for images of 112 x 112 (2.5 million parameters). Tra
 round is mostly transfer and aggregation. Bytes are counted at each site's interface, from the second commit on.
 """
 
-import struct
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,12 +14,9 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
+import harness  # noqa: F401 - sets the import path
 import numpy as np
-
-ROOT = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(ROOT), str(ROOT / "benchmarks"), str(ROOT / "tests" / "process")]
-
-from daemon_cluster import (  # noqa: E402
+from daemon_cluster import (
     Daemon,
     make_founder,
     running,
@@ -30,9 +25,9 @@ from daemon_cluster import (  # noqa: E402
     token_for,
     wait_for,
 )
-from mesh_network import Network, network, run, tool  # noqa: E402
-from report import Row, publish, row  # noqa: E402
-from training_mnist import load  # noqa: E402
+from mesh_network import Network, network, run, tool
+from report import Row, publish, row
+from training_mnist import load, write_idx
 
 SITES, ROUNDS, RANGES = 8, 7, 7
 TIMES = 4
@@ -129,16 +124,10 @@ def write_large(folder: Path, part: int) -> Path:
     """Some of MNIST's images, each pixel as a square."""
     images, labels = load("train")
     folder.mkdir(parents=True)
-    side = 28 * TIMES
     for name, start in (("train", part * SAMPLES), ("t10k", 0)):
         chosen = images[start : start + SAMPLES].reshape(-1, 28, 28)
         large = np.repeat(np.repeat(chosen, TIMES, axis=1), TIMES, axis=2)
-        head = struct.pack(">4I", 0x803, SAMPLES, side, side)
-        (folder / f"{name}-images-idx3-ubyte").write_bytes(head + large.tobytes())
-        head = struct.pack(">2I", 0x801, SAMPLES)
-        (folder / f"{name}-labels-idx1-ubyte").write_bytes(
-            head + labels[start : start + SAMPLES].tobytes()
-        )
+        write_idx(folder, name, large, labels[start : start + SAMPLES], 28 * TIMES)
     return folder
 
 

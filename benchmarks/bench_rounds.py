@@ -5,22 +5,24 @@ Partitions and power cuts need root, for network namespaces and a file system th
 """
 
 import argparse
-import os
 import statistics
-import sys
 import time
 from collections.abc import Callable, Sequence
-from pathlib import Path
 from random import Random
 
-os.environ["ORT_DISABLE_TELEMETRY"] = "1"
-ROOT = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(ROOT / "tests" / "process")]
+import harness
+from daemon_cluster import Daemon, submit_job, wait_for
+from regions_cluster import killed_together
+from report import Row, publish, row
+from rounds_cut import a_minority_is_cut_off
+from rounds_faults import Tally, five_sites, furthest, trouble, view
+from rounds_idle import idle_jobs
+from rounds_power import cuts
 
-from daemon_cluster import Daemon, submit_job, wait_for  # noqa: E402
-from report import Row, publish, row  # noqa: E402
-from rounds_faults import Tally, five_sites, furthest, trouble, view  # noqa: E402
-from rounds_power import cuts  # noqa: E402
+from agent.election.acceptor import Acceptor
+from agent.election.committee_reconfiguration import pinned
+from agent.election.proposer import Ask, Proposer, Replied
+from agent.foundation.ids import JobId, SiteId
 
 CHANGES = 120
 CLIENT_KILLS = 12
@@ -30,7 +32,7 @@ TOGETHER = 10
 
 def main() -> int:
     """Measure and publish."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
+    parser = harness.argument_parser(__doc__)
     parser.add_argument("--faults", type=int, default=200)
     parser.add_argument("--cuts", type=int, default=50)
     parts: dict[str, Callable[[argparse.Namespace], list[Row]]] = {
@@ -73,11 +75,6 @@ def _register(_: argparse.Namespace) -> list[Row]:
 
 def _trips(size: int) -> int:
     """Rounds of requests that an only proposer sends until its change is decided."""
-    from agent.election.acceptor import Acceptor
-    from agent.election.committee_reconfiguration import pinned
-    from agent.election.proposer import Ask, Proposer, Replied
-    from agent.foundation.ids import JobId, SiteId
-
     sites = tuple(SiteId(bytes([number]) * 32) for number in range(size))
     job = JobId("bench-00000001")
     acceptors = {site: Acceptor(job) for site in sites}
@@ -164,8 +161,6 @@ def _closed_after(head: Daemon, living: Sequence[Daemon], job: str) -> float | N
 
 
 def _minority(_: argparse.Namespace) -> list[Row]:
-    from rounds_cut import a_minority_is_cut_off
-
     commits, resumed = a_minority_is_cut_off()
     return [
         row("minority side of a cut: commits", commits, "", 0),
@@ -174,8 +169,6 @@ def _minority(_: argparse.Namespace) -> list[Row]:
 
 
 def _together(_: argparse.Namespace) -> list[Row]:
-    from regions_cluster import killed_together
-
     took = killed_together(TOGETHER, Random(3))
     told = "aggregators of the whole job and of a region killed together, to the next commit"
     return [row(f"{told}, p50", took, "s", 10.0), row(f"{told}, max", took, "s", 10.0, of=max)]
@@ -183,8 +176,6 @@ def _together(_: argparse.Namespace) -> list[Row]:
 
 def _idle(_: argparse.Namespace) -> list[Row]:
     """What finished jobs that a site keeps cost it."""
-    from rounds_idle import idle_jobs
-
     effects, timers, step_us = idle_jobs(IDLE_JOBS)
     return [
         row(f"{IDLE_JOBS} finished jobs: calls and fetches", effects, "", 0),

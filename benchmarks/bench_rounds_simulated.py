@@ -2,35 +2,28 @@
 
 Run: make bench-rounds_simulated        (or: python benchmarks/bench_rounds_simulated.py [--most N])
 
-The state machines (``JobMachine`` of the job and of each region) and the means (``workers.mean``) are real. Simulated are
+The state machines (``JobMachine`` of the job and of each region) and the averaging (``workers.mean``) are real. These are simulated:
 the network (10 ms on average, 1 Gbit/s at each site, where blobs queue), the disks (5 ms) and the training (0.02 s on
-average; some sites take ten times as long). A round's time is virtual, from commit to commit. Its cost is this
-machine's time for all sites together.
+average; some sites take ten times as long). A round's time is virtual, from commit to commit. Its cost is the
+real time that this machine needs to simulate all sites.
 """
 
-import argparse
 import io
-import sys
 import time
-from collections.abc import Sequence
-from pathlib import Path
 from random import Random
 
+import harness
 import numpy as np
+from report import Row, publish, row
 
-ROOT = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(ROOT), str(ROOT / "benchmarks")]
-
-from report import Row, publish, row  # noqa: E402
-
-from agent.federation import events as job_events  # noqa: E402
-from agent.foundation.ids import Digest  # noqa: E402
-from agent.simulation.job_fleet import JobScenario, JobsUnderTest  # noqa: E402
-from agent.simulation.job_site_effects import PART, RANGE, SimulatedEffects  # noqa: E402
-from agent.simulation.job_world import JobWorld  # noqa: E402
-from agent.training.update_ranges import cut, parts_of  # noqa: E402
-from agent.workers.mean import Mean, blocks, make_all  # noqa: E402
-from agent.workers.parameter_files import Parameters, Stored, parse, write  # noqa: E402
+from agent.federation import events as job_events
+from agent.foundation.ids import Digest
+from agent.simulation.job_fleet import JobScenario, JobsUnderTest
+from agent.simulation.job_site_effects import PART, RANGE, SimulatedEffects
+from agent.simulation.job_world import JobWorld
+from agent.training.update_ranges import cut, parts_of
+from agent.workers.mean import Mean, blocks, make_all
+from agent.workers.parameter_files import Parameters, Stored, parse, write
 
 SITES = (8, 25, 50, 100, 200, 500, 1000)
 REGIONS = 8
@@ -107,11 +100,11 @@ def measured(sites: int, regions: int, ranges: int) -> tuple[list[float], float]
     return spans, took_s / ROUNDS
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
+def main() -> int:
     """Measure and publish."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
+    parser = harness.argument_parser(__doc__)
     parser.add_argument("--most", type=int, default=max(SITES), help="sites")
-    most = parser.parse_args(arguments).most
+    most = parser.parse_args().most
     rounds: list[Row] = []
     costs: list[Row] = []
     for sites in (number for number in SITES if number <= most):

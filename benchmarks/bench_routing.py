@@ -4,7 +4,7 @@ Run: make bench-routing     (or: python benchmarks/bench_routing.py; 4 minutes)
      python benchmarks/bench_routing.py FOLDER     (only forwarding, beside the sites of another checkout in FOLDER)
 
 The simulated WAN needs root and /dev/net/tun: five daemons in network namespaces of their own
-(``mesh_coordinates``). paris and lisbon serve magika; frankfurt, madrid and warsaw ask. The right site is the one with
+(``mesh_coordinates``). paris and lisbon serve magika; frankfurt, madrid and warsaw send requests. The right site is the one with
 the shorter configured round trip. An answer is wrong if it differs from the answer to the same request before the kill.
 """
 
@@ -21,19 +21,16 @@ from itertools import pairwise
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-ROOT = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(ROOT), str(ROOT / "benchmarks"), str(ROOT / "tests" / "process")]
-sys.path.append(str(ROOT / "tests" / "unit" / "workers"))
+import harness
+from daemon_cluster import Daemon, wait_for
+from report import Row, commit, publish, row
+from serving_site import times_model
+from small_decoder import language_folder
+from wan_cluster import five_sites, truths_s
+from wan_switch import why_not
 
-from daemon_cluster import Daemon, wait_for  # noqa: E402
-from report import Row, commit, publish, row  # noqa: E402
-from serving_site import times_model  # noqa: E402
-from small_decoder import language_folder  # noqa: E402
-from wan_cluster import five_sites, truths_s  # noqa: E402
-from wan_switch import WideNetwork, why_not  # noqa: E402
-
-from agent.cli.demo.triton_client import FileTypes  # noqa: E402
-from agent.simulation.routing_world import RoutingScenario, p99_s, run_world  # noqa: E402
+from agent.cli.demo.triton_client import FileTypes
+from agent.simulation.routing_world import RoutingScenario, p99_s, run_world
 
 SERVING, ASKING = ("paris", "lisbon"), ("frankfurt", "madrid", "warsaw")
 ASKED = 60
@@ -97,11 +94,11 @@ def wide() -> list[Row]:
     if reason := why_not():
         print(f"the simulated WAN is left out: {reason}", flush=True)
         return []
-    with five_sites() as (network, daemons):
-        return _wide(network, {daemon.name: daemon for daemon in daemons})
+    with five_sites() as (_, daemons):
+        return _wide({daemon.name: daemon for daemon in daemons})
 
 
-def _wide(_: WideNetwork, sites: dict[str, Daemon]) -> list[Row]:
+def _wide(sites: dict[str, Daemon]) -> list[Row]:
     founder = sites["frankfurt"]
     push = ("model", "push", str(FileTypes.find().path), "--name", "magika", "--version", "1")
     founder.cli(*push, "--sites", ",".join(SERVING), "--no-wait")
@@ -176,7 +173,7 @@ def serving() -> list[Row]:
     session = ort.InferenceSession(str(model.path), options, providers=["CPUExecutionProvider"])
     body = _body("bytes", "INT32", features.shape, features.tobytes())
     raw, local, remote = [], [], []
-    with _two_sites(ROOT, model.path) as (own, other):
+    with _two_sites(harness.ROOT, model.path) as (own, other):
         for number in range(FORWARDED):  # in turn, so that noise affects all three alike
             for into, call in (
                 (raw, lambda: session.run(None, {"bytes": features})),
@@ -200,7 +197,7 @@ def forwarding(beside: Path | None = None) -> list[Row]:
 
     ``beside``: another checkout, whose sites are measured in alternating blocks.
     """
-    checkouts = [ROOT] if beside is None else [ROOT, beside]
+    checkouts = [harness.ROOT] if beside is None else [harness.ROOT, beside]
     added: dict[Path, list[float]] = {one: [] for one in checkouts}
     body = _body("x", "FP32", (64,), bytes(256))
     with TemporaryDirectory() as folder, ExitStack() as stack:
@@ -219,8 +216,8 @@ def forwarding(beside: Path | None = None) -> list[Row]:
         name = f"commit {commit(beside)}"
         p50, p99 = {name: statistics.median(added[beside])}, {name: _p99(added[beside])}
     return [
-        row("added by forwarding, p50", added[ROOT], "ms", 2.0, others=p50),
-        row("added by forwarding, p99", added[ROOT], "ms", 4.0, others=p99, of=_p99),
+        row("added by forwarding, p50", added[harness.ROOT], "ms", 2.0, others=p50),
+        row("added by forwarding, p99", added[harness.ROOT], "ms", 4.0, others=p99, of=_p99),
     ]
 
 
@@ -241,7 +238,7 @@ def first_token() -> list[Row]:
 
     with TemporaryDirectory() as folder:
         model = language_folder(Path(folder) / "model")
-        with _two_sites(ROOT, model) as (own, other):
+        with _two_sites(harness.ROOT, model) as (own, other):
             for number in range(2 * FORWARDED):
                 took_ms = ask(other) - ask(own)
                 if number >= FORWARDED:
@@ -266,7 +263,7 @@ def _body(name: str, datatype: str, shape: Sequence[int], data: bytes) -> tuple[
 
 
 def _p99(values: Sequence[float]) -> float:
-    return sorted(values)[int(len(values) * 0.99)]
+    return harness.quantile(values, 0.99)
 
 
 @contextmanager
@@ -275,7 +272,12 @@ def _two_sites(
 ) -> Iterator[tuple[http.client.HTTPConnection, http.client.HTTPConnection]]:
     """Connections to two sites that run the code of a checkout: one serves the model, the other forwards."""
     kept = {name: text for name, text in os.environ.items() if not name.startswith("PYTHON")}
-    command = [sys.executable, str(ROOT / "benchmarks/forwarding_sites.py"), str(model), "measured"]
+    command = [
+        sys.executable,
+        str(harness.ROOT / "benchmarks/forwarding_sites.py"),
+        str(model),
+        "measured",
+    ]
     with subprocess.Popen(
         command, cwd=checkout, env=kept | {"PYTHONPATH": str(checkout)}, text=True,
         stdin=subprocess.PIPE, stdout=subprocess.PIPE,

@@ -4,29 +4,26 @@ Run: make bench-training      (or: python benchmarks/bench_training.py [--runs 3
 Also kills a process of each other framework in the second round, and measures the time to its next round.
 """
 
-import argparse
 import os
 import statistics
-import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from importlib import import_module
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
+import harness
 import numpy as np
 import psutil
 
-os.environ["ORT_DISABLE_TELEMETRY"] = "1"
 os.environ.setdefault("OMP_NUM_THREADS", "1")
-ROOT = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(ROOT / "tests" / "process")]
 
-from daemon_cluster import Daemon, admit, found, running, scratch, submit_job, wait_for  # noqa: E402
-from report import Row, publish, row  # noqa: E402
-from training_mnist import BATCH, RATE, ROUNDS, SITES, load, plain, write_sites  # noqa: E402
-from training_processes import AFTER_KILL_S, Peer  # noqa: E402
+from daemon_cluster import Daemon, admit, found, running, scratch, submit_job, wait_for
+from report import Row, publish, row
+from training_mnist import BATCH, RATE, ROUNDS, SITES, load, plain, write_sites
+from training_processes import AFTER_KILL_S, Peer
 
 PARTS = {"atoll": "Atoll", "flower": "Flower", "nvflare": "NVFlare", "p2pfl": "p2pfl"}
 PEER_ROUNDS = 4
@@ -34,7 +31,7 @@ PEER_ROUNDS = 4
 
 def main() -> int:
     """Measure and publish."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
+    parser = harness.argument_parser(__doc__)
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--only", nargs="+", choices=PARTS)
     asked = parser.parse_args()
@@ -48,12 +45,11 @@ def ours(runs: int) -> list[Row]:
     """Atoll, beside the same work in plain PyTorch."""
     plains = [plain() for _ in range(runs)]
     plain_s = statistics.median(value for took, _ in plains for value in took[1:])
-    found_: list[dict[str, Any]] = []
     with eight_sites() as sites:
-        found_ += [measured(sites, number) for number in range(runs)]
+        results = [measured(sites, number) for number in range(runs)]
 
     def of(key: str) -> list[float]:
-        return [float(one[key]) for one in found_]
+        return [float(one[key]) for one in results]
 
     beside = "plain PyTorch, 2 processes"
     return [
@@ -90,30 +86,23 @@ def peer_rows(name: str) -> list[Row]:
     return rows
 
 
-class eight_sites:  # noqa: N801 - used as a function
+@contextmanager
+def eight_sites() -> Iterator[list[Daemon]]:
     """Eight real daemons, each with its part of MNIST, that see each other."""
-
-    def __enter__(self) -> list[Daemon]:
-        """Start them."""
-        import contextlib
-
-        self._stack = contextlib.ExitStack()
-        folder = self._stack.enter_context(scratch())
+    with scratch() as folder:
         binds = [f'[datasets.mnist]\npath = "{place}"' for place in write_sites(folder)]
         first = found(folder, "site-0", extra=binds[0])
-        self._stack.enter_context(running(first))
-        first.start().wait_ready()
-        others = [admit(first, f"site-{n}", extra=binds[n]) for n in range(1, SITES)]
-        self._stack.enter_context(running(*others))
-        for site in others:
-            site.start()
-        sites = [first, *others]
-        wait_for(lambda: all(len(s.alive()) == SITES for s in sites), 90, "all see all", sites)
-        return sites
-
-    def __exit__(self, *_: object) -> None:
-        """End them."""
-        self._stack.close()
+        with running(first):
+            first.start().wait_ready()
+            others = [admit(first, f"site-{n}", extra=binds[n]) for n in range(1, SITES)]
+            with running(*others):
+                for site in others:
+                    site.start()
+                sites = [first, *others]
+                wait_for(
+                    lambda: all(len(s.alive()) == SITES for s in sites), 90, "all see all", sites
+                )
+                yield sites
 
 
 def measured(sites: Sequence[Daemon], number: int) -> dict[str, Any]:

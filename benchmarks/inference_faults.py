@@ -4,16 +4,28 @@ Takes about five minutes. The tests do the same with fewer (``tests/process/serv
 """
 
 import random
-import sys
 import tempfile
 import time
 from pathlib import Path
 from typing import Any
 
+import harness  # noqa: F401 - sets the import path
 from report import Row, row
-
-ROOT = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(ROOT), str(ROOT / "tests" / "process")]
+from serving_faults import (
+    Bystander,
+    forget_peak,
+    late,
+    metrics,
+    offer_broken,
+    open_files,
+    peak_bytes,
+    send_huge,
+    settle,
+    slow_crowd,
+    vanish,
+)
+from serving_models import CLS, DET, MAGIKA
+from serving_site import found, open_site
 
 BROKEN, CROWD, CROWD_S, HUGE_BYTES, VANISHED = 1000, 2000, 20.0, 512 << 20, 200
 LAG_SHARE = 0.001
@@ -24,9 +36,6 @@ HUGE_S, HUGE_HELD_BYTES = 2.0, 128 << 20
 
 def measure() -> list[Row]:
     """All rows."""
-    from serving_models import CLS, DET, MAGIKA
-    from serving_site import found, open_site
-
     rows: list[Row] = []
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
@@ -46,8 +55,6 @@ def measure() -> list[Row]:
 
 
 def _broken(site: Any, models: dict[str, bytes], folder: Path) -> list[Row]:
-    from serving_faults import Bystander, late, metrics, offer_broken
-
     before = metrics(site)
     with Bystander(site, pause_s=0.05).asking() as bystander:
         told = offer_broken(site, models, BROKEN, 7, folder)
@@ -71,8 +78,6 @@ def _broken(site: Any, models: dict[str, bytes], folder: Path) -> list[Row]:
 
 
 def _crowd(site: Any) -> list[Row]:
-    from serving_faults import Bystander, forget_peak, late, metrics, peak_bytes, slow_crowd
-
     with Bystander(site).asking() as alone:
         time.sleep(3)
     pid = site.gateway.process.pid
@@ -95,8 +100,6 @@ def _crowd(site: Any) -> list[Row]:
 
 
 def _huge(site: Any) -> list[Row]:
-    from serving_faults import forget_peak, peak_bytes, send_huge
-
     rows, pid = [], site.gateway.process.pid
     for form in ("length", "chunked", "gzip"):
         held = forget_peak(pid)
@@ -112,8 +115,6 @@ def _huge(site: Any) -> list[Row]:
 
 
 def _vanished(site: Any) -> list[Row]:
-    from serving_faults import open_files, settle, vanish
-
     time.sleep(13)  # the last of the slow crowd
     files = open_files(site.gateway.process.pid)
     vanish(site, VANISHED, random.Random(3))

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Self
 
+import harness
 import inference_faults
 from inference_dense_model import dense_body, row_us, write_dense
 from inference_open_loop import drive
@@ -58,7 +59,7 @@ class Clients:
     count: int
     seen: list[tuple[float, float, int]] = field(default_factory=list)
     """(sent at, answered at, status; 0 = the connection broke), monotonic seconds."""
-    told: Counter[str] = field(default_factory=Counter)
+    errors: Counter[str] = field(default_factory=Counter)
     """Texts of the answers that are not 200."""
     _ending: threading.Event = field(default_factory=threading.Event)
     _threads: list[threading.Thread] = field(default_factory=list)
@@ -83,7 +84,7 @@ class Clients:
             except (OSError, http.client.HTTPException) as error:
                 status, text = 0, repr(error)
             if status != 200:
-                self.told[text[:300]] += 1
+                self.errors[text[:300]] += 1
             self.seen.append((began, time.monotonic(), status))
 
 
@@ -94,8 +95,7 @@ def bad_requests() -> list[Row]:
     right = accepted = 0
     with site() as one:
         for case, (model, (content, headers), status, sentence) in PEERS.items():
-            path = f"/v2/models/{model}/infer"
-            answer = one.ask("cls", Body(content, JSON), headers, path=path)
+            answer = one.ask(model, Body(content, JSON), headers)
             accepted += answer.status == 200
             names = re.findall(r"(?:in|out)put '\w+'", sentence)
             if answer.status == status and all(name.encode() in answer.body for name in names):
@@ -153,7 +153,6 @@ def kills_in_a_row() -> list[Row]:
     """A hundred SIGKILLs without a restart of the site, with one model worker and with two."""
     rows: list[Row] = []
     for workers in (1, 2):
-        seen: list[int] = []
         again_s: list[float] = []
         with scratch() as folder:
             settings = f"workers = {workers}\nthreads = {workers}"
@@ -177,7 +176,7 @@ def kills_in_a_row() -> list[Row]:
                         "all is well", lambda one=one, all_=[3] * workers: _holding(one) == all_
                     )
             seen = [status for _, _, status in clients.seen]
-        print(f"  {workers} workers: {len(seen)} requests, failed: {dict(clients.told)}")
+        print(f"  {workers} workers: {len(seen)} requests, failed: {dict(clients.errors)}")
         told = f"worker SIGKILL x {KILLS_IN_A_ROW}, each {KILL_EVERY_S:g} s after all is well, {workers} workers"
         failed = [status for status in seen if status != 200]
         rows += [
@@ -229,7 +228,7 @@ def _deadlines(shape: tuple[int, ...], limit_s: float) -> list[Row]:
     ]  # fmt: skip
 
 
-def swaps(count: int = SWAPS) -> list[Row]:
+def swaps() -> list[Row]:
     """New versions of a model while it is asked by eight."""
     import onnx
 
@@ -247,7 +246,7 @@ def swaps(count: int = SWAPS) -> list[Row]:
             push(2)
             time.sleep(UNLOADED_S)
             before = one.process_of("model-worker").memory_info().rss
-            for number in range(3, 3 + count):
+            for number in range(3, 3 + SWAPS):
                 push(number)
             time.sleep(UNLOADED_S)
             after = one.process_of("model-worker").memory_info().rss
@@ -258,10 +257,10 @@ def swaps(count: int = SWAPS) -> list[Row]:
                 one.push("cls", "999", bad)
             time.sleep(1)
         failed = [status for _, _, status in clients.seen if status != 200]
-    print(f"  {asked} requests during {count} swaps, {len(failed)} failed {dict(clients.told)}")
+    print(f"  {asked} requests during {SWAPS} swaps, {len(failed)} failed {dict(clients.errors)}")
     return [
-        row(f"hot swap x {count} and a bad file at concurrency 8: failed requests", [len(failed)], "", 0),
-        row(f"hot swap x {count}: memory of the worker after, of before", [after / before], "x", 1.1),
+        row(f"hot swap x {SWAPS} and a bad file at concurrency 8: failed requests", [len(failed)], "", 0),
+        row(f"hot swap x {SWAPS}: memory of the worker after, of before", [after / before], "x", 1.1),
     ]  # fmt: skip
 
 
@@ -334,11 +333,10 @@ def _p99_beside_json(server: Server, body: Body) -> float:
     seen = server.load("det", 4, JSON_S, body)
     ending.set()
     prober.join()
-    times.sort()
     print(
         f"  {server.name}: {seen['rps']:.1f}/s; p50 {statistics.median(times):.2f} ms of {len(times)}"
     )
-    return times[int(len(times) * 0.99)]
+    return harness.quantile(times, 0.99)
 
 
 def idling() -> list[Row]:
@@ -369,7 +367,7 @@ def overload() -> list[Row]:
     base_s = bears["p99_us"] / 1e6
 
     def at(times: list[float], part: float) -> float:
-        return times[int(len(times) * part)] if times else 0.0
+        return harness.quantile(times, part) if times else 0.0
 
     print(
         f"  bears {bears['rps']:.0f}/s; of {len(seen.status_and_s)}: {len(accepted)} answered, "
@@ -407,8 +405,7 @@ def sharing() -> list[Row]:
                         times[name].append(answer.took_s * 1000)
                         refused += answer.status != 200
     p50, p99 = (
-        {name: sorted(of)[int(len(of) * part)] for name, of in times.items()}
-        for part in (0.5, 0.99)
+        {name: harness.quantile(of, part) for name, of in times.items()} for part in (0.5, 0.99)
     )
     for name, of in times.items():
         print(f"  {name}: {len(of)} answered, p50 {p50[name]:.1f} ms, p99 {p99[name]:.1f} ms")

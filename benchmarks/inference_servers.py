@@ -19,14 +19,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+import harness
 import psutil
-from inference_setup import FOLDER, MODELS, ROOT, python_of
-
-sys.path.insert(0, str(ROOT))
-
 from inference_peers import payloads
+from inference_setup import FOLDER, MODELS, python_of
 
-WRAPPERS = ROOT / "benchmarks" / "inference_peers"
+WRAPPERS = harness.ROOT / "benchmarks" / "inference_peers"
 HEADER = "Inference-Header-Content-Length"
 BINARY, JSON = "application/octet-stream", "application/json"
 START_S_MAX = 90.0
@@ -63,7 +61,6 @@ class Answer:
     """Answer to one request."""
 
     status: int
-    headers: dict[str, str]
     body: bytes
     took_s: float
 
@@ -125,24 +122,23 @@ class Server:
         except (OSError, http.client.HTTPException):
             return False
 
-    def ask(self, model: str, body: Body | None = None, headers: dict[str, str] | None = None,
-            timeout_s: float = 20.0, path: str | None = None) -> Answer:  # fmt: skip
+    def ask(
+        self, model: str, body: Body | None = None, headers: dict[str, str] | None = None
+    ) -> Answer:
         """Send one request over a new connection."""
-        connection = http.client.HTTPConnection(self.host, self.port, timeout=timeout_s)
+        connection = http.client.HTTPConnection(self.host, self.port, timeout=20)
         body = body or self.bodies[model]
         began = time.perf_counter()
         try:
             connection.request(
-                "POST", path or self.path % model, body.content, body.headers | (headers or {})
+                "POST", self.path % model, body.content, body.headers | (headers or {})
             )
             answer = connection.getresponse()
             content = answer.read()
         finally:
             connection.close()
         took_s = time.perf_counter() - began
-        return Answer(
-            answer.status, {k.lower(): v for k, v in answer.getheaders()}, content, took_s
-        )
+        return Answer(answer.status, content, took_s)
 
     def get(self, path: str) -> int:
         """The status of a small question."""
@@ -296,7 +292,7 @@ class Site(Server):
         atoll = [sys.executable, "-m", "agent"]
         super().__init__(
             ATOLL, [*atoll, "run", "--config", str(self.config)], 8000, HOST,
-            folder=ROOT,  # its children find the sources there
+            folder=harness.ROOT,  # its children find the sources there
         )  # fmt: skip
         self.admin = AdminClient(folder / "run" / "agent.sock")
         self.configure(settings)
@@ -329,7 +325,7 @@ class Site(Server):
         """Run a verb of the command line for this site; its output."""
         done = subprocess.run(
             [sys.executable, "-m", "agent", *arguments, "--config", str(self.config)],
-            cwd=ROOT, capture_output=True, text=True, timeout=600, check=False,
+            cwd=harness.ROOT, capture_output=True, text=True, timeout=600, check=False,
         )  # fmt: skip
         if done.returncode != 0:
             raise RuntimeError(f"atoll {' '.join(arguments)}: {done.stdout}{done.stderr}")

@@ -11,8 +11,9 @@ import tempfile
 import zipfile
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[1]
-FOLDER = ROOT / ".cache" / "serving"
+import harness
+
+FOLDER = harness.ROOT / ".cache" / "serving"
 MODELS = FOLDER / "models"
 RUNTIME = "onnxruntime==1.31.1"
 """The version that Atoll's own environment has (there as onnxruntime-gpu)."""

@@ -12,16 +12,16 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import cycle
-from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-if TYPE_CHECKING:
-    from daemon_cluster import Daemon
-
-ROOT = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(ROOT), str(ROOT / "tests" / "process")]
-
-from report import Row, row, show  # noqa: E402
+import harness  # noqa: F401 - sets the import path
+import psutil
+from daemon_cluster import Daemon, admit, found, running, scratch, wait_for
+from mesh_flood import flooding
+from mesh_forger import Town, mutations, outside_attack, over_udp
+from mesh_insider import inside_attack
+from report import Row, row, show
+from test_mesh_power import Receiver, one_boot
 
 MUTATED, REPLAYED, OVER_UDP, LIES = 1_000_000, 100_000, 50_000, 100_000
 JUNK_PER_S, JUNK_S = 20_000, 20.0
@@ -37,8 +37,6 @@ def measure(names: tuple[str, ...] = ()) -> list[Row]:
 
 # --- packets -------------------------------------------------------------------------------------
 def _forgery() -> list[Row]:
-    from mesh_forger import Town, mutations, outside_attack
-
     town = Town(1)
     town.run(60.0)
     anna = town.named("anna")
@@ -60,9 +58,6 @@ def _forgery() -> list[Row]:
 
 
 def _insider() -> list[Row]:
-    from mesh_forger import Town
-    from mesh_insider import inside_attack
-
     town = Town(3)
     town.run(60.0)
     found = inside_attack(town, LIES)
@@ -77,8 +72,6 @@ def _insider() -> list[Row]:
 
 
 def _over_udp() -> list[Row]:
-    from mesh_forger import Town, mutations, over_udp
-
     town = Town(4)
     town.run(60.0)
     anna = town.named("anna")
@@ -107,10 +100,7 @@ class _Seen:
     """Samples in which a member was not alive to another."""
 
 
-def _flooded(sites: "list[Daemon]", seconds: float, **options: Any) -> tuple[_Seen, Any]:
-    import psutil
-    from mesh_flood import flooding
-
+def _flooded(sites: list[Daemon], seconds: float, **options: Any) -> tuple[_Seen, Any]:
     victim, names, seen = sites[0], {site.name for site in sites}, _Seen()
     assert victim.process is not None
     process = psutil.Process(victim.process.pid)
@@ -134,7 +124,7 @@ def _flooded(sites: "list[Daemon]", seconds: float, **options: Any) -> tuple[_Se
         return seen, ended()
 
 
-def _command(victim: "Daemon", seconds: float, seen: _Seen) -> None:
+def _command(victim: Daemon, seconds: float, seen: _Seen) -> None:
     """``atoll status`` as an operator types it, a new process each time."""
     until = time.monotonic() + seconds - 2
     while time.monotonic() < until:
@@ -144,9 +134,7 @@ def _command(victim: "Daemon", seconds: float, seen: _Seen) -> None:
         time.sleep(1.0)
 
 
-def _with_cluster(attack: "Callable[[list[Daemon]], list[Row]]") -> list[Row]:
-    from daemon_cluster import admit, found, running, scratch, wait_for
-
+def _with_cluster(attack: Callable[[list[Daemon]], list[Row]]) -> list[Row]:
     with scratch() as folder:
         anna = found(folder, "anna")
         with running(anna):
@@ -165,7 +153,7 @@ def _with_cluster(attack: "Callable[[list[Daemon]], list[Row]]") -> list[Row]:
 
 
 def _junk() -> list[Row]:
-    def attack(sites: "list[Daemon]") -> list[Row]:
+    def attack(sites: list[Daemon]) -> list[Row]:
         ids = [row["site"] for row in sites[0].get("/1/members")["members"]]
         seen, flood = _flooded(sites, JUNK_S, kind="udp", ids=ids, rate=JUNK_PER_S)
         what = f"{JUNK_PER_S:,} junk datagrams a second for {JUNK_S:.0f} s"
@@ -183,7 +171,7 @@ def _junk() -> list[Row]:
 
 
 def _tls() -> list[Row]:
-    def attack(sites: "list[Daemon]") -> list[Row]:
+    def attack(sites: list[Daemon]) -> list[Row]:
         rows = []
         for what, options in (
             (f"{CONNECTIONS:,} silent connections", {"kind": "silent", "number": CONNECTIONS}),
@@ -206,9 +194,6 @@ def _tls() -> list[Row]:
 
 # --- deaths at the start -------------------------------------------------------------------------
 def _starts() -> list[Row]:
-    from daemon_cluster import admit, found, running, scratch, wait_for
-    from test_mesh_power import Receiver, one_boot
-
     with scratch() as folder:
         anna = found(folder, "anna")
         with running(anna):

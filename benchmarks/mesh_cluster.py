@@ -112,6 +112,9 @@ class World(Generic[A]):
         """End all processes."""
         await asyncio.gather(*(agent.gone() for agent in self.agents))
 
+    def clean(self) -> None:
+        """Remove the state folders, if this kind of agent has any."""
+
     def cpu_s(self) -> list[float]:
         """CPU time of each so far."""
         return [agent.cpu_s() for agent in self.agents]
@@ -173,9 +176,6 @@ class SerfWorld(World[Serf]):
 
     def __init__(self, sites: int) -> None:
         super().__init__(lambda n, changed: Serf(n, f"127.0.1.{n + 1}", changed), sites)
-
-    def clean(self) -> None:
-        """Do nothing: serf has no state folders."""
 
 
 class AtollWorld(World[Atoll]):

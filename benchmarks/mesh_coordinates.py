@@ -6,16 +6,12 @@ delays every frame by the distance between the two cities, with 1 ms of jitter e
 compared with these configured delays.
 """
 
-import sys
 import time
-from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[1]
-sys.path[:0] = [str(ROOT), str(ROOT / "tests" / "process")]
-
-from report import Row, row, show  # noqa: E402
-from wan_cluster import error_median, five_sites  # noqa: E402
-from wan_switch import why_not  # noqa: E402
+import harness  # noqa: F401 - sets the import path
+from report import Row, row, show
+from wan_cluster import error_median, five_sites
+from wan_switch import why_not
 
 AFTER_S = (60.0, 120.0)
 GOAL_PERCENT = 15.0

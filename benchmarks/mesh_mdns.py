@@ -10,15 +10,12 @@ import threading
 import time
 from collections.abc import Callable
 from datetime import datetime
-from pathlib import Path
 
-ROOT = Path(__file__).parents[1]
-sys.path[:0] = [str(ROOT), str(ROOT / "tests/process")]
-
-import psutil  # noqa: E402 - after the path
-from daemon_cluster import make_founder, running, scratch, token_for  # noqa: E402 - after the path
-from namespaces import Machine, Site, lan  # noqa: E402 - after the path
-from report import Row, row, show  # noqa: E402 - after the path
+import harness
+import psutil
+from daemon_cluster import make_founder, running, scratch, token_for
+from namespaces import Machine, Site, lan
+from report import Row, row, show
 
 RUNS = 5
 BOTH = {"alpha", "beta"}
@@ -78,7 +75,7 @@ def flooded(
     addresses = ",".join(f"10.98.1.{number}" for number in range(1, senders + 1))
     cluster = alpha.get("/1/status")["cluster"][:16]
     flood = subprocess.Popen(
-        [*mallory.within, sys.executable, str(ROOT / "tests/process/mdns_flood.py"), cluster,
+        [*mallory.within, sys.executable, str(harness.ROOT / "tests/process/mdns_flood.py"), cluster,
          addresses, "10000", "2000", "8"],
         stdout=subprocess.PIPE,
     )  # fmt: skip

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from mesh_agents import Agent, Atoll, Serf, now
+from mesh_agents import MESH_PORT, SERF_PORT, Agent, Atoll, Serf, now
 from mesh_cluster import AtollWorld, Cut, SerfWorld, World, flows, packet_loss
 
 Figures = dict[str, list[float]]
@@ -42,7 +42,7 @@ async def running(world: World[Any]) -> Any:
         yield world
     finally:
         await world.stop()
-        world.clean()  # type: ignore[attr-defined]
+        world.clean()
 
 
 async def join(kind: type[Agent], sites: int, identities: Path, plan: Plan) -> Figures:
@@ -89,7 +89,7 @@ async def idle(world: World[Any], plan: Plan) -> Figures:
     def rate(counter: str) -> list[float]:
         return [(after[counter][1] - flow[counter][1]) / took_s / world.sites]
 
-    port = 7411 if isinstance(world.agents[0], Atoll) else 7946
+    port = MESH_PORT if isinstance(world.agents[0], Atoll) else SERF_PORT
     return {
         "idle_cpu_pct": [100 * (b - a) / took_s for a, b in zip(cpu, busy, strict=True)],
         "idle_udp_bytes_s": rate(f"udp{port}"),
@@ -249,4 +249,4 @@ async def stall(kind: type[Agent], sites: int, identities: Path, plan: Plan) -> 
 
 
 Scene = Callable[[type[Agent], int, Path, Plan], Coroutine[Any, Any, Figures]]
-SCENES: dict[str, Scene] = {"join": join, "life": life, "cuts": cuts, "stall": stall}
+SCENES: dict[str, Scene] = {"join": join, "life": life, "cuts": cuts}

@@ -17,9 +17,9 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import harness
 from report import Row, row, show
 
-ROOT = Path(__file__).resolve().parents[1]
 SITES = 1000
 SECONDS = 300.0
 SEED = 5
@@ -68,7 +68,11 @@ def measure() -> list[Row]:
 
 def _part(name: str) -> Any:
     done = subprocess.run(
-        [sys.executable, __file__, name], cwd=ROOT, check=True, capture_output=True, text=True
+        [sys.executable, __file__, name],
+        cwd=harness.ROOT,
+        check=True,
+        capture_output=True,
+        text=True,
     )
     return json.loads(done.stdout)
 
@@ -244,7 +248,6 @@ def _rss_bytes() -> int:
 
 if __name__ == "__main__":
     if len(sys.argv) > 1:
-        sys.path.insert(0, str(ROOT))
         if sys.argv[1] != "memory":
             gc.disable()
         print(json.dumps({"thousand": thousand, "idle": idle, "memory": memory}[sys.argv[1]]()))

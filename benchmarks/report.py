@@ -1,7 +1,7 @@
 """Results of the benchmarks: ``results/NAME.json``, and the page that shows them all.
 
-A benchmark makes its figures with ``row`` and hands them to ``publish`` at its end.
-``python benchmarks/report.py`` writes the page anew from the files.
+A benchmark builds its figures with ``row`` and passes them to ``publish`` when it is done.
+``python benchmarks/report.py`` regenerates the page from the files.
 """
 
 import ast
@@ -24,8 +24,8 @@ Row = dict[str, Any]
 HEAD = """\
 # Benchmark results
 
-Written by the benchmarks, from the `.json` files beside this page. Each table names the command that measures it, the
-date, the commit and the machine.
+This page is generated from the `.json` files in this folder. Each table gives the command that produced it, the date, the
+commit and the machine.
 
 A figure is the median of its runs unless its name says otherwise; their range follows in parentheses. All sites run on
 one machine, over loopback or between network namespaces. Shared machines vary in speed by up to a half from day to day,
@@ -42,12 +42,12 @@ def row(
 
     Args:
         name: what was measured.
-        runs: the value of each run, or of the only one; None or empty if it never came about.
+        runs: the value of each run, or of the only one; None or empty if the event never happened.
         unit: of all values.
-        goal: the greatest good value, or the least with ``is_least``.
+        goal: the maximum acceptable value, or the minimum with ``is_least``.
         is_least: see ``goal``.
         others: the same figure of other programs or settings, by name.
-        of: makes one value of all runs.
+        of: reduces the runs to one value.
     """
     values = [] if runs is None else [runs] if isinstance(runs, int | float) else list(runs)
     made: Row = {"name": name, "value": round(of(values), 4) if values else None, "unit": unit}
@@ -60,6 +60,14 @@ def row(
     return made
 
 
+def meets_goal(one: Row) -> bool:
+    """Return whether a figure was measured and meets its goal; True if it has no goal."""
+    value, goal = one["value"], one.get("goal")
+    if goal is None:
+        return True
+    return value is not None and (value >= goal if one["is_least"] else value <= goal)
+
+
 def show(rows: Iterable[Row]) -> None:
     """Print one line for each figure."""
     for one in rows:
@@ -67,7 +75,7 @@ def show(rows: Iterable[Row]) -> None:
 
 
 def publish(benchmark: str, tables: Mapping[str, Sequence[Row]]) -> None:
-    """Print the tables, put them into the results file and renew the page.
+    """Print the tables, put them into the results file and regenerate the page.
 
     Args:
         benchmark: ``mesh`` for ``bench_mesh.py``.
@@ -122,9 +130,8 @@ def _cells(one: Row) -> tuple[str, str, str]:
         measured += f" ({least} to {greatest})"
     bound = ""
     if goal is not None:
-        is_met = value is not None and (value >= goal if one["is_least"] else value <= goal)
         sign = "≥ " if one["is_least"] else "≤ " if goal else ""
-        bound = f"{sign}{_number(goal)}{'' if is_met else ', **missed**'}"
+        bound = f"{sign}{_number(goal)}{'' if meets_goal(one) else ', **missed**'}"
     others = (f"{name}: {_number(other)}" for name, other in one.get("others", {}).items())
     return measured, bound, "; ".join(others)
 

@@ -47,14 +47,15 @@ def write_sites(folder: Path) -> list[Path]:
     for number, mine in enumerate(split(labels)):
         place = folder / f"data-{number}"
         place.mkdir(parents=True)
-        _write(place, "train", images[mine], labels[mine])
-        _write(place, "t10k", test_images[:500], test_labels[:500])
+        write_idx(place, "train", images[mine], labels[mine])
+        write_idx(place, "t10k", test_images[:500], test_labels[:500])
         made.append(place)
     return made
 
 
-def _write(place: Path, part: str, images: Bytes, labels: Bytes) -> None:
-    head = struct.pack(">4I", 0x803, len(images), 28, 28)
+def write_idx(place: Path, part: str, images: Bytes, labels: Bytes, side: int = 28) -> None:
+    """Write the images and labels of ``train`` or ``t10k`` as IDX files."""
+    head = struct.pack(">4I", 0x803, len(images), side, side)
     (place / f"{part}-images-idx3-ubyte").write_bytes(head + images.tobytes())
     head = struct.pack(">2I", 0x801, len(labels))
     (place / f"{part}-labels-idx1-ubyte").write_bytes(head + labels.tobytes())
@@ -64,14 +65,14 @@ def _write(place: Path, part: str, images: Bytes, labels: Bytes) -> None:
 _data: dict[int, Any] = {}
 
 
-def plain(workers: int = 2) -> tuple[list[float], float]:
-    """Seconds of each round in ``workers`` processes, and the accuracy after the last."""
+def plain() -> tuple[list[float], float]:
+    """Seconds of each round in two processes, and the accuracy after the last."""
     import torch
 
     torch.set_num_threads(1)
     state = model().state_dict()
     took = []
-    with get_context("fork").Pool(workers) as pool:
+    with get_context("fork").Pool(2) as pool:
         for number in range(1, ROUNDS + 1):
             began = time.perf_counter()
             done = pool.map(local, [(site, number, state) for site in range(SITES)], 1)

@@ -5,64 +5,51 @@ a killed server at once. NVFlare sends no telemetry.
 """
 
 import subprocess
-import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from training_mnist import SITES
-from training_processes import LOST, ROOT, Peer, Process, Run, environment, kill_tree, running
+from training_processes import ROOT, Peer, Process, Run, environment, running
 
 PACKAGE = "nvflare==2.9.0"
 APP = ROOT / "benchmarks" / "training_peers" / "nvflare"
-PROVISION_S, SUBMIT_S = 60.0, 120.0
+PROVISION_S, SUBMIT_S = 240.0, 120.0
+SERVER, ADMIN = "localhost", "admin@bench.test"
+"""Names in ``project.yml``."""
 
 
-def set_up() -> Path:
-    """Install NVFlare (a minute, 240 MB beside PyTorch); the folder of its commands."""
-    return environment("nvflare", [PACKAGE])
-
-
-def nvflare(rounds: int, *, kill: str = "") -> dict[str, Any]:
-    """Run it; ``kill``: SIGKILL of the ``server`` or a ``client`` in the second round. Returns the keys of ``flower``."""
-    commands = set_up()
-    path = f"{ROOT / 'benchmarks'}:{APP}"
-    with running("nvflare", commands, PYTHONPATH=path) as run:
+@contextmanager
+def running_nvflare(app: Path, **variables: str) -> Iterator[Run]:
+    """Install NVFlare (a minute, 240 MB beside PyTorch), and provision a run of the application in ``app``."""
+    variables["PYTHONPATH"] = f"{ROOT / 'benchmarks'}:{app}"
+    with running("nvflare", environment("nvflare", [PACKAGE]), variables) as run:
         subprocess.run(
             ["nvflare", "provision", "-p", str(APP / "project.yml"), "-w", str(run.work)],
             env=run.environment, cwd=run.work, check=True, capture_output=True, timeout=PROVISION_S,
         )  # fmt: skip
-        kits = run.work / "bench" / "prod_00"
-
-        def start(who: str) -> Process:
-            return run.start(who, "bash", str(kits / who / "startup" / "sub_start.sh"), "--once")
-
-        server = start("localhost")
-        clients = [start(f"site-{n}") for n in range(SITES)]
-        _submit(run, kits / "admin@bench.test", rounds)
-
-        def killed() -> Process:
-            if kill == "client":
-                kill_tree(clients[LOST])
-                return server
-            kill_tree(server)
-            return start("localhost")
-
-        return run.measured(rounds, server, clients, killed if kill else None)
+        yield run
 
 
-def _submit(run: Run, kit: Path, rounds: int) -> None:
-    words = ["python", str(APP / "submit.py"), str(kit), str(rounds)]
-    deadline = time.monotonic() + SUBMIT_S
-    while True:
-        done = subprocess.run(
-            words, env=run.environment, cwd=APP, capture_output=True, text=True, check=False,
-            timeout=SUBMIT_S,
-        )  # fmt: skip
-        if done.returncode == 0:
-            return
-        if time.monotonic() > deadline:
-            raise SystemExit(f"NVFlare's job: {done.stdout[-500:]}{done.stderr[-500:]}")
-        time.sleep(0.5)
+def startup_kit(run: Run, who: str) -> Path:
+    """Return the folder that provisioning has made for the server, a client or the admin."""
+    return run.work / "bench" / "prod_00" / who
+
+
+def start(run: Run, who: str) -> Process:
+    """Start the server or a client."""
+    return run.start(who, "bash", str(startup_kit(run, who) / "startup" / "sub_start.sh"), "--once")
+
+
+def nvflare(rounds: int, *, kill: str = "") -> dict[str, Any]:
+    """Run it; ``kill``: SIGKILL of the ``server`` or a ``client`` in the second round. Returns the keys of ``flower``."""
+    with running_nvflare(APP) as run:
+        server = start(run, SERVER)
+        clients = [start(run, f"site-{n}") for n in range(SITES)]
+        words = ["python", str(APP / "submit.py"), str(startup_kit(run, ADMIN)), str(rounds)]
+        run.submit(words, SUBMIT_S, APP)
+        return run.measured(rounds, server, clients, kill, lambda: start(run, SERVER))
 
 
 PEER = Peer(PACKAGE, f"{SITES} clients", "client", nvflare, ("server", "client"))

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from training_mnist import SITES
-from training_processes import LOST, ROOT, Peer, environment, kill_tree, running
+from training_processes import ROOT, Peer, environment, running
 
 PACKAGE = "p2pfl==0.4.4"
 NEEDS = (
@@ -34,18 +34,14 @@ def p2pfl(rounds: int, *, kill: str = "") -> dict[str, Any]:
         "HF_HUB_OFFLINE": "1", "HF_DATASETS_OFFLINE": "1", "HF_HUB_DISABLE_TELEMETRY": "1",
         "DO_NOT_TRACK": "1", "RAY_USAGE_STATS_ENABLED": "0", "WANDB_MODE": "disabled",
     }  # fmt: skip
-    with running("p2pfl", commands, says=SITES - bool(kill), **off) as run:
+    with running("p2pfl", commands, off, reporters=SITES - bool(kill)) as run:
         nodes = [
             run.start(
                 f"node-{n}", "python", str(APP / "node.py"), str(n), str(rounds), str(PORT), str(run.work)
             )
             for n in range(SITES)
         ]  # fmt: skip
-
-        def killed() -> None:
-            kill_tree(nodes[LOST])
-
-        return run.measured(rounds, None, nodes, killed if kill else None)
+        return run.measured(rounds, None, nodes, kill)
 
 
 PEER = Peer(

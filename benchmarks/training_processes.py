@@ -13,7 +13,7 @@ import subprocess
 import sys
 import time
 import uuid
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
@@ -71,13 +71,15 @@ def environment(name: str, packages: Sequence[str], without_needs: Sequence[str]
 class Run:
     """The processes of one run, its folder, and its log: a line of JSON for each round that has ended."""
 
-    def __init__(self, name: str, commands: Path, *, says: int = 1, **variables: str) -> None:
-        """``says``: number of events that end a round."""
+    def __init__(
+        self, name: str, commands: Path, variables: Mapping[str, str], reporters: int
+    ) -> None:
+        """``reporters``: number of processes that must log the end of a round."""
         self.work = FOLDER / f"run-{name}"
         shutil.rmtree(self.work, ignore_errors=True)
         self.work.mkdir(parents=True)
         self.log = self.work / "rounds"
-        self.says = says
+        self._reporters = reporters
         self._mark = str(uuid.uuid4())
         self._started: list[Process] = []
         self.environment = {
@@ -96,6 +98,25 @@ class Run:
         self._started.append(made)
         return made
 
+    def submit(self, words: Sequence[str], limit_s: float, folder: Path | None = None) -> float:
+        """Run a command in ``folder`` until it succeeds, as the servers may still be starting.
+
+        Returns:
+            The time at which the successful attempt began.
+        """
+        deadline = time.monotonic() + limit_s
+        while True:
+            began = now()
+            done = subprocess.run(
+                words, env=self.environment, cwd=folder, capture_output=True, text=True, check=False,
+                timeout=2 * limit_s,
+            )  # fmt: skip
+            if done.returncode == 0:
+                return began
+            if time.monotonic() > deadline:
+                raise SystemExit(f"{' '.join(words)}: {done.stdout[-500:]}{done.stderr[-500:]}")
+            time.sleep(0.5)
+
     def lines(self) -> list[dict[str, Any]]:
         """The events so far, without a line that is still being written."""
         text = self.log.read_text() if self.log.exists() else ""
@@ -113,7 +134,7 @@ class Run:
                 "accuracy": next((line["accuracy"] for line in said if "accuracy" in line), None),
             }
             for _, said in sorted(of.items())
-            if len(said) >= self.says
+            if len(said) >= self._reporters
         ]
 
     def measured(
@@ -121,11 +142,13 @@ class Run:
         rounds: int,
         server: Process | None,
         clients: Sequence[Process],
-        kill: Callable[[], Process | None] | None = None,
+        kill: str = "",
+        start_server: Callable[[], Process] | None = None,
     ) -> dict[str, Any]:
         """Watch until the last round, or until the next round after a kill.
 
-        ``kill`` is called once, while site LOST trains in the second round, and returns the server from then on.
+        ``kill``: whom to kill while site LOST trains in the second round. The ``server`` is restarted at once with
+        ``start_server``; any other word means site LOST.
         """
         killed_at = after_kill_s = None
         server_mib = client_mib = look_at = 0.0
@@ -141,7 +164,13 @@ class Run:
                     client_mib = max(client_mib, *(tree_mib(one) for one in clients))
                     look_at = time.monotonic() + LOOK_S
                 if kill and self._trains_again():
-                    server = kill()
+                    if kill == "server":
+                        assert server is not None
+                        assert start_server is not None
+                        kill_tree(server)
+                        server = start_server()
+                    else:
+                        kill_tree(clients[LOST])
                     killed_at = now()
             elif ended and (last := max(one["at"] for one in ended)) > killed_at:
                 after_kill_s = last - killed_at
@@ -177,10 +206,12 @@ class Run:
 
 
 @contextlib.contextmanager
-def running(name: str, commands: Path, *, says: int = 1, **variables: str) -> Iterator[Run]:
+def running(
+    name: str, commands: Path, variables: Mapping[str, str], reporters: int = 1
+) -> Iterator[Run]:
     """A run whose processes end with the block, also on SIGTERM."""
     before = signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
-    run = Run(name, commands, says=says, **variables)
+    run = Run(name, commands, variables, reporters)
     try:
         yield run
     finally:
@@ -197,7 +228,7 @@ def until(is_true: Callable[[], bool], limit_s: float, what: str) -> None:
         time.sleep(0.2)
 
 
-def family(process: Process) -> list[psutil.Process]:
+def process_tree(process: Process) -> list[psutil.Process]:
     """The process and its descendants, itself last."""
     try:
         head = psutil.Process(process.pid)
@@ -209,7 +240,7 @@ def family(process: Process) -> list[psutil.Process]:
 def tree_mib(process: Process | None) -> float:
     """RSS of the process and its descendants."""
     total = 0.0
-    for one in family(process) if process else ():
+    for one in process_tree(process) if process else ():
         with contextlib.suppress(psutil.Error):
             total += one.memory_info().rss / 2**20
     return total
@@ -217,7 +248,7 @@ def tree_mib(process: Process | None) -> float:
 
 def kill_tree(process: Process) -> None:
     """Kill the process and its descendants."""
-    for one in family(process):
+    for one in process_tree(process):
         with contextlib.suppress(psutil.Error):
             one.kill()
     process.wait()
