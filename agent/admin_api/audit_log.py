@@ -16,14 +16,13 @@ from typing import Protocol
 
 from aiohttp import web
 
-from agent.admin_api.json_bodies import Json, answer
+from agent.admin_api.json_bodies import Json, answer, read_hex
 from agent.admin_api.response_keepalive import answer_slowly
 from agent.audit.data_flows import Selection
 from agent.foundation.errors import UsageError
-from agent.foundation.ids import SiteId
+from agent.foundation.ids import ID_BYTES, SiteId
 from agent.foundation.valid_name_patterns import JURISDICTION
 
-SITE_HEX_CHARS = 64
 FILTER_CHARS_MAX = 200
 
 
@@ -105,13 +104,7 @@ def routes(operations: AuditOperations) -> list[web.RouteDef]:
         return answer(await operations.proof())
 
     async def witnessed(request: web.Request) -> web.Response:
-        text = request.query.get("site", "")
-        try:
-            site = SiteId(bytes.fromhex(text))
-        except ValueError:
-            site = SiteId(b"")
-        if len(text) != SITE_HEX_CHARS or not site:
-            raise UsageError(f"site: {text!r:.80} is not the id of a site")
+        site = SiteId(read_hex(request.query.get("site"), ID_BYTES, "site"))
         return answer(await operations.witnessed(site))
 
     handlers = (verify, report, flows, entries, proof, witnessed)

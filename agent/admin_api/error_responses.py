@@ -18,7 +18,7 @@ from agent.foundation.errors import (
 
 def failure(error: AtollError) -> web.Response:
     """The HTTP response for ``error``."""
-    response = answer(told(error), _status_of(error))
+    response = answer(error_body(error), _status_of(error))
     if isinstance(error, Busy):
         response.headers["Retry-After"] = str(max(1, round(error.retry_after_s)))
     return response
@@ -26,10 +26,10 @@ def failure(error: AtollError) -> web.Response:
 
 def late_failure(error: AtollError) -> Json:
     """The body for an error after the response has begun with 200: it holds the real status."""
-    return {**told(error), "status": _status_of(error)}
+    return {**error_body(error), "status": _status_of(error)}
 
 
-def told(error: AtollError) -> Json:
+def error_body(error: AtollError) -> Json:
     """The JSON body for ``error``."""
     return {"error": {"what": error.what, "why": error.why, "mend": error.mend}}
 

@@ -266,13 +266,13 @@ def parse_job_spec(raw: Mapping[str, Any], text: str = "") -> JobSpec:
         )
     return replace(
         spec,
-        residency=_once(spec.residency),
-        deploy_sites=_once(spec.deploy_sites),
-        regions=_once(spec.regions),
+        residency=_unique(spec.residency),
+        deploy_sites=_unique(spec.deploy_sites),
+        regions=_unique(spec.regions),
     )
 
 
-def _once(names: tuple[str, ...]) -> tuple[str, ...]:
+def _unique(names: tuple[str, ...]) -> tuple[str, ...]:
     """Without repetitions, in the order given."""
     return tuple(dict.fromkeys(names))
 
@@ -285,12 +285,12 @@ def _problems_together(raw: Mapping[str, Any]) -> Iterator[Problem]:
     if not raw.get("regions") and (idle := sorted(raw.keys() & _OF_REGIONS)):
         yield Problem((idle[0],), f"{idle[0]} does nothing without regions, e.g. regions = ['*']")
     if raw.get("local_rounds_max") and not raw.get("staleness_max"):
-        told = "local_rounds_max needs staleness_max: such rounds count late"
-        yield Problem(("local_rounds_max",), told)
+        text = "local_rounds_max needs staleness_max: such rounds count late"
+        yield Problem(("local_rounds_max",), text)
     if raw.get("correction", "none") != "none":
         for key in ("regions", "staleness_max"):
             if raw.get(key):
-                told = (
+                text = (
                     "does not go with correction: control variates are of one round and of one site"
                 )
-                yield Problem((key,), f"{key} {told}")
+                yield Problem((key,), f"{key} {text}")

@@ -36,19 +36,19 @@ def problems_of_code(raw: Mapping[str, Any]) -> Iterator[Problem]:
     if "recipe" in raw:
         yield from _problems_of_recipe(raw)
     elif not raw.get("code"):
-        told = 'the file has neither code nor recipe; add your model, e.g. code = "model.py"'
-        yield Problem((), told)
+        text = 'the file has neither code nor recipe; add your model, e.g. code = "model.py"'
+        yield Problem((), text)
     elif (best := raw.get("best")) in LOWER_IS_BETTER:
-        told = f'best = "{best}" selects the round with the highest {best}; write best = "-{best}"'
-        yield Problem(("best",), told)
+        text = f'best = "{best}" selects the round with the highest {best}; write best = "-{best}"'
+        yield Problem(("best",), text)
     for key, check in (("classes", _problem_of_classes), ("arguments", _problem_of_argument)):
         if isinstance(table := raw.get(key), dict):
             for name, value in table.items():
-                if told := check(name, value):
-                    yield Problem((key, name), f"{key}.{name} {told}")
+                if text := check(name, value):
+                    yield Problem((key, name), f"{key}.{name} {text}")
     if len(json.dumps(raw.get("arguments"), default=str)) > ARGUMENTS_CHARS_MAX:
-        told = f"arguments take more than {ARGUMENTS_CHARS_MAX} characters; put them into a file beside the code"
-        yield Problem(("arguments",), told)
+        text = f"arguments take more than {ARGUMENTS_CHARS_MAX} characters; put them into a file beside the code"
+        yield Problem(("arguments",), text)
 
 
 def _problems_of_recipe(raw: Mapping[str, Any]) -> Iterator[Problem]:

@@ -35,19 +35,24 @@ async def read_object(
     return value
 
 
-def read_digest(given: object) -> Digest:
-    """A blob's digest in a body.
+def read_hex(given: object, length: int, key: str) -> bytes:
+    """The ``length`` bytes that a request gives in hexadecimal as ``key``.
 
     Raises:
-        UsageError: it is no digest.
+        UsageError: it is anything else.
     """
     try:
         found = bytes.fromhex(given) if isinstance(given, str) else b""
     except ValueError:
         found = b""
-    if len(found) != ID_BYTES:
-        raise UsageError(f"digest: expected {2 * ID_BYTES} hexadecimal digits")
-    return Digest(found)
+    if len(found) != length:
+        raise UsageError(f"{key}: expected {2 * length} hexadecimal digits")
+    return found
+
+
+def read_digest(given: object) -> Digest:
+    """A blob's digest in a body; raises as ``read_hex``."""
+    return Digest(read_hex(given, ID_BYTES, "digest"))
 
 
 def answer(value: Json, status: int = 200) -> web.Response:

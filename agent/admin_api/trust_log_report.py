@@ -21,6 +21,7 @@ from agent.identity.trust_log_entries import (
     RevokeSite,
     SetGroup,
     SetJurisdictions,
+    TrustEntry,
     read_entry,
 )
 from agent.wire.catalog_documents import Policy
@@ -51,8 +52,8 @@ def report(
         both and of the policies, as audit entries have it), entries [{height, at, by, action, text}].
     """
     reasons = log.reasons()
-    removed, called = _past(log)
-    names = {**called, **names}
+    removed, revoked_names = _past(log)
+    names = {**revoked_names, **names}
     return {
         "height": log.height,
         "head": log.head.hex(),
@@ -81,72 +82,52 @@ def report(
         "jurisdictions": list(log.jurisdictions),
         "law": law_digest(log.jurisdictions, log.groups, policies).hex(),
         "groups": {group.name: list(group.members) for group in log.groups},
-        "entries": [
-            _entry(
-                entry.content.height, entry.content.at_ms, entry.content.author, action, log, names
-            )
-            for entry, action in log.trunk_entries()
-        ],
+        "entries": [_entry(entry, action, log, names) for entry, action in log.trunk_entries()],
     }
 
 
 def _past(log: TrustLog) -> tuple[set[bytes], dict[bytes, str]]:
     """Removed issuers, and the names of revoked sites."""
     removed: set[bytes] = set()
-    called: dict[bytes, str] = {}
+    revoked_names: dict[bytes, str] = {}
     for data in log.entries():
         action = read_entry(data)[1]
         if isinstance(action, RemoveIssuer):
             removed.add(action.issuer)
         elif isinstance(action, RevokeSite) and action.name:
-            called[action.site] = action.name
-    return removed, called
+            revoked_names[action.site] = action.name
+    return removed, revoked_names
 
 
 def _fork(log: TrustLog, names: Mapping[bytes, str]) -> Json | None:
     if log.fork is None:
         return None
-    branches = []
-    for number, branch in enumerate(log.fork.branches, start=1):
-        entries = []
-        for data in branch.entries:
-            entry, action = read_entry(data)
-            content = entry.content
-            entries.append(
-                _entry(content.height, content.at_ms, content.author, action, log, names)
-            )
-        branches.append(
-            {
-                "number": number,
-                "first": branch.first.hex(),
-                "tip": branch.tip.hex(),
-                "height": branch.tip_height,
-                "is_shown": number == 1,
-                "entries": entries,
-            }
-        )
+    branches = [
+        {
+            "number": number,
+            "first": branch.first.hex(),
+            "tip": branch.tip.hex(),
+            "height": branch.tip_height,
+            "is_shown": number == 1,
+            "entries": [_entry(*read_entry(data), log, names) for data in branch.entries],
+        }
+        for number, branch in enumerate(log.fork.branches, start=1)
+    ]
     return {"height": log.fork.height, "branches": branches}
 
 
-def _entry(
-    height: int,
-    at_ms: int,
-    author: bytes,
-    action: Action,
-    log: TrustLog,
-    names: Mapping[bytes, str],
-) -> Json:
-    by = "root" if author == log.cluster else f"admin {short(author)}"
+def _entry(entry: TrustEntry, action: Action, log: TrustLog, names: Mapping[bytes, str]) -> Json:
+    content = entry.content
     return {
-        "height": height,
-        "at": at_ms / 1000,
-        "by": by,
+        "height": content.height,
+        "at": content.at_ms / 1000,
+        "by": "root" if content.author == log.cluster else f"admin {short(content.author)}",
         "action": type(action).__name__,
-        "text": text_of(action, names),
+        "text": _describe(action, names),
     }
 
 
-def text_of(action: Action, names: Mapping[bytes, str]) -> str:  # noqa: C901, PLR0911 - one case for each action
+def _describe(action: Action, names: Mapping[bytes, str]) -> str:  # noqa: C901, PLR0911 - one case for each action
     """One action in words."""
 
     def named(site: bytes) -> str:

@@ -8,8 +8,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
-from agent.cli.catalog_document_submission import load_signer, submit_bodies, unpack_body
-from agent.cli.client import AdminClient
+from agent.cli.catalog_document_submission import find_body, load_signer, submit_bodies
 from agent.cli.config_lookup import admin_client
 from agent.cli.output import print_json, print_table
 from agent.drivers.clock import wall_s
@@ -30,7 +29,7 @@ def create(args: argparse.Namespace) -> int:
             mend="give --fleet too",
         )
     answer = (
-        _sign_new(args)
+        _create_for_fleet(args)
         if args.fleet
         else admin_client(args).post(
             "/1/applications/tokens",
@@ -81,7 +80,7 @@ def list_tokens(args: argparse.Namespace) -> int:
 def revoke(args: argparse.Namespace) -> int:
     """Refuse a token from the next request on."""
     if args.fleet:
-        return _sign_end(args)
+        return _revoke_for_fleet(args)
     answer = admin_client(args).post("/1/applications/revoke", {"name": args.name})
     if args.json:
         print_json(answer)
@@ -92,10 +91,10 @@ def revoke(args: argparse.Namespace) -> int:
     return 0
 
 
-def _sign_new(args: argparse.Namespace) -> dict[str, Any]:
+def _create_for_fleet(args: argparse.Namespace) -> dict[str, Any]:
     """Make a token for all sites: the catalog gets its hash, and the secret is only printed."""
     signer, client = load_signer(args), admin_client(args)
-    present = _present(client, args.name)
+    present = find_body(client, Scope, "scope", args.name)
     if args.name in RESERVED:
         raise UsageError(f"{args.name!r} is reserved for requests without a token")
     now = wall_s()
@@ -122,9 +121,9 @@ def _sign_new(args: argparse.Namespace) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def _sign_end(args: argparse.Namespace) -> int:
+def _revoke_for_fleet(args: argparse.Namespace) -> int:
     signer, client = load_signer(args), admin_client(args)
-    present = _present(client, args.name)
+    present = find_body(client, Scope, "scope", args.name)
     if present is None:
         raise NotFound(
             f"no application {args.name!r} has a token at every site",
@@ -137,14 +136,6 @@ def _sign_end(args: argparse.Namespace) -> int:
     else:
         print(f"revoked: each site refuses {args.name} as soon as it hears of it")
     return 0
-
-
-def _present(client: AdminClient, name: str) -> Scope | None:
-    for row in client.get("/1/documents", kind="scope", name=name)["documents"]:
-        body = unpack_body(row["body"])
-        if isinstance(body, Scope):
-            return body
-    return None
 
 
 def _day(at: float | None) -> str | None:

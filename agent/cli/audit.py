@@ -6,19 +6,14 @@ import json
 import os
 import sys
 from collections.abc import Iterator
-from datetime import UTC, datetime
-from pathlib import Path
 from typing import Any, TextIO
 
 from agent.cli.client import AdminClient
 from agent.cli.config_lookup import admin_client, settings
-from agent.cli.output import clean, print_json, print_table, size
-from agent.cli.text_files import open_text, unreadable
+from agent.cli.output import clean, print_json, print_table, size, utc
+from agent.cli.text_files import create_private, open_text, unreadable, unwritable
 from agent.foundation.errors import AtollError, ConfigError, NotFound, Refused, UsageError
 from agent.foundation.ids import SiteId
-
-FILE_MODE = 0o600
-"""An audit log says who asked whom for what."""
 
 WITNESSES_ASKED = 12
 """A site has three witnesses; others may have taken their place since."""
@@ -40,10 +35,10 @@ def verify(args: argparse.Namespace) -> int:
         has_entries = f"entries {found['first']} to {found['last']} of this site's audit log"
         print(has_entries if found["last"] else "this site's audit log has no entries yet")
         for one in found["witnesses"]:
-            _tell_witness(one["name"], one["sequence"], one["seen_at"])
+            _print_witness(one["name"], one["sequence"], one["seen_at"])
         for text in found["alarms"]:
             print(f"alarm: {clean(text)}")
-    return _verdict(found["findings"], len(found["witnesses"]), as_json=args.json)
+    return _conclude(found["findings"], len(found["witnesses"]), as_json=args.json)
 
 
 def accept(args: argparse.Namespace) -> int:
@@ -84,12 +79,12 @@ def accept(args: argparse.Namespace) -> int:
 def _verify_file(args: argparse.Namespace) -> int:
     # These import cryptography, which other verbs need not wait for.
     from agent.audit.export_verification import verify_export  # noqa: PLC0415
-    from agent.cli.catalog_document_submission import own_identity  # noqa: PLC0415
+    from agent.drivers import keystore  # noqa: PLC0415
 
     cluster = args.cluster
     if cluster is None:
         try:
-            cluster = own_identity(settings(args).identity_dir).claims.cluster
+            cluster = keystore.load(settings(args).identity_dir).identity.claims.cluster
         except AtollError:
             raise UsageError(
                 "whose log should it be?",
@@ -117,8 +112,8 @@ def _verify_file(args: argparse.Namespace) -> int:
         print(f"entries {proven.first} to {proven.last} of the audit log of {clean(proven.name)}")
         for one in proven.witnesses:
             name = f"{one.name} ({one.jurisdiction})"
-            _tell_witness(name, one.sequence, one.seen_ms / 1000)
-    return _verdict(list(proven.findings), len(proven.witnesses), as_json=args.json)
+            _print_witness(name, one.sequence, one.seen_ms / 1000)
+    return _conclude(list(proven.findings), len(proven.witnesses), as_json=args.json)
 
 
 def _lines(file: TextIO) -> Iterator[str]:
@@ -128,12 +123,12 @@ def _lines(file: TextIO) -> Iterator[str]:
         yield line
 
 
-def _tell_witness(name: str, sequence: int, seen_at: float) -> None:
-    at = f"{datetime.fromtimestamp(seen_at, UTC):%Y-%m-%d %H:%M:%S} UTC"
+def _print_witness(name: str, sequence: int, seen_at: float) -> None:
+    at = utc(seen_at, with_seconds=True)
     print(f"  {clean(name)} witnessed its end at entry {sequence}, {at}")
 
 
-def _verdict(findings: list[str], witnesses: int, *, as_json: bool) -> int:
+def _conclude(findings: list[str], witnesses: int, *, as_json: bool) -> int:
     if findings:
         raise Refused("the audit log is not sound", why="\n".join(map(clean, findings)))
     if not as_json:
@@ -189,15 +184,15 @@ def export(args: argparse.Namespace) -> int:
     proof = client.get("/1/audit/proof")
     count = 0
     try:
-        with _new(args.file) as file:
-            file.write(first_line(cluster, proof) + "\n")
+        with create_private(args.file) as file:  # the log says who asked whom for what
+            file.write(f"{first_line(cluster, proof)}\n".encode())
             for row in _rows(client):
-                file.write(json.dumps(row) + "\n")
+                file.write(f"{json.dumps(row)}\n".encode())
                 count += 1
             file.flush()
             os.fsync(file.fileno())
     except OSError as error:
-        raise UsageError(f"{args.file} cannot be written", why=error.strerror or "") from None
+        raise unwritable(args.file, error, "name a new file") from None
     if args.json:
         print_json({"file": str(args.file), "entries": count})
     else:
@@ -206,10 +201,6 @@ def export(args: argparse.Namespace) -> int:
             f" verify them anywhere: atoll audit verify {args.file} --cluster {cluster.hex()}"
         )
     return 0
-
-
-def _new(path: Path) -> TextIO:
-    return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, FILE_MODE), "w")
 
 
 def _rows(client: AdminClient) -> Iterator[dict[str, Any]]:

@@ -14,7 +14,7 @@ from agent.cli.client import UPLOAD_TIMEOUT_S
 from agent.cli.config_lookup import admin_client, config_path, settings
 from agent.cli.output import print_json, size
 from agent.cli.passphrase import new_passphrase
-from agent.cli.text_files import read_text
+from agent.cli.text_files import create_private, read_text, unwritable
 from agent.config.read import FILE_BYTES_MAX
 from agent.config.settings import SiteSettings
 from agent.drivers import keystore
@@ -42,7 +42,7 @@ def back_up(args: argparse.Namespace) -> int:
     # The file gets its name last: the database's files are checked when ``stack`` is left.
     with _new_file(args.file) as file, ExitStack() as stack:
         database = stack.enter_context(_database(args, found))
-        others = [path for path in (found.audit_journal, *_identity(found)) if path.exists()]
+        others = [path for path in (found.audit_journal, *_identity_files(found)) if path.exists()]
         parts = [
             (SETTINGS, BytesIO(read_text(config_path(args), FILE_BYTES_MAX).encode())),
             *((STATE + path.name, part) for path, part in database),
@@ -55,7 +55,7 @@ def back_up(args: argparse.Namespace) -> int:
         about["database"] = int.from_bytes(head[_SCHEMA])
         write_backup(file, passphrase, about, parts)
         _check(file, passphrase, len(parts) + 1)
-    names = [str(path.relative_to(found.identity_dir)) for path in _identity(found)]
+    names = [str(path.relative_to(found.identity_dir)) for path in _identity_files(found)]
     written = args.file.stat().st_size
     if args.json:
         print_json({"file": str(args.file), "bytes": written, **about, "identity": names})
@@ -74,7 +74,7 @@ def back_up(args: argparse.Namespace) -> int:
     return 0
 
 
-def _identity(found: SiteSettings) -> list[Path]:
+def _identity_files(found: SiteSettings) -> list[Path]:
     """Files with keys and certificates, without what an interrupted write has left."""
     folder = found.identity_dir
     return [
@@ -88,20 +88,18 @@ def _identity(found: SiteSettings) -> list[Path]:
 @contextmanager
 def _new_file(path: Path) -> Iterator[BinaryIO]:
     """A file that gets its name when it is complete and on disk; nothing is left of it otherwise."""
-    fresh = path.with_name(f".{path.name}.new")
+    unfinished = path.with_name(f".{path.name}.new")
     try:
-        fresh.unlink(missing_ok=True)
-        with os.fdopen(os.open(fresh, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600), "w+b") as file:
+        unfinished.unlink(missing_ok=True)
+        with create_private(unfinished) as file:
             yield file
-        fresh.rename(path)
+        unfinished.rename(path)
         synced(path.parent)
     except OSError as error:
-        raise UsageError(
-            f"{path} cannot be written", why=error.strerror or str(error), mend="name another file"
-        ) from error
+        raise unwritable(path, error, "name another file") from error
     finally:
         with suppress(OSError):
-            fresh.unlink()
+            unfinished.unlink()
 
 
 def _check(file: BinaryIO, passphrase: str, count: int) -> None:
@@ -127,10 +125,10 @@ def _database(
     try:
         copy = Path(admin_client(args).post("/1/database/copy", timeout_s=UPLOAD_TIMEOUT_S)["file"])
     except Unreachable:
-        before = _versions(path)
+        before = _fingerprints(path)
         with ExitStack() as stack:
             yield [(one, stack.enter_context(one.open("rb"))) for one in before]
-        if _versions(path) != before:
+        if _fingerprints(path) != before:
             raise Busy(
                 "the database has changed meanwhile",
                 why="the agent was started",
@@ -142,7 +140,7 @@ def _database(
         yield [(path, file)]
 
 
-def _versions(path: Path) -> dict[Path, tuple[int, int, int]]:
+def _fingerprints(path: Path) -> dict[Path, tuple[int, int, int]]:
     """The database and its log, each with what changes when it is written."""
     there = (one for one in (path, path.with_name(f"{path.name}-wal")) if one.exists())
     found = {one: one.stat() for one in there}

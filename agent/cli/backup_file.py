@@ -70,10 +70,10 @@ def read_backup(file: BinaryIO, passphrase: str) -> Iterator[tuple[str, IO[bytes
                     if number < 2  # noqa: PLR2004 - the two that come first
                     else _STATE_FILE.fullmatch(entry.name)
                 ):
-                    raise _foreign(file, f"it has {entry.name!r:.80}")
+                    raise _not_a_backup(file, f"it has {entry.name!r:.80}")
                 yield entry.name, part
     except tarfile.TarError as error:
-        raise _foreign(file, str(error)) from None
+        raise _not_a_backup(file, str(error)) from None
     while plain.read(PIECE_BYTES):  # to its end: only the last piece proves that nothing is missing
         pass
 
@@ -99,5 +99,5 @@ def read_about(part: IO[bytes], database: int) -> dict[str, Any]:
     return about
 
 
-def _foreign(file: BinaryIO, why: str) -> Corruption:
+def _not_a_backup(file: BinaryIO, why: str) -> Corruption:
     return Corruption(f"{file.name} is no backup of a site", why=why, mend="name another file")

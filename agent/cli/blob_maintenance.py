@@ -81,5 +81,5 @@ def verify(args: argparse.Namespace) -> int:
 def _why(row: dict[str, Any]) -> str:
     names = [clean(name) for name in row["names"]]
     more = [f"and {len(names) - NAMES_SHOWN_MAX} more"] if len(names) > NAMES_SHOWN_MAX else []
-    told = "; ".join([*names[:NAMES_SHOWN_MAX], *more]) or "nothing refers to it"
-    return told if row["goes_in_s"] is None else f"{told}; deleted in {span(row['goes_in_s'])}"
+    text = "; ".join([*names[:NAMES_SHOWN_MAX], *more]) or "nothing refers to it"
+    return text if row["goes_in_s"] is None else f"{text}; deleted in {span(row['goes_in_s'])}"

@@ -5,11 +5,10 @@ The admin key never leaves this process: the agent sees signed documents only.
 
 import argparse
 import base64
-import binascii
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -18,11 +17,12 @@ from agent.cli.client import AdminClient
 from agent.cli.config_lookup import settings
 from agent.drivers import keystore
 from agent.foundation.errors import AtollError, ConfigError, Malformed, Refused
-from agent.identity.certificates import Identity
 from agent.identity.document_signing import check_names, sign_packed
 from agent.wire.catalog_documents import BODIES, Body, Document, Stamp
 from agent.wire.limits import DOCUMENTS_PER_REQUEST_MAX
 from agent.wire.messagepack_codec import pack
+
+B = TypeVar("B", bound=Body)
 
 
 def admin_key_path(args: argparse.Namespace) -> Path:
@@ -47,15 +47,6 @@ def load_signer(args: argparse.Namespace) -> Ed25519PrivateKey:
     return keystore.load_admin(path)
 
 
-def own_identity(identity_dir: Path) -> Identity:
-    """This site's identity, from its certificate; checks the whole folder.
-
-    Raises:
-        ConfigError: it is missing or damaged.
-    """
-    return keystore.load(identity_dir).identity
-
-
 def unpack_body(text: str) -> Body:
     """The body of a document to sign, from the agent's base64.
 
@@ -64,9 +55,21 @@ def unpack_body(text: str) -> Body:
     """
     try:
         data = base64.b64decode(text, validate=True)
-    except (binascii.Error, ValueError):
+    except ValueError:
         raise Malformed("the agent's draft is not base64") from None
     return cast("Body", BODIES.unpack(data))
+
+
+def find_bodies(client: AdminClient, of_type: type[B], kind: str, name: str = "") -> list[B]:
+    """The catalog's documents of one kind, or only the one with this name."""
+    rows = client.get("/1/documents", kind=kind, name=name)["documents"]
+    bodies = (unpack_body(row["body"]) for row in rows)
+    return [body for body in bodies if isinstance(body, of_type)]
+
+
+def find_body(client: AdminClient, of_type: type[B], kind: str, name: str) -> B | None:
+    """The catalog's document of this kind and name, if there is one."""
+    return next(iter(find_bodies(client, of_type, kind, name)), None)
 
 
 def submit_bodies(
@@ -118,10 +121,10 @@ def _submit_step(
         sign_packed(signer, Stamp(first.wall_ms, first.count + index), body)
         for index, body in enumerate(bodies)
     ]
-    return hand_over(client, documents)
+    return submit_signed(client, documents)
 
 
-def hand_over(client: AdminClient, documents: Sequence[Document]) -> list[dict[str, Any]]:
+def submit_signed(client: AdminClient, documents: Sequence[Document]) -> list[dict[str, Any]]:
     """Give signed documents to the site, ``DOCUMENTS_PER_REQUEST_MAX`` at most.
 
     Raises:

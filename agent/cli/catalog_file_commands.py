@@ -4,7 +4,6 @@ import argparse
 import base64
 from collections.abc import Iterable
 from dataclasses import replace
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -21,7 +20,7 @@ from agent.cli.client import AdminClient
 from agent.cli.config_lookup import admin_client
 from agent.cli.model_push_documents import blobs_in
 from agent.cli.model_removal_confirmation import confirm_losses
-from agent.cli.output import clean, print_json, print_table
+from agent.cli.output import clean, print_json, print_table, utc
 from agent.cli.rollout import continue_rollouts
 from agent.cli.text_files import read_text
 from agent.foundation.errors import NotFound, Refused, UsageError
@@ -51,18 +50,18 @@ def apply(args: argparse.Namespace) -> int:
     present = _present(client)
     _check_versions(wanted, present)
     _check_contents(client, wanted)
-    wanted = continue_rollouts(client, _dated(client, wanted, present), present)
+    wanted = continue_rollouts(client, _with_publish_times(client, wanted, present), present)
     differing = {key: body for key, body in wanted.items() if present.get(key) != body}
     if differing:
         signer = load_signer(args)
         confirm_losses(client, args, list(differing.values()))
-        submit_bodies(client, signer, sorted(differing.values(), key=_step))
+        submit_bodies(client, signer, sorted(differing.values(), key=_submit_order))
     if args.json:
         print_json({"changed": [{"kind": key.kind, "name": key.name} for key in differing]})
         return 0
     for key, body in wanted.items():
         if key in differing:
-            _tell(key, present.get(key), body)
+            _print_change(key, present.get(key), body)
         else:
             print(f"{key.kind} {key.name} is unchanged")
     return 0
@@ -72,7 +71,7 @@ def diff(args: argparse.Namespace) -> int:
     """Print what ``apply`` would change; ``DIFFERS`` if it would change anything."""
     wanted, client = _read(args.file), admin_client(args)
     present = _present(client)
-    wanted = continue_rollouts(client, _dated(client, wanted, present), present)
+    wanted = continue_rollouts(client, _with_publish_times(client, wanted, present), present)
     differing = {key: body for key, body in wanted.items() if present.get(key) != body}
     if args.json:
         print_json(
@@ -85,7 +84,7 @@ def diff(args: argparse.Namespace) -> int:
         )
     else:
         for key, body in differing.items():
-            _tell(key, present.get(key), body)
+            _print_change(key, present.get(key), body)
     return DIFFERS if differing else 0
 
 
@@ -114,7 +113,7 @@ def get(args: argparse.Namespace) -> int:
 def history(args: argparse.Namespace) -> int:
     """Print the versions of a document that this site knows, newest first."""
     rows = _history(admin_client(args), args.kind, args.name)
-    pairs = list(zip(rows, [*rows[1:], (None, None)], strict=True)) if rows else []
+    pairs = list(zip(rows, [*rows[1:], (None, None)], strict=False))
     if args.json:
         print_json(
             {
@@ -130,7 +129,7 @@ def history(args: argparse.Namespace) -> int:
         [
             (
                 _stamp(row),
-                f"{datetime.fromtimestamp(row['wall_ms'] / 1000, UTC):%Y-%m-%d %H:%M:%S} UTC",
+                utc(row["wall_ms"] / 1000, with_seconds=True),
                 row["author"][:12],
                 "; ".join(changes(former, body)) or "signed again",
             )
@@ -187,7 +186,7 @@ def rollback(args: argparse.Namespace) -> int:
     else:
         # The signed bytes, as a newer version may have written fields that this one does not know.
         submit_packed(client, load_signer(args), [base64.b64decode(row["body"])])
-    _tell(key, present, found)
+    _print_change(key, present, found)
     return 0
 
 
@@ -210,7 +209,7 @@ def _read(path: Path) -> dict[Key, Body]:
     return found
 
 
-def _step(body: Body) -> int:
+def _submit_order(body: Body) -> int:
     """The order of a change among many, which take effect one by one.
 
     Nothing is served before the policies that narrow it, deployed before it is published, or retired before
@@ -273,7 +272,7 @@ def _check_contents(client: AdminClient, wanted: dict[Key, Body]) -> None:
             raise content_differs(body.name, body.version, taken)
 
 
-def _dated(
+def _with_publish_times(
     client: AdminClient, wanted: dict[Key, Body], present: dict[Key, Body]
 ) -> dict[Key, Body]:
     """The versions with the time at which they were published, which no file says."""
@@ -317,8 +316,8 @@ def _of_stamp(
     )
 
 
-# --- telling --------------------------------------------------------------------------------------------
-def _tell(key: Key, former: Body | None, body: Body) -> None:
+# --- printing -------------------------------------------------------------------------------------------
+def _print_change(key: Key, former: Body | None, body: Body) -> None:
     print(f"{key.kind} {clean(key.name)} {'is new' if former is None else 'changes'}")
     for line in changes(former, body):
         print(f"  {line}")

@@ -9,8 +9,8 @@ from http.client import HTTPResponse
 from pathlib import Path
 from typing import Any
 
-from agent.cli.client import whole
-from agent.cli.gateway_request import ANSWER_BYTES_MAX, error_text, posted
+from agent.cli.client import read_body
+from agent.cli.gateway_request import ANSWER_BYTES_MAX, error_text, post_to_gateway
 from agent.cli.output import clean, clean_lines, print_json
 from agent.cli.standard_streams import report
 from agent.cli.text_files import read_text
@@ -115,7 +115,7 @@ class _Conversation:
         asked = {"role": "user", "content": question}
         text = ""
         try:
-            with self._posted(asked, is_stream=True) as response:
+            with self._post(asked, is_stream=True) as response:
                 for thought, piece in _pieces(response):
                     if thought:
                         think(clean_lines(thought))
@@ -130,18 +130,18 @@ class _Conversation:
 
     def whole_answer(self, question: str) -> Any:
         """Return the answer as the API has it."""
-        with self._posted({"role": "user", "content": question}, is_stream=False) as response:
-            return json.loads(whole(response, ANSWER_BYTES_MAX))
+        with self._post({"role": "user", "content": question}, is_stream=False) as response:
+            return json.loads(read_body(response, ANSWER_BYTES_MAX))
 
     @contextlib.contextmanager
-    def _posted(self, asked: dict[str, str], *, is_stream: bool) -> Iterator[HTTPResponse]:
+    def _post(self, asked: dict[str, str], *, is_stream: bool) -> Iterator[HTTPResponse]:
         args = self._args
         content = {"model": args.model, "messages": [*self._messages, asked], "stream": is_stream}
         if args.temperature is not None:
             content["temperature"] = args.temperature
         body = json.dumps(content).encode()
         headers = {"Content-Type": "application/json"}
-        with posted(args, "/v1/chat/completions", body, headers) as (response, _):
+        with post_to_gateway(args, "/v1/chat/completions", body, headers) as (response, _):
             self.served_by = clean(response.headers.get("Atoll-Served-By"))
             yield response
 

@@ -10,7 +10,7 @@ import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, BinaryIO, Self
+from typing import Any, BinaryIO
 from urllib.parse import quote, urlencode
 
 from agent.foundation.errors import (
@@ -40,25 +40,7 @@ ANSWER_BYTES_MAX = 64 << 20
 LINE_BYTES_MAX = 1 << 20
 
 
-class _UnixConnection(http.client.HTTPConnection):
-    def __init__(self, path: Path, timeout_s: float) -> None:
-        super().__init__("localhost", timeout=timeout_s)
-        self._path = path
-        self.is_connected = False
-        """Whether an agent has taken the connection, so that it may have acted."""
-
-    def connect(self) -> None:
-        self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        self.sock.settimeout(self.timeout)
-        try:
-            self.sock.connect(str(self._path))
-        except BaseException:
-            self.sock.close()
-            raise
-        self.is_connected = True
-
-
-def whole(response: http.client.HTTPResponse, bytes_max: int) -> bytes:
+def read_body(response: http.client.HTTPResponse, bytes_max: int) -> bytes:
     """Read the whole body; ``http.client`` alone does not notice one that was cut off.
 
     Raises:
@@ -81,103 +63,77 @@ class AdminClient:
         self._path = path
 
     def get(self, path: str, **query: str) -> Json:
-        """The answer of a read."""
+        """Send a read, and return the answer; empty values of ``query`` are left out."""
         if query := {key: value for key, value in query.items() if value}:
             path = f"{path}?{urlencode(query)}"
-        with _Exchange(self._path, TIMEOUT_S) as exchange:
-            return exchange.answer("GET", path)
+        return self._request("GET", path, TIMEOUT_S)
 
     def post(self, path: str, body: Json | None = None, timeout_s: float = TIMEOUT_S) -> Json:
-        """The answer of a change."""
-        with _Exchange(self._path, timeout_s) as exchange:
-            return exchange.answer("POST", path, json.dumps(body or {}).encode())
+        """Send a change, and return the answer."""
+        return self._request("POST", path, timeout_s, json.dumps(body or {}).encode())
 
     def upload(self, path: str, file: BinaryIO, size: int) -> Json:
-        """The answer to ``size`` bytes of ``file``, which are streamed."""
-        with _Exchange(self._path, UPLOAD_TIMEOUT_S) as exchange:
-            return exchange.answer("POST", path, file, size)
+        """Stream ``size`` bytes of ``file``, and return the answer."""
+        return self._request("POST", path, UPLOAD_TIMEOUT_S, file, size)
 
     def download(self, path: str) -> Iterator[bytes]:
-        """The bytes of an answer, piece by piece; the agent may have to fetch or make them first."""
-        with _Exchange(self._path, DOWNLOAD_TIMEOUT_S) as exchange:
-            yield from exchange.pieces(path)
+        """Yield the bytes of an answer; the agent may have to fetch or make them first."""
+        with self._response("GET", path, DOWNLOAD_TIMEOUT_S) as response:
+            while piece := response.read(PIECE_BYTES):
+                yield piece
+            if response.length:
+                raise http.client.IncompleteRead(b"", response.length)
 
     def stream(self, path: str) -> Iterator[Json]:
-        """Each line of an endless answer; ends when the agent ends it."""
-        with _Exchange(self._path, STREAM_TIMEOUT_S) as exchange:
-            yield from exchange.lines(path)
+        """Yield each line of a stream, until the agent ends it."""
+        with self._response("GET", path, STREAM_TIMEOUT_S) as response:
+            while line := response.readline(LINE_BYTES_MAX):
+                if line != b"\n":
+                    yield _decoded(line)
 
-
-class _Exchange:
-    """One connection with one request; failures of the transport become ``AtollError``."""
-
-    def __init__(self, path: Path, timeout_s: float) -> None:
-        self._path = path
-        self._timeout_s = timeout_s
-        self._connection = _UnixConnection(path, timeout_s)
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._connection.close()
-
-    def answer(
-        self, method: str, path: str, body: bytes | BinaryIO | None = None, size: int | None = None
+    def _request(
+        self,
+        method: str,
+        path: str,
+        timeout_s: float,
+        body: bytes | BinaryIO | None = None,
+        size: int | None = None,
     ) -> Json:
-        with self._told(method):
-            response = self._send(method, path, body, size)
-            data = whole(response, ANSWER_BYTES_MAX)
-        return _checked(response.status, data)
-
-    def pieces(self, path: str) -> Iterator[bytes]:
-        response = self._begun(path)
-        while True:
-            with self._told("GET"):
-                piece = response.read(PIECE_BYTES)
-                if not piece and response.length:
-                    raise http.client.IncompleteRead(piece, response.length)
-            if not piece:
-                return
-            yield piece
-
-    def _begun(self, path: str) -> http.client.HTTPResponse:
-        """An answer whose body is read by the caller; the agent's error if it is one."""
-        with self._told("GET"):
-            response = self._send("GET", path, None, None)
-        if response.status != http.client.OK:
-            with self._told("GET"):
-                data = whole(response, ANSWER_BYTES_MAX)
-            _checked(response.status, data)
-        return response
-
-    def lines(self, path: str) -> Iterator[Json]:
-        response = self._begun(path)
-        while True:
-            with self._told("GET"):
-                line = response.readline(LINE_BYTES_MAX)
-            if not line:
-                return
-            if line != b"\n":
-                yield _decoded(line)
-
-    def _send(
-        self, method: str, path: str, body: bytes | BinaryIO | None, size: int | None
-    ) -> http.client.HTTPResponse:
-        headers = {} if size is None else {"Content-Length": str(size)}
-        try:
-            self._connection.request(method, quote(path, safe="/?&=%+:,"), body, headers)
-        except BrokenPipeError:
-            # The agent refused a large upload early and said why: read that.
-            if size is None:
-                raise
-        return self._connection.getresponse()
+        with self._response(method, path, timeout_s, body, size) as response:
+            return _checked(response.status, read_body(response, ANSWER_BYTES_MAX))
 
     @contextmanager
-    def _told(self, method: str) -> Iterator[None]:
-        """Failures of the block as errors that say whether the agent may have acted."""
+    def _response(
+        self,
+        method: str,
+        path: str,
+        timeout_s: float,
+        body: bytes | BinaryIO | None = None,
+        size: int | None = None,
+    ) -> Iterator[http.client.HTTPResponse]:
+        """Send one request on a new connection; the block reads the body of a successful response.
+
+        Failures of the transport, also in the block, become errors that say whether the agent may have acted.
+        """
+        connection = http.client.HTTPConnection("localhost")
+        connection.auto_open = 0  # it gets the Unix socket below, and must never open one by TCP
+        headers = {} if size is None else {"Content-Length": str(size)}
+        is_connected = False
         try:
-            yield
+            connection.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+            connection.sock.settimeout(timeout_s)
+            connection.sock.connect(str(self._path))
+            is_connected = True
+            try:
+                connection.request(method, quote(path, safe="/?&=%+:,"), body, headers)
+            except BrokenPipeError:
+                # The agent refused a large upload early and said why: read that.
+                if size is None:
+                    raise
+            response = connection.getresponse()
+            if response.status != http.client.OK:
+                _checked(response.status, read_body(response, ANSWER_BYTES_MAX))
+            yield response
         except PermissionError as error:
             raise Refused(
                 f"no permission for {self._path}",
@@ -185,22 +141,24 @@ class _Exchange:
                 mend="run the command as root (sudo)",
             ) from error
         except (OSError, http.client.HTTPException) as error:
-            if method == "GET" or not self._connection.is_connected:
-                raise self._silent(error) from error
+            if method == "GET" or not is_connected:
+                raise self._unreachable(error, timeout_s) from error
             raise OutcomeUnknown(
                 "the agent went away before it answered",
                 why="the change may or may not have been made",
-                mend="look (`atoll status`), then try again",
+                mend="check with `atoll status`, then try again",
             ) from error
+        finally:
+            connection.close()
 
-    def _silent(self, error: BaseException) -> Unreachable:
+    def _unreachable(self, error: BaseException, timeout_s: float) -> Unreachable:
         match error:
             case FileNotFoundError():
                 why = "there is no such socket: the agent does not run, or uses another runtime_dir"
             case ConnectionRefusedError():
                 why = "the socket is a leftover: the agent does not run"
             case TimeoutError():
-                why = f"no answer within {self._timeout_s:g} s"
+                why = f"no answer within {timeout_s:g} s"
             case _:
                 why = str(error) or type(error).__name__
         return Unreachable(

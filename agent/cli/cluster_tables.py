@@ -4,8 +4,8 @@ import argparse
 from typing import Any
 
 from agent.cli.config_lookup import admin_client
-from agent.cli.output import ago, clean, print_json, print_table, rounded, size
-from agent.drivers.clock import wall
+from agent.cli.output import clean, print_json, print_table, rounded, size, span
+from agent.drivers.clock import wall_s
 
 
 def members(args: argparse.Namespace) -> int:
@@ -59,7 +59,6 @@ def peers(args: argparse.Namespace) -> int:
     if args.json:
         print_json(answer)
         return 0
-    now = wall()
     columns = ["source", "target", "name", "outcome", "cause", "last", "tries"]
     if args.why:
         columns += ["in words", "try"]
@@ -71,7 +70,7 @@ def peers(args: argparse.Namespace) -> int:
             row["name"] or (row["site"] or "")[:8],
             row["outcome"],
             row.get("cause", ""),
-            ago(row["last_at"], now) + " ago" if row["last_at"] is not None else "never",
+            "never" if row["last_at"] is None else f"{span(wall_s() - row['last_at'])} ago",
             row["attempts"],
         ]
         words = "" if row["reason"] == row.get("cause") else row["reason"]

@@ -35,17 +35,17 @@ class DebianPackage:
         """
         self._path = path
         if file.read(len(MAGIC)) != MAGIC:
-            raise self._foreign("it is no Debian package")
+            raise self._not_a_package("it is no Debian package")
         parts = {name.partition(".")[0]: data for name, data in self._parts(file)}
         if not {"control", "data"} <= parts.keys():
-            raise self._foreign("a part is missing")
-        with self._intact(), self._opened(parts["control"]) as control:
+            raise self._not_a_package("a part is missing")
+        with self._reporting_damage(), self._opened(parts["control"]) as control:
             texts = [one for one in control if one.name.removeprefix("./") == "control"]
             content = control.extractfile(texts[0]) if texts else None
             text = content.read().decode(errors="replace") if content is not None else ""
         found = _ARCHITECTURE.search(text)
         self.machine = MACHINES.get(found[1], found[1]) if found else ""
-        with self._intact():
+        with self._reporting_damage():
             self._data = self._opened(parts["data"])
             self.version = self._version()
 
@@ -56,7 +56,7 @@ class DebianPackage:
             UsageError: the package is damaged.
         """
         top = f"{VERSIONS}{self.version}/"
-        with self._intact():
+        with self._reporting_damage():
             for entry in self._data:
                 name = entry.name.removeprefix("./").removeprefix("/")
                 if not name.startswith(top) or entry.isdir():
@@ -76,16 +76,16 @@ class DebianPackage:
             name = entry.name.removeprefix("./").removeprefix("/")
             if name.startswith(VERSIONS) and (version := name.removeprefix(VERSIONS).split("/")[0]):
                 return version
-        raise self._foreign(f"it has nothing in /{VERSIONS}")
+        raise self._not_a_package(f"it has nothing in /{VERSIONS}")
 
     def _parts(self, file: BinaryIO) -> Iterator[tuple[str, BytesIO]]:
         while len(header := file.read(HEADER_BYTES)) == HEADER_BYTES:
             name, size = header[:16].decode("ascii", "replace").strip(" /"), header[48:58].strip()
             if not size.isdigit() or int(size) > PART_BYTES_MAX:
-                raise self._foreign("it is damaged")
+                raise self._not_a_package("it is damaged")
             data = file.read(int(size))
             if len(data) < int(size):
-                raise self._foreign("it was cut off")
+                raise self._not_a_package("it was cut off")
             yield name, BytesIO(data)
             file.read(int(size) % 2)
 
@@ -93,16 +93,16 @@ class DebianPackage:
         try:
             return tarfile.open(fileobj=data)
         except tarfile.TarError as error:
-            raise self._foreign(f"its compression is not known here: {error}") from None
+            raise self._not_a_package(f"its compression is not known here: {error}") from None
 
     @contextmanager
-    def _intact(self) -> Iterator[None]:
+    def _reporting_damage(self) -> Iterator[None]:
         try:
             yield
         except _DAMAGE as error:
-            raise self._foreign(f"it is damaged: {error}") from None
+            raise self._not_a_package(f"it is damaged: {error}") from None
 
-    def _foreign(self, why: str) -> UsageError:
+    def _not_a_package(self, why: str) -> UsageError:
         return UsageError(
             f"{self._path} is no package of Atoll", why=why,
             mend="name the file that `make package` has made",

@@ -6,11 +6,12 @@ the agent up it adds what only the agent knows.
 
 import argparse
 import os
+from dataclasses import asdict
 from pathlib import Path
 
 from agent import __version__
 from agent.cli.config_lookup import admin_client, config_path, own_config, settings
-from agent.cli.doctor_findings import Finding
+from agent.cli.doctor_findings import Finding, failed_with, read_findings
 from agent.cli.doctor_machine import machine_findings
 from agent.cli.output import clean, print_json
 from agent.cli.unexpected_errors import INSTALL_AGAIN
@@ -19,10 +20,10 @@ from agent.foundation.errors import AtollError, ConfigError, Unreachable
 
 def doctor(args: argparse.Namespace) -> int:
     """Print every finding; 0 if all is in order or only advised about, else 1."""
-    findings = look(args) if args.site is None else _elsewhere(args)
+    findings = run_checks(args) if args.site is None else _of_other_site(args)
     problems = [finding for finding in findings if not finding.ok]
     if args.json:
-        print_json({"checks": [_plain(finding) for finding in findings]})
+        print_json({"checks": [asdict(finding) for finding in findings]})
         return 1 if problems else 0
     for finding in findings:
         if args.problems and finding.ok and not finding.mend:
@@ -38,7 +39,7 @@ def doctor(args: argparse.Namespace) -> int:
     return 1 if problems else 0
 
 
-def look(args: argparse.Namespace) -> list[Finding]:
+def run_checks(args: argparse.Namespace) -> list[Finding]:
     """All findings, each check made independently of the others."""
     findings: list[Finding] = []
     try:
@@ -62,10 +63,7 @@ def look(args: argparse.Namespace) -> list[Finding]:
         findings.extend(service_findings(found, is_running=answered))
         findings.extend(site_findings(found, is_running=answered, config=own_config(args)))
     except ConfigError as error:
-        why = f": {error.why}" if error.why else ""
-        findings.append(
-            Finding("settings", ok=False, evidence=f"{error.what}{why}", mend=error.mend)
-        )
+        findings.append(failed_with("settings", error))
     except ImportError as error:
         findings.append(Finding("installation", ok=False, evidence=str(error), mend=INSTALL_AGAIN))
     findings.extend(agent)
@@ -89,12 +87,11 @@ def _closed_folder(folder: Path) -> Finding | None:
     )  # fmt: skip
 
 
-def _elsewhere(args: argparse.Namespace) -> list[Finding]:
+def _of_other_site(args: argparse.Namespace) -> list[Finding]:
     """What the agent of another site finds; its machine is looked at by the doctor there."""
     from agent.cli.site_questions import SiteAsker  # noqa: PLC0415 - a package may be missing
 
-    rows = SiteAsker(args, args.site).ask("doctor")["checks"]
-    return [Finding(row["check"], row["ok"], row["evidence"], row["mend"]) for row in rows]
+    return read_findings(SiteAsker(args, args.site).ask("doctor"))
 
 
 def _agent(args: argparse.Namespace) -> tuple[list[Finding], bool]:
@@ -102,7 +99,7 @@ def _agent(args: argparse.Namespace) -> tuple[list[Finding], bool]:
     try:
         client = admin_client(args)
         status = client.get("/1/status")
-        checks = client.get("/1/doctor")["checks"]
+        checks = read_findings(client.get("/1/doctor"))
     except Unreachable as error:
         # Advice, not a problem: the doctor is also for a machine that is not started yet.
         return [
@@ -118,25 +115,14 @@ def _agent(args: argparse.Namespace) -> tuple[list[Finding], bool]:
         + "".join(f"; {reason}" for reason in status["reasons"]),
         mend="" if is_well else "`atoll peers --why` shows what was tried",
     )
-    own = [
-        Finding(row["check"], ok=row["ok"], evidence=row["evidence"], mend=row["mend"])
-        for row in checks
-    ]
-    return [agent, *_version(str(status["version"])), *own], True
+    return [agent, *_version(str(status["version"])), *checks], True
 
 
 def _version(running: str) -> list[Finding]:
     """Advice if the agent was not restarted since another version was installed."""
     if running == __version__:
         return []
-    told = f"the agent runs version {running}, but {__version__} is installed"
-    return [Finding("version", ok=True, evidence=told, mend="restart it: systemctl restart atoll")]
-
-
-def _plain(finding: Finding) -> dict[str, object]:
-    return {
-        "check": finding.check,
-        "ok": finding.ok,
-        "evidence": finding.evidence,
-        "mend": finding.mend,
-    }
+    evidence = f"the agent runs version {running}, but {__version__} is installed"
+    return [
+        Finding("version", ok=True, evidence=evidence, mend="restart it: systemctl restart atoll")
+    ]

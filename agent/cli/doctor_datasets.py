@@ -3,8 +3,10 @@
 import json
 import os
 import subprocess
+from itertools import islice
 
 from agent.cli.doctor_findings import Finding, fine, problem
+from agent.cli.output import abridged
 from agent.config.settings import DatasetPart
 from agent.drivers.python_command import module_command, without_python_settings
 from agent.identity.jurisdiction_parsing import check_labels
@@ -35,7 +37,7 @@ def dataset_finding(name: str, bound: DatasetPart) -> Finding:
             f"{images} may not be read by this user", "let the user that runs the agent read it"
         )
     if images is not None:
-        count = sum(1 for _, _ in zip(path.iterdir(), range(1000), strict=False))
+        count = sum(1 for _ in islice(path.iterdir(), 1000))
         return fine(f"{path}, {count} entries")
     if bound.code == "none":
         held = instead(path) if path.is_dir() else f"it is {format_of(path)}"
@@ -56,8 +58,8 @@ def _read(bound: DatasetPart, form: Format) -> Finding:
             timeout=READ_TIMEOUT_S, check=False,
         )  # fmt: skip
     except subprocess.TimeoutExpired:
-        told = f"{bound.path}, {form}; not read to the end within {READ_TIMEOUT_S:.0f} s"
-        return fine(told)
+        evidence = f"{bound.path}, {form}; not read to the end within {READ_TIMEOUT_S:.0f} s"
+        return fine(evidence)
     if done.returncode:
         last = (done.stderr.strip().splitlines() or [f"exit code {done.returncode}"])[-1]
         return problem(
@@ -67,7 +69,6 @@ def _read(bound: DatasetPart, form: Format) -> Finding:
     found = json.loads(done.stdout)
     if error := found.get("error"):
         return problem(f"{error['what']}: {error['why']}", error["mend"])
-    names = found["columns"]
-    more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
-    told = f"{bound.path}, {form}: {found['rows']} rows with {', '.join(names[:NAMES_SHOWN])}{more}"
-    return fine(told, "; ".join(found["unclear"][:3]))
+    columns = abridged(found["columns"], NAMES_SHOWN)
+    evidence = f"{bound.path}, {form}: {found['rows']} rows with {columns}"
+    return fine(evidence, "; ".join(found["unclear"][:3]))

@@ -1,7 +1,8 @@
-"""What a check of ``atoll doctor`` finds."""
+"""The result of one check of ``atoll doctor``."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from typing import Any
 
 from agent.foundation.errors import AtollError
 
@@ -13,7 +14,7 @@ _NOT_ALLOWED = (
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One check's outcome: in order, in order with advice (``mend`` is set), or a problem."""
+    """Passed, passed with advice (``mend`` is set), or failed."""
 
     check: str
     ok: bool
@@ -23,18 +24,29 @@ class Finding:
 
 
 def fine(evidence: str, advice: str = "") -> Finding:
-    """What is in order; ``guarded`` names the check."""
+    """A passed check; ``guarded`` adds its name."""
     return Finding("", ok=True, evidence=evidence, mend=advice)
 
 
 def problem(evidence: str, mend: str) -> Finding:
-    """What is not in order, and what helps."""
+    """A failed check, and how to fix it."""
     return Finding("", ok=False, evidence=evidence, mend=mend)
 
 
-def judged(ok: bool, evidence: str, mend: str) -> Finding:  # noqa: FBT001 - the judgement
-    """A finding whose ``mend`` is told only if it is not in order."""
+def fine_if(ok: bool, evidence: str, mend: str) -> Finding:  # noqa: FBT001 - reads as a condition
+    """A passed check if ``ok``, otherwise a problem with ``mend``."""
     return fine(evidence) if ok else problem(evidence, mend)
+
+
+def failed_with(check: str, error: AtollError) -> Finding:
+    """The problem that an error describes."""
+    why = f": {error.why}" if error.why else ""
+    return Finding(check, ok=False, evidence=f"{error.what}{why}", mend=error.mend)
+
+
+def read_findings(answer: dict[str, Any]) -> list[Finding]:
+    """The findings in the JSON of an agent, or of ``atoll doctor --json``."""
+    return [Finding(r["check"], r["ok"], r["evidence"], r["mend"]) for r in answer["checks"]]
 
 
 def guarded(check: str, look: Callable[[], Finding]) -> Finding:
@@ -42,14 +54,7 @@ def guarded(check: str, look: Callable[[], Finding]) -> Finding:
     try:
         return replace(look(), check=check)
     except AtollError as error:
-        why = f": {error.why}" if error.why else ""
-        return Finding(check, ok=False, evidence=f"{error.what}{why}", mend=error.mend)
+        return failed_with(check, error)
     except OSError as error:
-        return Finding(
-            check,
-            ok=False,
-            evidence=f"cannot be checked: {error}",
-            mend=_NOT_ALLOWED
-            if isinstance(error, PermissionError)
-            else "look at this disk (dmesg)",
-        )
+        mend = _NOT_ALLOWED if isinstance(error, PermissionError) else "check this disk (dmesg)"
+        return Finding(check, ok=False, evidence=f"cannot be checked: {error}", mend=mend)

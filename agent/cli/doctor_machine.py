@@ -12,7 +12,7 @@ from functools import partial
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 
-from agent.cli.doctor_findings import Finding, fine, guarded, judged, problem
+from agent.cli.doctor_findings import Finding, fine, fine_if, guarded, problem
 from agent.cli.unexpected_errors import INSTALL_AGAIN
 from agent.drivers.landlock_version import landlock_abi
 from agent.drivers.python_command import module_command, without_python_settings
@@ -41,7 +41,7 @@ _TIMEX_BYTES = 256
 
 def machine_findings(*, has_data: bool) -> Iterator[Finding]:
     """Every finding about this machine, in the order of dependence; ``has_data``: its site binds data sets."""
-    looks: dict[str, Callable[[], Finding]] = {
+    checks: dict[str, Callable[[], Finding]] = {
         "python": _python,
         "sqlite": _sqlite,
         "packages": _packages,
@@ -53,26 +53,26 @@ def machine_findings(*, has_data: bool) -> Iterator[Finding]:
         "clock": _clock,
         "open files": _open_files,
     }
-    for name, look in looks.items():
+    for name, check in checks.items():
         if name != "gpu" or _has_gpu() or GPU_PACKAGE in sys.path:
-            yield guarded(name, look)
+            yield guarded(name, check)
 
 
 def _python() -> Finding:
     ok = sys.version_info[:2] >= PYTHON_MIN
-    return judged(
+    return fine_if(
         ok, f"{platform.python_version()} at {sys.executable}", "install Python 3.11 or newer"
     )
 
 
 def _sqlite() -> Finding:
     ok = sqlite3.sqlite_version_info >= SQLITE_MIN
-    return judged(ok, sqlite3.sqlite_version, "SQLite 3.37 or newer is needed (STRICT tables)")
+    return fine_if(ok, sqlite3.sqlite_version, "SQLite 3.37 or newer is needed (STRICT tables)")
 
 
 def _packages() -> Finding:
     found, missing = _versions(PACKAGES)
-    return judged(
+    return fine_if(
         not missing,
         ", ".join(found) + ("; missing: " + ", ".join(missing) if missing else ""),
         INSTALL_AGAIN,
@@ -181,7 +181,7 @@ def _clock() -> Finding:
 def _open_files() -> Finding:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     ok = hard == resource.RLIM_INFINITY or hard >= FILES_MIN
-    return judged(
+    return fine_if(
         ok,
         f"{soft} (may be raised to {'any' if hard == resource.RLIM_INFINITY else hard})",
         f"allow {FILES_MIN} open files (LimitNOFILE= in the unit, ulimit -n)",

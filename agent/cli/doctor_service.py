@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 
 from agent.cli.argument_types import DEFAULT_CONFIG
-from agent.cli.doctor_findings import Finding, fine, guarded, problem
+from agent.cli.doctor_findings import Finding, fine, guarded, problem, read_findings
 from agent.cli.last_failure_file import read_failure
 from agent.cli.service_user import account_of, service_user
 from agent.cli.unexpected_errors import INSTALL_AGAIN
@@ -51,7 +51,7 @@ class Unit:
 def service_findings(settings: SiteSettings, *, is_running: bool) -> Iterator[Finding]:
     """Every finding about the service; ``is_running``: its agent answers."""
     yield guarded("programs", _programs)
-    unit = unit_of(_systemctl()) if SYSTEMD.exists() else None
+    unit = _unit()
     if unit is not None:
         yield guarded("service", partial(service, unit, is_running=is_running))
     if not why_fixed(Path(sys.prefix)):
@@ -81,7 +81,7 @@ def as_service_user(settings: SiteSettings, config: Path) -> tuple[list[Finding]
         return [], False
     uid, gid = user
     name, _, groups = account_of(uid, gid)
-    unit = unit_of(_systemctl()) if SYSTEMD.exists() else None
+    unit = _unit()
     program = unit.program if unit is not None else None
     start = module_command("agent.cli") if program is None else (str(program),)
     command = [*start, "doctor", "--json", "--config", str(config.absolute())]
@@ -91,8 +91,7 @@ def as_service_user(settings: SiteSettings, config: Path) -> tuple[list[Finding]
             cwd="/", env=without_python_settings(), stdin=subprocess.DEVNULL, capture_output=True,
             timeout=DOCTOR_TIMEOUT_S, check=False,
         )  # fmt: skip
-        rows = json.loads(done.stdout)["checks"]
-        found = [Finding(row["check"], row["ok"], row["evidence"], row["mend"]) for row in rows]
+        found = read_findings(json.loads(done.stdout))
     except (OSError, subprocess.SubprocessError, ValueError, KeyError, TypeError) as error:
         return [
             Finding(
@@ -133,9 +132,9 @@ def service(unit: Unit, *, is_running: bool) -> Finding:
         )
     is_failing = unit.state.startswith("failed") or unit.state.endswith("auto-restart")
     if is_failing or (unit.restarts >= RESTARTS_MANY and not is_running):
-        said = _journal()
+        journal = _journal()
         return problem(
-            f"{evidence}, last result {unit.result or 'unknown'}{': ' if said else ''}{said}",
+            f"{evidence}, last result {unit.result or 'unknown'}{': ' if journal else ''}{journal}",
             f"journalctl -u {UNIT} -e says why it ends",
         )
     return fine(evidence)
@@ -151,8 +150,8 @@ def _programs() -> Finding:
 
 
 def _last_run(settings: SiteSettings) -> Finding:
-    if told := read_failure(settings):
-        return problem(told, "mend that; `atoll run` shows whether it is enough")
+    if failure := read_failure(settings):
+        return problem(failure, "mend that; `atoll run` shows whether it is enough")
     if settings.admin_socket.exists():
         return problem(
             f"the agent ended without being stopped: it has left {settings.admin_socket}",
@@ -161,18 +160,20 @@ def _last_run(settings: SiteSettings) -> Finding:
     return fine("it ended as it was told, or was never started")
 
 
-def _systemctl() -> dict[str, str]:
+def _unit() -> Unit | None:
+    if not SYSTEMD.exists():
+        return None
     keys = "LoadState,ActiveState,SubState,NRestarts,Result,ExecStart"
-    lines = _said("systemctl", "show", UNIT, f"--property={keys}").splitlines()
-    return {key: value for key, _, value in (line.partition("=") for line in lines)}
+    lines = _output("systemctl", "show", UNIT, f"--property={keys}").splitlines()
+    return unit_of({key: value for key, _, value in (line.partition("=") for line in lines)})
 
 
 def _journal() -> str:
-    lines = _said("journalctl", "-u", UNIT, "-n", JOURNAL_LINES, "-o", "cat", "--no-pager")
+    lines = _output("journalctl", "-u", UNIT, "-n", JOURNAL_LINES, "-o", "cat", "--no-pager")
     return " / ".join(line.strip() for line in lines.splitlines())[-400:]
 
 
-def _said(program: str, *arguments: str) -> str:
+def _output(program: str, *arguments: str) -> str:
     path = shutil.which(program)
     if path is None:
         return ""

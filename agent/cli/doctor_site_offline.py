@@ -13,7 +13,7 @@ from pathlib import Path
 
 from agent.cli import port_conflicts
 from agent.cli.doctor_datasets import dataset_finding
-from agent.cli.doctor_findings import Finding, fine, guarded, judged, problem
+from agent.cli.doctor_findings import Finding, fine, fine_if, guarded, problem
 from agent.cli.doctor_upstreams import upstream_finding
 from agent.cli.output import size
 from agent.config.address_detection import LOOPBACK, announced_host
@@ -44,7 +44,7 @@ def site_findings(
 
     ``config``: the file with these settings, for commands to type; None: the packaged one.
     """
-    looks: dict[str, Callable[[], Finding]] = {
+    checks: dict[str, Callable[[], Finding]] = {
         "state folder": partial(_state_folder, settings),
         "disk space": partial(_disk, settings),
         "identity files": partial(_identity_files, settings),
@@ -58,8 +58,8 @@ def site_findings(
         "memory": partial(_memory, settings),
         "hardware profile": partial(_hardware, settings),
     }
-    for name, look in looks.items():
-        yield guarded(name, look)
+    for name, check in checks.items():
+        yield guarded(name, check)
     for name, bound in settings.datasets.items():
         yield guarded(f"dataset {name}", partial(dataset_finding, name, bound))
     if settings.tracing.collector is not None:
@@ -82,7 +82,7 @@ def _state_folder(settings: SiteSettings) -> Finding:
         )
     found = folder.stat()
     usable = os.access(folder, os.R_OK | os.W_OK | os.X_OK)
-    return judged(
+    return fine_if(
         usable,
         f"{folder}, mode {found.st_mode & 0o777:04o}, user {found.st_uid}",
         "run this as root or as the agent's user",
@@ -127,14 +127,14 @@ def _inside(folder: Path) -> Iterator[Path]:
 
 
 def _certificate(settings: SiteSettings, config: Path | None) -> Finding:
-    from agent.cli.catalog_document_submission import own_identity  # noqa: PLC0415 - cryptography, if it is installed
+    from agent.drivers import keystore  # noqa: PLC0415 - cryptography, if it is installed
     from agent.identity.expired_certificate_instructions import (  # noqa: PLC0415 - as above
         is_too_late,
         join_commands,
         token_command,
     )
 
-    identity = own_identity(settings.identity_dir)
+    identity = keystore.load(settings.identity_dir).identity
     now = wall()
     left_s = (identity.not_after - now).total_seconds()
     evidence = (
@@ -216,7 +216,7 @@ def _ports(settings: SiteSettings, *, is_running: bool) -> Finding:
     if is_running:
         return fine(f"{shown}: held by the running agent")
     troubles = port_conflicts.troubles(settings)
-    return judged(not troubles, "; ".join(troubles) or f"{shown}: free", port_conflicts.MEND)
+    return fine_if(not troubles, "; ".join(troubles) or f"{shown}: free", port_conflicts.MEND)
 
 
 def _seeds(settings: SiteSettings) -> Finding:
@@ -259,8 +259,10 @@ def _applications(settings: SiteSettings) -> Finding:
         left = x509.load_pem_x509_certificate(chain).not_valid_after_utc - wall()
         if left.total_seconds() < 0:
             mend = f"renew {listen.http_certificate}: it is read anew when it changes"
-            told = f"the certificate at {where} ended {-left.days} days ago: applications refuse it"
-            return problem(told, mend)
+            evidence = (
+                f"the certificate at {where} ended {-left.days} days ago: applications refuse it"
+            )
+            return problem(evidence, mend)
         who += f", over TLS with a certificate for {left.days} days more"
         if left.days < SERVED_DAYS_MIN:
             mends.append(f"renew {listen.http_certificate}: it is read anew when it changes")
@@ -271,7 +273,7 @@ def _applications(settings: SiteSettings) -> Finding:
 
 def _tracing(settings: SiteSettings) -> Finding:
     version = version_of("opentelemetry-exporter-otlp-proto-http")
-    return judged(
+    return fine_if(
         version is not None,
         f"spans go to {settings.tracing.collector}"
         if version

@@ -3,6 +3,7 @@
 import os
 
 from agent.cli.doctor_findings import Finding, fine, problem
+from agent.cli.output import abridged
 from agent.config.settings import UpstreamPart
 from agent.drivers.model_server_client import ModelServer
 from agent.foundation.errors import Unreachable
@@ -17,13 +18,11 @@ def upstream_finding(name: str, part: UpstreamPart) -> Finding:
         AtollError: it refuses; says why.
     """
     if part.key_variable and part.key_variable not in os.environ:
-        told = f"{part.url} needs ${part.key_variable}, which is set only for the agent: atoll status shows whether the server answers"
-        return fine(told)
+        evidence = f"{part.url} needs ${part.key_variable}, which is set only for the agent: atoll status shows whether the server answers"
+        return fine(evidence)
     try:
         names = ModelServer(part.url, part.key_file, part.key_variable, part.public).models()
     except Unreachable as error:
         mend = error.mend or f"start that server, or correct url in [upstreams.{name}]"
         return problem(f"{error.what}: {error.why}", mend)
-    more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
-    told = f"{part.url} has {', '.join(names[:NAMES_SHOWN]) or 'no model'}{more}"
-    return fine(told)
+    return fine(f"{part.url} has {abridged(names, NAMES_SHOWN) or 'no model'}")

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
-from agent.cli.client import whole
+from agent.cli.client import read_body
 from agent.cli.config_lookup import admin_client
 from agent.cli.text_files import read_line, unreadable
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused, Unreachable, UsageError
@@ -24,7 +24,7 @@ _WILDCARDS = {"0.0.0.0": "127.0.0.1", "": "127.0.0.1", "::": "::1", "[::]": "::1
 
 
 @contextmanager
-def posted(
+def post_to_gateway(
     args: argparse.Namespace, path: str, body: bytes, headers: Mapping[str, str]
 ) -> Iterator[tuple[http.client.HTTPResponse, float]]:
     """Send a request; return the response and when the request was sent (``time.perf_counter``).
@@ -45,7 +45,7 @@ def posted(
         headers["Atoll-Residency"] = ",".join(args.residency)
     if args.token_file is not None:
         headers["Authorization"] = f"Bearer {_token(args.token_file)}"
-    address, context = _where(args)
+    address, context = _endpoint(args)
     host, _, port = address.rpartition(":")
     host = _WILDCARDS.get(host, host).strip("[]")
     if not port.isdecimal():
@@ -62,7 +62,7 @@ def posted(
         connection.request("POST", path, body, headers)
         response = connection.getresponse()
         if response.status != http.client.OK:
-            raise refusal(response, whole(response, ANSWER_BYTES_MAX))
+            raise error_of(response, read_body(response, ANSWER_BYTES_MAX))
         is_answered = True
         yield response, sent_at
     except (OSError, http.client.HTTPException) as error:
@@ -77,7 +77,7 @@ def posted(
         connection.close()
 
 
-def refusal(response: http.client.HTTPResponse, body: bytes) -> AtollError:
+def error_of(response: http.client.HTTPResponse, body: bytes) -> AtollError:
     """Return the error that a response means."""
     try:
         answer = json.loads(body)
@@ -108,7 +108,7 @@ def error_text(answer: object) -> str:
     return str(found.get("message", "") if isinstance(found, dict) else found)
 
 
-def _where(args: argparse.Namespace) -> tuple[str, ssl.SSLContext | None]:
+def _endpoint(args: argparse.Namespace) -> tuple[str, ssl.SSLContext | None]:
     """The site's ``host:port``, and the TLS context if it uses TLS there."""
     if args.url:
         scheme, is_url, rest = args.url.rpartition("://")

@@ -34,8 +34,8 @@ def hardware(args: argparse.Namespace) -> int:
         return _drift(args, found)
     rows = [(name, value, source_of(name)) for name, value in sorted(facts.values.items())]
     if args.json:
-        told = [{"name": name, "value": value, "source": source} for name, value, source in rows]
-        print_json({**found.summary(), "facts": told})
+        listed = [{"name": name, "value": value, "source": source} for name, value, source in rows]
+        print_json({**found.summary(), "facts": listed})
         return 0
     name = UNPROFILED if found.profile == GENERIC else found.profile
     print(f"profile   {clean(name)}: {clean(found.title)}")

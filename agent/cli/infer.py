@@ -10,8 +10,8 @@ from http.client import HTTPResponse
 from pathlib import Path
 from typing import Any
 
-from agent.cli.client import whole
-from agent.cli.gateway_request import ANSWER_BYTES_MAX, posted, refusal
+from agent.cli.client import read_body
+from agent.cli.gateway_request import ANSWER_BYTES_MAX, error_of, post_to_gateway
 from agent.cli.output import clean, clean_lines, print_json
 from agent.cli.text_files import read_text, unreadable
 from agent.foundation.errors import AtollError, UsageError
@@ -29,23 +29,21 @@ def infer(args: argparse.Namespace) -> int:
             "the model needs either inputs or a request",
             mend="write NAME=VALUE or NAME=@FILE for each input, or --input FILE.json",
         )
-    return _ask(args) if args.values else _infer(args)
+    return _send_form(args) if args.values else _send_tensors(args)
 
 
-def _infer(args: argparse.Namespace) -> int:
+def _send_tensors(args: argparse.Namespace) -> int:
     body = _request(args.input)
-    with posted(args, _path(args.model, "infer"), body, {"Content-Type": "application/json"}) as (
-        response,
-        sent_at,
-    ):
-        data = whole(response, ANSWER_BYTES_MAX)
+    path, headers = _path(args.model, "infer"), {"Content-Type": "application/json"}
+    with post_to_gateway(args, path, body, headers) as (response, sent_at):
+        data = read_body(response, ANSWER_BYTES_MAX)
     took_ms = (time.perf_counter() - sent_at) * 1000
     try:
         answer = json.loads(data)
     except ValueError:
         answer = None
     if not isinstance(answer, dict):
-        raise refusal(response, b"")
+        raise error_of(response, b"")
     if args.json:
         print_json(answer)
         return 0
@@ -92,21 +90,19 @@ def _shown(output: dict[str, Any]) -> str:
 
 
 # --- files and texts ---------------------------------------------------------------------------------
-def _ask(args: argparse.Namespace) -> int:
+def _send_form(args: argparse.Namespace) -> int:
     """Send the values as a form, and write the answer to standard output as it is."""
     boundary = uuid.uuid4().hex
     headers = {"Content-Type": f"multipart/form-data; boundary={boundary}"}
     if args.json:
         headers["Accept"] = "application/json, text/event-stream"
-    with posted(args, _path(args.model, "ask"), _form(args.values, boundary), headers) as (
-        response,
-        _,
-    ):
+    path, body = _path(args.model, "ask"), _form(args.values, boundary)
+    with post_to_gateway(args, path, body, headers) as (response, _):
         kind = response.headers.get_content_type()
         if kind == "text/event-stream":
             _print_events(response)
             return 0
-        data = whole(response, ANSWER_BYTES_MAX)
+        data = read_body(response, ANSWER_BYTES_MAX)
     if kind in ("application/json", "text/plain"):
         print(clean_lines(data.decode("utf-8", "replace")))
     elif sys.stdout.isatty():

@@ -8,11 +8,11 @@ from agent.cli.new_site_files import (
     check_machine,
     keep_root_certificate,
     make_state_dir,
-    settings_to_be,
+    planned_settings,
+    start_or_advise,
     write_settings,
 )
 from agent.cli.output import print_json
-from agent.cli.packaged_service import is_packaged, start_service
 from agent.cli.passphrase import new_passphrase
 from agent.cli.place_questions import ask_place
 from agent.cli.service_user import adopt
@@ -24,7 +24,7 @@ from agent.identity.claims import check_place
 from agent.identity.jurisdiction_parsing import check_labels, parse_jurisdiction
 
 
-def found(args: argparse.Namespace) -> int:
+def init(args: argparse.Namespace) -> int:
     """Found a cluster whose first site is this machine, and say what to do next.
 
     Raises:
@@ -42,7 +42,7 @@ def found(args: argparse.Namespace) -> int:
             mend="name it there too",
         )
     check_place(args.name, args.region, args.tier, jurisdiction, tuple(args.roles))
-    settings = settings_to_be(args)
+    settings = planned_settings(args)
     config = config_path(args)
     notes = check_machine(args, settings)
     secret = new_passphrase(args.passphrase_file)  # last, so that nobody types it in vain
@@ -65,7 +65,6 @@ def found(args: argparse.Namespace) -> int:
         keep_root_certificate(result.keys.root, config)
         adopt(settings, config)
     keys = result.keys
-    is_started = is_packaged(config) and not notes
     if args.json:
         print_json(
             {
@@ -74,30 +73,24 @@ def found(args: argparse.Namespace) -> int:
                 "cluster": keys.cluster.hex(),
                 "root_key": str(result.root_key),
                 "admin_key": str(result.admin_key),
-                "config": str(config_path(args)),
+                "config": str(config),
             }
         )
-        if is_started:
-            start_service()
+        start_or_advise(args, notes)
         return 0
     print(
         f"founded cluster {keys.cluster.hex()[:16]} with site {args.name} ({keys.site.hex()[:8]})"
     )
     if is_written:
-        print(f"settings   {config_path(args)}")
+        print(f"settings   {config}")
     print(f"root key   {result.root_key}")
     print(
         "           move it to offline media now: it is needed only to change issuers, admins and"
     )
     print("           jurisdictions")
     print(f"admin key  {result.admin_key}")
-    option = config_option(args)
-    for note in notes:
-        print(f"note       {note}")
-    if is_started:
-        start_service()
-        print("service    runs, now and at every boot")
-    else:
-        print(f"next       atoll run{option}   (or: systemctl enable --now atoll)")
-    print(f"then       atoll token create{option} --name NAME --region R --tier T --jurisdiction J")
+    start_or_advise(args, notes)
+    print(
+        f"then       atoll token create{config_option(args)} --name NAME --region R --tier T --jurisdiction J"
+    )
     return 0

@@ -3,10 +3,9 @@
 import argparse
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any
 
 from agent.admin_api.job_spec import BEGIN_WITHIN_DAYS, DAY_S
-from agent.cli.catalog_document_submission import load_signer, submit_bodies, unpack_body
+from agent.cli.catalog_document_submission import find_body, load_signer, submit_bodies
 from agent.cli.client import AdminClient
 from agent.cli.config_lookup import admin_client
 from agent.cli.job_status import ENDED
@@ -47,7 +46,7 @@ def _resumed(job: Job) -> Job:
 
 def _change(args: argparse.Namespace, wanted: str, changed: Callable[[Job], Job]) -> int:
     client = admin_client(args)
-    state, job = _found(client, args.job)
+    state, job = _find(client, args.job)
     if state in ENDED and state != wanted:
         raise UsageError(
             f"job {job.id} has ended already: it is {state}",
@@ -66,12 +65,10 @@ def _change(args: argparse.Namespace, wanted: str, changed: Callable[[Job], Job]
     return 0
 
 
-def _found(client: AdminClient, name: str) -> tuple[str, Job]:
+def _find(client: AdminClient, name: str) -> tuple[str, Job]:
     """The job's state at this site, and its document."""
-    rows: list[dict[str, Any]] = client.get("/1/jobs")["jobs"]
-    states = {row["id"]: row["state"] for row in rows}
-    for row in client.get("/1/documents", kind="job", name=name)["documents"]:
-        body = unpack_body(row["body"])
-        if isinstance(body, Job) and name in states:
-            return states[name], body
-    raise NotFound(f"there is no job {name!r}", mend="see atoll job list")
+    states = {row["id"]: row["state"] for row in client.get("/1/jobs")["jobs"]}
+    job = find_body(client, Job, "job", name)
+    if job is None or name not in states:
+        raise NotFound(f"there is no job {name!r}", mend="see atoll job list")
+    return states[name], job

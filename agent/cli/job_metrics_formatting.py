@@ -18,11 +18,11 @@ def number(value: float | None) -> str:
     return f"{value:.4f}" if not value or SMALL <= abs(value) < LARGE else f"{value:.3e}"
 
 
-def metrics_of(told: Mapping[str, Any]) -> dict[str, float]:
+def metrics_of(answer: Mapping[str, Any]) -> dict[str, float]:
     """The metrics in an answer; an agent of an older version tells accuracy and loss only."""
-    if (known := told.get("metrics")) is not None:
+    if (known := answer.get("metrics")) is not None:
         return dict(known)
-    return {name: told[name] for name in ("accuracy", "loss") if told.get(name) is not None}
+    return {name: answer[name] for name in ("accuracy", "loss") if answer.get(name) is not None}
 
 
 def names_in(rows: Iterable[Mapping[str, Any]]) -> list[str]:
@@ -35,9 +35,9 @@ def listed(metrics: Mapping[str, float], between: str = ", ") -> str:
     return between.join(f"{clean(name)} {number(value)}" for name, value in metrics.items())
 
 
-def time_left(told: Mapping[str, Any]) -> str:
+def time_left(answer: Mapping[str, Any]) -> str:
     """How long the job will still run; empty if that is not known."""
-    left_s = told.get("left_s")
+    left_s = answer.get("left_s")
     return "" if left_s is None else f"about {span(max(1.0, left_s))} left"
 
 
@@ -58,14 +58,14 @@ def site_rows(answer: Mapping[str, Any], names: list[str]) -> tuple[list[tuple[o
         if one["metrics"]
     ]
     for row in reversed(answer["rounds_done"]):
-        judged = [one for one in row["counted"] if any(name in one for name in names)]
-        if found and len(found) + len(judged) > SITE_ROWS_MAX:
+        evaluated = [one for one in row["counted"] if any(name in one for name in names)]
+        if found and len(found) + len(evaluated) > SITE_ROWS_MAX:
             return found, True
         found = [
             (
                 (one.get("round") or row["round"]) - 1, one["name"], one["samples"],
                 *(number(one.get(name)) for name in names), number(one.get("train_s")),
             )
-            for one in judged
+            for one in evaluated
         ] + found  # fmt: skip
     return found, False

@@ -79,9 +79,9 @@ async def read_columns(sample: LocalData) -> Mapping[str, Any]:
     return found
 
 
-def time_series_hint(told: Mapping[str, Any], bundle: CodeBundle) -> str:
-    """Say what code for time series needs, if this seems to be some; ``told``: see ``read_columns``."""
-    columns: list[str] = told.get("sorted", [])
+def time_series_hint(summary: Mapping[str, Any], bundle: CodeBundle) -> str:
+    """Say what code for time series needs, if this seems to be some; ``summary``: see ``read_columns``."""
+    columns: list[str] = summary.get("sorted", [])
     known = words(bundle)
     if bundle.time_column or not columns or not any(one in known for one in OF_SERIES):
         return ""
@@ -91,13 +91,13 @@ def time_series_hint(told: Mapping[str, Any], bundle: CodeBundle) -> str:
     )
 
 
-def column_problems(told: Mapping[str, Any], bundle: CodeBundle) -> list[str]:
+def column_problems(summary: Mapping[str, Any], bundle: CodeBundle) -> list[str]:
     """Describe columns that the job names wrongly, and those of text that it uses and that seem to have classes.
 
-    ``told``: see ``read_columns``.
+    ``summary``: see ``read_columns``.
     """
-    columns: list[str] = told.get("columns", [])
-    found: Mapping[str, list[str]] = told.get("classes", {})
+    columns: list[str] = summary.get("columns", [])
+    found: Mapping[str, list[str]] = summary.get("classes", {})
     declared = {one.column.casefold() for one in bundle.classes}
     wrong = [
         f"classes names {one.column!r}, which is no column of the data; the columns are: {', '.join(columns)}"

@@ -56,16 +56,16 @@ def result(args: argparse.Namespace) -> int:
         )
     done = WrittenFiles(args.out or Path(args.job))
     tables = dict(_tables(answer))
-    _open(done.folder, answer["id"], {*tables, *PARTS})
+    _prepare_folder(done.folder, answer["id"], {*tables, *PARTS})
     for name, text in tables.items():
         _write(done, name, [text.encode()])
     for name, part in PARTS.items():
         _fetch(client, done, name, part, answer)
-    _tell(done, answer, as_json=args.json)
+    _print_result(done, answer, as_json=args.json)
     return 1 if done.missing else 0
 
 
-def _open(folder: Path, job: str, names: set[str]) -> None:
+def _prepare_folder(folder: Path, job: str, names: set[str]) -> None:
     """Create the folder, or check that the files with these names may be written there.
 
     Raises:
@@ -114,7 +114,7 @@ def _tables(answer: dict[str, Any]) -> Iterator[tuple[str, str]]:
     ]
     yield "sites.csv", _csv((*_SITE, *(f"{name}_before" for name in others)), sites)
     for name, file in zip(names, _distinct(map(_file_name, names)), strict=True):
-        yield f"{file}.svg", _drawn(answer, name)
+        yield f"{file}.svg", _chart(answer, name)
 
 
 _ROUND = (
@@ -163,7 +163,7 @@ def _csv(header: tuple[str, ...], rows: Iterable[tuple[object, ...]]) -> str:
     return text.getvalue()
 
 
-def _drawn(answer: dict[str, Any], name: str) -> str:
+def _chart(answer: dict[str, Any], name: str) -> str:
     """The chart of one metric by round; empty if no round has a number that can be drawn."""
     rows = ((float(row["round"]), metrics_of(row).get(name)) for row in answer["rounds_done"])
     known = [(at, value) for at, value in rows if value is not None and abs(value) < DRAWN_MAX]
@@ -190,10 +190,8 @@ def _fetch(
         print("exporting the model to ONNX ...", file=sys.stderr)
     try:
         _write(done, name, client.download(f"/1/jobs/{answer['id']}/result/{part}"))
-    except UsageError as error:
-        if isinstance(error, _Unwritable):
-            raise
-        done.missing[name] = error
+    except _Unwritable:
+        raise
     except AtollError as error:
         done.missing[name] = error
 
@@ -228,17 +226,14 @@ class _Unwritable(UsageError):
 
 def _unwritable(path: Path, error: OSError) -> UsageError:
     why = error.strerror or str(error)
-    with suppress(OSError):
-        where = path if path.is_dir() else path.parent
-        why += f" ({size(shutil.disk_usage(where).free)} are free)" if _is_full(error) else ""
+    if error.errno in (errno.ENOSPC, errno.EDQUOT):
+        with suppress(OSError):
+            where = path if path.is_dir() else path.parent
+            why += f" ({size(shutil.disk_usage(where).free)} are free)"
     return _Unwritable(f"cannot write {path}", why=why, mend="name another folder with --out")
 
 
-def _is_full(error: OSError) -> bool:
-    return error.errno in (errno.ENOSPC, errno.EDQUOT)
-
-
-def _tell(done: WrittenFiles, answer: dict[str, Any], *, as_json: bool) -> None:
+def _print_result(done: WrittenFiles, answer: dict[str, Any], *, as_json: bool) -> None:
     if as_json:
         print_json(
             {

@@ -218,7 +218,7 @@ def _instant(unix_s: float | None) -> str:
 def follow(client: AdminClient, job: str, *, as_json: bool) -> int:
     """Print a line for each change until the job has ended; 1 if it did not finish."""
     state, last = "waiting", ""
-    judged: object = None
+    evaluated: object = None
     """The metrics that were printed last, and the round that has made them."""
     for change in _changes(client, job):
         state = change["state"]
@@ -226,11 +226,11 @@ def follow(client: AdminClient, job: str, *, as_json: bool) -> int:
             print(json.dumps(change), flush=True)
         else:
             found = change.get("evaluated_round"), metrics_of(change)
-            is_judged, judged = found != judged, found
-            news = _line({**change, "left_s": None}, is_judged=False)
-            if is_judged or news != last:
-                lines = [_line(change, is_judged=is_judged)]
-                if is_judged:
+            has_metrics, evaluated = found != evaluated, found
+            news = _line({**change, "left_s": None}, has_metrics=False)
+            if has_metrics or news != last:
+                lines = [_line(change, has_metrics=has_metrics)]
+                if has_metrics:
                     lines += _by_site(change.get("sites", []), change)
                     if change.get("best_unknown"):
                         lines.append(f"    NO BEST ROUND: {clean(change['best_unknown'])}")
@@ -269,17 +269,17 @@ def _changes(client: AdminClient, job: str) -> Iterator[dict[str, Any]]:
         time.sleep(RECONNECT_PAUSE_S)  # only this command waits
 
 
-def _line(change: dict[str, Any], *, is_judged: bool) -> str:
-    """The state of a job; with its metrics if ``is_judged``."""
+def _line(change: dict[str, Any], *, has_metrics: bool) -> str:
+    """The state of a job; with its metrics if ``has_metrics``."""
     parts = [
         f"{clean(change['id'])}  {clean(change['state'])}  round {change['round']}/{change['rounds']}"
     ]
-    if is_judged and (metrics := metrics_of(change)):
+    if has_metrics and (metrics := metrics_of(change)):
         parts.append(listed(metrics, "  "))
         # Sites judge a round's parameters when they start the next one from them.
-        if (judged := change.get("evaluated_round")) not in (None, change["round"]):
-            parts.append(f"after round {judged}" if judged else "before training")
-    if is_judged and change["participants"] is not None:
+        if (evaluated := change.get("evaluated_round")) not in (None, change["round"]):
+            parts.append(f"after round {evaluated}" if evaluated else "before training")
+    if has_metrics and change["participants"] is not None:
         parts.append(f"{change['participants']} updates, {change['samples']} samples")
     parts.append(f"epoch {change['epoch']} at {clean(change['aggregator'])}")
     if change.get("trained"):

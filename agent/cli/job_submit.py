@@ -9,8 +9,7 @@ from pathlib import Path
 
 from agent.admin_api.job_spec import parse_job_spec
 from agent.admin_api.job_spec_code_keys import BUNDLED
-from agent.cli.base_model_compatibility import check_base
-from agent.cli.base_model_file_check import find_base
+from agent.cli.base_model_checks import check_base, find_base
 from agent.cli.catalog_document_submission import load_signer, submit_bodies, unpack_body
 from agent.cli.config_lookup import admin_client
 from agent.cli.job_code_bundling import make_bundle

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from agent.admin_api.job_spec import parse_job_spec
-from agent.cli.base_model_file_check import find_base
+from agent.cli.base_model_checks import find_base
 from agent.cli.job_code_bundling import make_bundle
 from agent.cli.job_metrics_formatting import number
 from agent.cli.job_portability import (
@@ -46,7 +46,7 @@ LOGS = "; see `atoll job logs`"
 
 
 @dataclass(slots=True)
-class _Told:
+class _Results:
     """What the command has found out."""
 
     samples: list[int] = field(default_factory=list)
@@ -80,42 +80,44 @@ async def _try(
     job: Job, bundle: CodeBundle | None, base: Path | None, wheels: LockedWheels,
     sample: LocalData, args: argparse.Namespace,
 ) -> int:  # fmt: skip
-    told = _Told()
+    results = _Results()
     with tempfile.TemporaryDirectory(prefix="atoll-try-") as scratch:
         trial = JobTrial(job, bundle, base, wheels.path, sample, args.sites, Path(scratch))
         try:
-            await _train(trial, told, as_json=args.json)
+            await _train(trial, results, as_json=args.json)
             _show_printed(trial, 0)
-            await _export(trial, told, publish=job.publish, as_json=args.json)
+            await _export(trial, results, publish=job.publish, as_json=args.json)
             if args.out is not None:
-                _keep(trial, args.out)
+                _copy_results(trial, args.out)
         except SiteFailed as failed:
             _show_printed(trial, failed.site)
             problems = [] if bundle is None else column_problems(await read_columns(sample), bundle)
-            told_why = str(failed.error).removesuffix(LOGS)
+            reason = str(failed.error).removesuffix(LOGS)
             raise UsageError(
                 f"the job fails at site {failed.site + 1} of {args.sites}",
-                why="\n".join([told_why, *problems]),
+                why="\n".join([reason, *problems]),
             ) from None
         finally:
             await trial.close()
         if bundle is not None:
             columns = await read_columns(sample)
-            told.problems += [*unnamed_packages(bundle), *column_problems(columns, bundle)]
+            results.problems += [*unnamed_packages(bundle), *column_problems(columns, bundle)]
             if hint := time_series_hint(columns, bundle):
                 print(f"atoll: {hint}", file=sys.stderr)
-        _conclude(trial, job.best, told, args)
-    return 1 if told.problems else 0
+        _conclude(trial, job.best, results, args)
+    return 1 if results.problems else 0
 
 
-async def _train(trial: JobTrial, told: _Told, *, as_json: bool) -> None:
-    told.samples = [*await trial.samples()]
+async def _train(trial: JobTrial, results: _Results, *, as_json: bool) -> None:
+    results.samples = [*await trial.samples()]
     if not as_json:
-        print(f"{len(told.samples)} sites train on {', '.join(map(str, told.samples))} samples")
+        print(
+            f"{len(results.samples)} sites train on {', '.join(map(str, results.samples))} samples"
+        )
     async for one in trial.rounds():
-        told.rounds.append(one)
+        results.rounds.append(one)
         if not as_json:
-            _show_round(one, is_first=len(told.rounds) == 1)
+            _show_round(one, is_first=len(results.rounds) == 1)
 
 
 def _show_round(one: TriedRound, *, is_first: bool) -> None:
@@ -126,23 +128,23 @@ def _show_round(one: TriedRound, *, is_first: bool) -> None:
     print(f"{one.round:>5}", *values, f"{one.took_s:>{COLUMN - 2}.1f} s", flush=True)
 
 
-async def _export(trial: JobTrial, told: _Told, *, publish: str, as_json: bool) -> None:
+async def _export(trial: JobTrial, results: _Results, *, publish: str, as_json: bool) -> None:
     try:
         made = await trial.export()
     except SiteFailed as failed:
         if publish:
-            told.problems.append(
+            results.problems.append(
                 f"the result has no ONNX model, and cannot be published: {failed.error}"
             )
         else:
             print(f"atoll: no model.onnx: {failed.error}", file=sys.stderr)
         return
     if not as_json:
-        told_size = size(trial.files["model.onnx"].stat().st_size)
-        print(f"ONNX model: {told_size}, differs from PyTorch by {made.error_max:.0e}")
+        model_size = size(trial.files["model.onnx"].stat().st_size)
+        print(f"ONNX model: {model_size}, differs from PyTorch by {made.error_max:.0e}")
 
 
-def _keep(trial: JobTrial, folder: Path) -> None:
+def _copy_results(trial: JobTrial, folder: Path) -> None:
     """Copy the results.
 
     Raises:
@@ -165,17 +167,17 @@ def _show_printed(trial: JobTrial, site: int) -> None:
         print(f"--- printed at site {site + 1}\n{text}\n---", file=sys.stderr)
 
 
-def _conclude(trial: JobTrial, best_by: str, told: _Told, args: argparse.Namespace) -> None:
+def _conclude(trial: JobTrial, best_by: str, results: _Results, args: argparse.Namespace) -> None:
     best = trial.best
     if args.json:
         print_json(
             {
-                "samples": told.samples,
+                "samples": results.samples,
                 "rounds": [
                     {"round": one.round, "metrics": measured(one.metrics), "took_s": one.took_s}
-                    for one in told.rounds
+                    for one in results.rounds
                 ],
-                "best": None if best is None else best.round, "problems": told.problems,
+                "best": None if best is None else best.round, "problems": results.problems,
             }
         )  # fmt: skip
         return
@@ -187,9 +189,9 @@ def _conclude(trial: JobTrial, best_by: str, told: _Told, args: argparse.Namespa
         )
     if args.out is not None:
         print(f"{', '.join(trial.files)} are in {args.out}")
-    if told.problems:
+    if results.problems:
         print("\nThis will go wrong in a cluster:")
-        for problem in told.problems:
+        for problem in results.problems:
             print(f"- {problem}")
     else:
         print(f"\nReady for a cluster: atoll job submit {args.file} --watch")

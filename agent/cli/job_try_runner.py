@@ -117,8 +117,8 @@ class JobTrial:
         found = await self._everywhere(
             lambda job, data: trainers.evaluate(job, data, made.parameters, code)
         )
-        told = zip(updates, found, strict=True)
-        metrics = combine_metrics((one.samples, dict(some), False) for one, some in told).metrics
+        pairs = zip(updates, found, strict=True)
+        metrics = combine_metrics((one.samples, dict(some), False) for one, some in pairs).metrics
         return made, metrics
 
     async def export(self) -> Exported:

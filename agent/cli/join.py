@@ -22,19 +22,19 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
 
-from agent.cli.client import whole
-from agent.cli.config_lookup import config_option, config_path
+from agent.cli.client import read_body
+from agent.cli.config_lookup import config_path
 from agent.cli.new_site_files import (
     check_machine,
     keep_root_certificate,
     make_state_dir,
     missing,
+    planned_settings,
     remove,
-    settings_to_be,
+    start_or_advise,
     write_settings,
 )
 from agent.cli.output import clean, print_json
-from agent.cli.packaged_service import is_packaged, start_service
 from agent.cli.prepared_token import TOKEN_FILE, prepared_token
 from agent.cli.service_user import adopt
 from agent.cli.standard_streams import report
@@ -74,7 +74,7 @@ SEEDS_KEY = "token_seeds"
 """Row of the store's ``meta`` table: ``host:port`` of each seed, blanks between; the agent tries
 them as discovery source ``token``."""
 SEEDS_KEPT_MAX = 16
-LOOK_S = 3.0
+BROWSE_S = 3.0
 """A site on this network answers within a second, unless the network is flooded."""
 TOKEN_FILE_BYTES_MAX = 1 << 16
 """Far above any token; refuses a device or another file given by mistake."""
@@ -92,7 +92,6 @@ class IssuedCredentials:
     """An issuer's verified answer."""
 
     reply: JoinReply
-    region: str
     seeds: tuple[str, ...]
     """``host:port`` of members, the token's own first."""
 
@@ -100,7 +99,7 @@ class IssuedCredentials:
 def join(args: argparse.Namespace) -> int:
     """Join with the token that was given, or with the one that was left for this machine."""
     if args.token is not None:
-        return _join(args, decode_token(_text(args.token)))
+        return _join(args, decode_token(_token_text(args.token)))
     while True:
         tried = _state_of_token_file()
         code = _join_with_prepared_token(args)
@@ -148,7 +147,7 @@ def _join_with_prepared_token(args: argparse.Namespace) -> int:
 
 def _join(args: argparse.Namespace, token: Token) -> int:
     """Join the token's cluster, write what this site needs to run, and start it if it is installed as a package."""
-    settings = settings_to_be(args)
+    settings = planned_settings(args)
     config = config_path(args)
     notes = check_machine(args, settings)
     admission = _admission(args, token, settings)
@@ -169,7 +168,6 @@ def _join(args: argparse.Namespace, token: Token) -> int:
     keep_root_certificate(done.root, config)
     adopt(settings, config)
     claims = done.identity.claims
-    is_started = is_packaged(config) and not notes
     if args.json:
         print_json(
             {
@@ -180,25 +178,17 @@ def _join(args: argparse.Namespace, token: Token) -> int:
                 "tier": claims.tier,
                 "jurisdiction": claims.jurisdiction,
                 "seeds": list(admission.seeds),
-                "config": str(config_path(args)),
+                "config": str(config),
             }
         )
-        if is_started:
-            start_service()
-        return 0
-    print(
-        f"{claims.name} ({done.site.hex()[:8]}) is a site of cluster {done.cluster.hex()[:16]}:"
-        f" {claims.region}, {claims.tier}, {claims.jurisdiction}"
-    )
-    if is_written:
-        print(f"settings   {config_path(args)}")
-    for note in notes:
-        print(f"note       {note}")
-    if is_started:
-        start_service()
-        print("service    runs, now and at every boot")
     else:
-        print(f"next       atoll run{config_option(args)}   (or: systemctl enable --now atoll)")
+        print(
+            f"{claims.name} ({done.site.hex()[:8]}) is a site of cluster {done.cluster.hex()[:16]}:"
+            f" {claims.region}, {claims.tier}, {claims.jurisdiction}"
+        )
+        if is_written:
+            print(f"settings   {config}")
+    start_or_advise(args, notes)
     return 0
 
 
@@ -229,7 +219,7 @@ def announced(token: Token, settings: SiteSettings) -> tuple[tuple[str, int], ..
     if not interfaces and _is_loopback(settings.listen.mesh_host):
         interfaces = ("127.0.0.1",)
     try:
-        found = asyncio.run(browse_once(token.root, interfaces, LOOK_S, part.deny_interfaces))
+        found = asyncio.run(browse_once(token.root, interfaces, BROWSE_S, part.deny_interfaces))
     except OSError:
         return ()
     addresses = ((one.host, one.mesh_port) for one, site in found if site == token.issuer)
@@ -247,9 +237,9 @@ def admit(
     token: Token,
     keys: JoinKeys,
     timeout_s: float,
-    look: Callable[[], tuple[tuple[str, int], ...]] = tuple,
+    browse: Callable[[], tuple[tuple[str, int], ...]] = tuple,
 ) -> IssuedCredentials:
-    """Ask the token's seeds in turn until one has decided; then whoever ``look`` finds.
+    """Ask the token's seeds in turn until one has decided; then whoever ``browse`` finds.
 
     Raises:
         Refused: the issuer said no, or whoever answered is not the issuer.
@@ -259,7 +249,7 @@ def admit(
     request = make_request(token, keys.site_private, keys.gossip_private)
     troubles = []
     is_asked = False
-    for host, port in _places(token, look):
+    for host, port in _places(token, browse):
         is_hint = (host, port) not in token.seeds
         try:
             reply = ask_seed(token, request, host, port, HINT_TIMEOUT_S if is_hint else timeout_s)
@@ -273,12 +263,12 @@ def admit(
             troubles.append(f"{_address(host, port)} (announced): {error}")
             continue
         try:
-            identity, _ = accept_reply(token, request, reply, wall())
+            accept_reply(token, request, reply, wall())
         except Refused as error:  # the token is spent: the keys must be kept
             raise Malformed(error.what, why=error.why, mend=error.mend) from error
         addresses = (*token.seeds, *reply.seeds)
         seeds = tuple(dict.fromkeys(_address(host, port) for host, port in addresses))
-        return IssuedCredentials(reply, identity.claims.region, seeds[:SEEDS_KEPT_MAX])
+        return IssuedCredentials(reply, seeds[:SEEDS_KEPT_MAX])
     raise (OutcomeUnknown if is_asked else Unreachable)(
         "no issuer in the token answered",
         why="\n".join(troubles) or "it names no address, and none is announced on this network",
@@ -288,11 +278,11 @@ def admit(
 
 
 def _places(
-    token: Token, look: Callable[[], tuple[tuple[str, int], ...]]
+    token: Token, browse: Callable[[], tuple[tuple[str, int], ...]]
 ) -> Iterator[tuple[str, int]]:
     """The token's addresses, then those announced on this network."""
     yield from token.seeds
-    yield from (place for place in look() if place not in token.seeds)
+    yield from (place for place in browse() if place not in token.seeds)
 
 
 def ask_seed(
@@ -335,15 +325,15 @@ def _exchange(
 ) -> bytes:
     connection.request(method, path, body, {"Content-Type": "application/msgpack"})
     response = connection.getresponse()
-    data = whole(response, MESH_BODY_BYTES_MAX)
+    data = read_body(response, MESH_BODY_BYTES_MAX)
     if response.status == http.client.OK:
         return data
-    said = clean(data[:REFUSAL_BYTES_MAX].decode("utf-8", "replace"))
+    reason = clean(data[:REFUSAL_BYTES_MAX].decode("utf-8", "replace"))
     if response.status == http.client.FORBIDDEN:
-        raise Refused(REFUSED, why=said)
+        raise Refused(REFUSED, why=reason)
     raise Malformed(
         f"{connection.host}:{connection.port} answers {response.status} to {method} {path}",
-        why=said,
+        why=reason,
         mend="is it an Atoll site of this version?",
     )
 
@@ -356,7 +346,7 @@ async def _keep_seeds(settings: SiteSettings, seeds: tuple[str, ...]) -> None:
         await store.close()
 
 
-def _text(given: str) -> str:
+def _token_text(given: str) -> str:
     if given != "-":
         return given
     if sys.stdin.isatty():

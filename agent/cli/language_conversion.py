@@ -45,13 +45,13 @@ HEADER_BYTES_MAX = 100_000_000
 """Of a safetensors file, by its specification."""
 GGUF = b"GGUF"
 """How files of llama.cpp begin."""
-_ASKED = {
+_GOLDEN_REQUEST = {
     "prompt": "Is it so?", "temperature": 0, "response_format": {
         "type": "json_schema", "json_schema": {"name": "answer", "schema": {"const": "yes"}}
     },
 }  # fmt: skip
 GOLDEN = json.dumps({
-    "inputs": [{"name": "request", "datatype": "BYTES", "shape": [1], "data": [json.dumps(_ASKED)]}],
+    "inputs": [{"name": "request", "datatype": "BYTES", "shape": [1], "data": [json.dumps(_GOLDEN_REQUEST)]}],
     "outputs": [{
         "name": "response", "datatype": "BYTES", "shape": [1],
         "data": [json.dumps({"text": '"yes"', "finish_reason": "stop"})],
@@ -144,7 +144,7 @@ def _check_download(folder: Path) -> None:
     for path in sorted(folder.glob("*.safetensors")):
         try:
             with path.open("rb") as file:
-                if _is_whole(file):
+                if _is_complete(file):
                     continue
                 other = wrong_file_type(file)
         except OSError as error:
@@ -155,7 +155,7 @@ def _check_download(folder: Path) -> None:
         raise UsageError(f"the weights in {path} cannot be read", why=why, mend=mend)
 
 
-def _is_whole(file: BinaryIO) -> bool:
+def _is_complete(file: BinaryIO) -> bool:
     """Whether it is a safetensors file with all the tensors that its header names."""
     length = int.from_bytes(file.read(8), "little")
     if length > HEADER_BYTES_MAX:
@@ -189,13 +189,13 @@ def _run(command: Sequence[str], path: Path, folder: Path) -> str:
         stderr=subprocess.STDOUT, text=True, errors="replace",
     ) as converter:  # fmt: skip
         assert converter.stdout is not None
-        _show(0, "")
+        _show_progress(0, "")
         for line in converter.stdout:  # universal newlines: also where it overwrites a line
             if found := _LAYER.match(line):
                 done, total = int(found[1]), int(found[2] or layers)
-                _show(done / max(total, 1), f"layer {done + 1} of {total}")
+                _show_progress(done / max(total, 1), f"layer {done + 1} of {total}")
             elif found := _SHARE.match(line):
-                _show(int(found[1]) / 100, f"{found[1]} % of the weights are quantized")
+                _show_progress(int(found[1]) / 100, f"{found[1]} % of the weights are quantized")
             elif line.strip():
                 last.append(clean(line.strip()))
     if sys.stderr.isatty():
@@ -205,7 +205,7 @@ def _run(command: Sequence[str], path: Path, folder: Path) -> str:
     return last[-1] if last else f"the converter ended with status {converter.returncode}"
 
 
-def _show(share: float, text: str) -> None:
+def _show_progress(share: float, text: str) -> None:
     """Draw a progress bar in the place of the one before. It has no path, since only a line that fits can be overwritten."""
     if sys.stderr.isatty():
         bar = ("#" * round(min(share, 1) * BAR_CHARS)).ljust(BAR_CHARS, ".")
@@ -249,7 +249,7 @@ def _notes(built: Path, source: Path) -> Mapping[str, str]:
         for name in ("bos_token", "eos_token", "unk_token", "pad_token")
     }
     generation = read_json_object(source / "generation_config.json")
-    eos = {*_several(model["eos_token_id"]), *_several(generation.get("eos_token_id"))}
+    eos = {*_as_list(model["eos_token_id"]), *_as_list(generation.get("eos_token_id"))}
     eos |= {
         one["id"]
         for one in tokenizer.get("added_tokens", ())
@@ -280,7 +280,7 @@ def _defaults(generation: Mapping[str, Any]) -> dict[str, Any]:
     return found
 
 
-def _several(tokens: Any) -> list[int]:
+def _as_list(tokens: Any) -> list[int]:
     return [] if tokens is None else tokens if isinstance(tokens, list) else [tokens]
 
 

@@ -2,11 +2,11 @@
 
 import json
 from contextlib import suppress
-from datetime import UTC, datetime
 from pathlib import Path
 
+from agent.cli.output import utc
 from agent.config.settings import SiteSettings
-from agent.drivers.clock import wall
+from agent.drivers.clock import wall_s
 from agent.foundation.errors import AtollError
 
 BYTES_MAX = 4096
@@ -16,7 +16,7 @@ def keep_failure(settings: SiteSettings, error: AtollError) -> None:
     """Record why this run ends; errors of the disk are ignored."""
     text = ": ".join(part for part in (error.what, error.why) if part)[: BYTES_MAX // 4]
     with suppress(OSError):
-        _path(settings).write_text(json.dumps({"at": wall().timestamp(), "text": text}))
+        _path(settings).write_text(json.dumps({"at": wall_s(), "text": text}))
 
 
 def forget_failure(settings: SiteSettings) -> None:
@@ -30,8 +30,7 @@ def read_failure(settings: SiteSettings) -> str:
     try:
         with _path(settings).open("rb") as file:
             value = json.loads(file.read(BYTES_MAX))
-        at = datetime.fromtimestamp(float(value["at"]), UTC)
-        return f"it failed at {at:%Y-%m-%d %H:%M:%S} UTC: {value['text']}"
+        return f"it failed at {utc(float(value['at']), with_seconds=True)}: {value['text']}"
     except (OSError, ValueError, KeyError, TypeError, OverflowError):
         return ""
 

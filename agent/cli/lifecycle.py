@@ -1,10 +1,10 @@
-"""Commands of a site's life: run, drain, leave and stop."""
+"""Commands that control the agent: run, renew, drain, leave and stop."""
 
 import argparse
 
 from agent import __version__
 from agent.cli.config_lookup import admin_client, config_path, own_config, settings
-from agent.cli.output import print_json
+from agent.cli.output import clean, print_json, utc
 from agent.cli.unexpected_errors import explained
 
 
@@ -28,6 +28,16 @@ def run(args: argparse.Namespace) -> int:
     if code == 0:
         forget_failure(found)
     return code
+
+
+def renew(args: argparse.Namespace) -> int:
+    """Renew the certificate now, and print how long the new one is valid."""
+    answer = admin_client(args).post("/1/renew")
+    if args.json:
+        print_json(answer)
+    else:
+        print(f"renewed by {clean(answer['renewed_by'])}: good until {utc(answer['expires_at'])}")
+    return 0
 
 
 def drain(args: argparse.Namespace) -> int:
@@ -83,4 +93,4 @@ def demo(args: argparse.Namespace) -> int:
     """Run a small cluster on this machine."""
     from agent.cli.demo import main as run_demo  # noqa: PLC0415 - starts a whole cluster
 
-    return int(run_demo(args.arguments))
+    return run_demo(args.arguments)

@@ -84,7 +84,7 @@ def opened(path: Path) -> Iterator[tuple[ModelFile, ...]]:
             return
         _check_type(given)
         # Not closed here, because the traceback of an error may still refer to it.
-        needed = _second(mmap.mmap(given.content.fileno(), 0, prot=mmap.PROT_READ))
+        needed = _external_weights(mmap.mmap(given.content.fileno(), 0, prot=mmap.PROT_READ))
         if needed is None:
             yield (given,)
             return
@@ -135,7 +135,7 @@ def _unpacked(archive: zipfile.ZipFile, path: Path, stack: ExitStack) -> tuple[M
     graph = _member(archive, name, path, GRAPH_BYTES_MAX, stack)
     _check_type(graph)
     graph.content.seek(0)
-    needed = _second(graph.content.read())
+    needed = _external_weights(graph.content.read())
     if needed is None:
         return (graph,)
     beside = name[: name.rfind("/") + 1] + needed.name
@@ -169,7 +169,7 @@ def _member(
     return ModelFile(shown, cast("BinaryIO", file), length)
 
 
-def _second(content: bytes | mmap.mmap) -> WeightsFile | None:
+def _external_weights(content: bytes | mmap.mmap) -> WeightsFile | None:
     """The second file that the graph needs; the site's trial says what is wrong with a malformed graph."""
     with contextlib.suppress(Malformed):
         return weights_file(content)

@@ -154,8 +154,8 @@ def _push(
     changed = plan.changed()
     results = submit_bodies(client, signer, changed) if changed else []
     if not args.json:
-        _say_published(plan, length, is_changed=bool(changed))
-    _say_absent(client, plan, expected)
+        _print_published(plan, length, is_changed=bool(changed))
+    _warn_of_absent_sites(client, plan, expected)
     if args.no_wait or not expected or is_rollout(deployment):
         if args.json:
             print_json({"digest": digest, "results": results})
@@ -200,7 +200,7 @@ def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
     return version
 
 
-def _say_published(plan: PushPlan, length: int, *, is_changed: bool) -> None:
+def _print_published(plan: PushPlan, length: int, *, is_changed: bool) -> None:
     version, deployment = plan.version, plan.deployment
     where = ", ".join(deployment.sites) or "every allowed site"
     if deployment.replicas:
@@ -221,7 +221,7 @@ def _say_published(plan: PushPlan, length: int, *, is_changed: bool) -> None:
         print(f"it comes in waves: atoll rollout status {version.name} shows how far it is")
 
 
-def _say_absent(client: AdminClient, plan: PushPlan, expected: Sequence[str]) -> None:
+def _warn_of_absent_sites(client: AdminClient, plan: PushPlan, expected: Sequence[str]) -> None:
     deployment, residency = plan.deployment, ", ".join(plan.version.residency)
     members = {row["name"]: row for row in client.get("/1/members")["members"]}
     for name in deployment.sites:
@@ -255,7 +255,7 @@ def _wait(
         answer = client.get("/1/models")
         _require_ours(answer, version)
         wanted = () if replicas else expected
-        state = readiness(answer, args.name, args.version, wanted, replicas)
+        state = _readiness(answer, args.name, args.version, wanted, replicas)
         state = replace(state, is_code=version.is_code)
         took_s = time.monotonic() - before
         if state.is_settled or took_s > args.timeout:
@@ -315,7 +315,7 @@ def _require_ours(answer: dict[str, Any], version: ModelVersion) -> None:
             raise content_differs(version.name, version.version, taken)
 
 
-def readiness(
+def _readiness(
     answer: dict[str, Any], name: str, version: str, expected: tuple[str, ...], replicas: int = 0
 ) -> Readiness:
     """Where ``name:version`` stands, in an answer of ``/1/models``.

@@ -12,7 +12,7 @@ from typing import Any
 
 from agent.catalog.immutable_versions import content_differs
 from agent.catalog.toml_format import golden_question
-from agent.cli.catalog_document_submission import unpack_body
+from agent.cli.catalog_document_submission import find_body, unpack_body
 from agent.cli.client import AdminClient
 from agent.cli.rollout import continue_rollouts
 from agent.cli.text_files import read_text
@@ -60,7 +60,8 @@ class PushPlan:
         self.is_known = known is not None
         """Whether these very bytes are published under this version."""
         self._placed = client.get("/1/publishing", model=args.name)
-        self.present = self._documents()
+        self._old_version = find_body(client, ModelVersion, "model", f"{args.name}:{args.version}")
+        self._old_deployment = find_body(client, Deployment, "deployment", args.name)
         self.version = self._version(blobs, length, known)
         self.deployment = self._in_waves(self._deployment())
 
@@ -72,24 +73,19 @@ class PushPlan:
     @property
     def former_version(self) -> str:
         """The version that is deployed now; empty if none is."""
-        former = next((body for body in self.present if isinstance(body, Deployment)), None)
+        former = self._old_deployment
         return former.version if former is not None and former.is_active else ""
 
     def changed(self) -> list[Body]:
         """Documents that differ from the catalog."""
-        return [body for body in (self.version, self.deployment) if body not in self.present]
-
-    def _documents(self) -> list[Body]:
-        name, version = self._args.name, self._args.version
-        rows = self._client.get("/1/documents", kind="model", name=f"{name}:{version}")["documents"]
-        rows += self._client.get("/1/documents", kind="deployment", name=name)["documents"]
-        return [unpack_body(row["body"]) for row in rows]
+        present = self._old_version, self._old_deployment
+        return [body for body in (self.version, self.deployment) if body not in present]
 
     def _version(
         self, blobs: Sequence[Digest], length: int, known: Mapping[str, Any] | None
     ) -> ModelVersion:
         args = self._args
-        former = next((body for body in self.present if isinstance(body, ModelVersion)), None)
+        former = self._old_version
         if former is None:
             like = self._placed if known is None else {**known, "golden": ""}
             source = args.file.name[:SOURCE_CHARS_MAX] if known is None else known["source"]
@@ -114,7 +110,7 @@ class PushPlan:
 
     def _deployment(self) -> Deployment:
         args, placed = self._args, self._placed["deployment"]
-        if not (args.sites or is_selective(args)):
+        if not (args.sites or _is_selective(args)):
             former = unpack_body(placed) if placed else None
             if isinstance(former, Deployment):
                 return replace(former, version=args.version, is_active=True)
@@ -135,7 +131,7 @@ class PushPlan:
 
     def _in_waves(self, wanted: Deployment) -> Deployment:
         """With the waves of the deployment that it replaces, if that has any."""
-        former = next((body for body in self.present if isinstance(body, Deployment)), None)
+        former = self._old_deployment
         if former is None or former.rollout is None:
             return wanted
         key = key_of(wanted)
@@ -158,7 +154,7 @@ def _next_version(rows: Sequence[Mapping[str, Any]], blobs: Sequence[Digest]) ->
     return next(same, str(max(numbers, default=0) + 1))
 
 
-def is_selective(args: argparse.Namespace) -> bool:
+def _is_selective(args: argparse.Namespace) -> bool:
     """Whether the sites are chosen by what they are, not by name."""
     chosen = args.tiers, args.regions, args.jurisdictions, args.replicas, args.gpu
     return any(map(bool, (args.everywhere, args.memory_min, args.power_min, *chosen)))

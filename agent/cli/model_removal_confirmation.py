@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from agent.cli.client import AdminClient
-from agent.cli.output import clean
+from agent.cli.output import abridged, clean
 from agent.foundation.errors import UsageError
 from agent.wire.catalog_documents import BODIES, Body, Deployment, ModelVersion
 
@@ -50,8 +50,11 @@ def confirm_losses(
         rows += client.post("/1/publishing/plan", given)["plans"]
     withdrawn = {b.model for b in bodies if isinstance(b, Deployment) and not b.is_active}
     losses = [row for row in rows if row["losing"] and row["model"] not in withdrawn]
-    told = [f"{_named(row['losing'])} would lose {clean(row['model'])}" for row in losses]
-    confirm(args, "; ".join(told), _KEEP, is_needed=is_needed)
+    texts = [
+        f"{abridged(row['losing'], NAMES_SHOWN_MAX)} would lose {clean(row['model'])}"
+        for row in losses
+    ]
+    confirm(args, "; ".join(texts), _KEEP, is_needed=is_needed)
     return {row["model"]: row for row in rows}
 
 
@@ -81,9 +84,3 @@ def confirm(args: argparse.Namespace, loss: str, keep: str = "", *, is_needed: b
         why="the model is served there now, and would no longer be",
         mend=f"add --yes if you mean it{keep}",
     )
-
-
-def _named(names: Sequence[str]) -> str:
-    shown = ", ".join(clean(name) for name in names[:NAMES_SHOWN_MAX])
-    more = len(names) - NAMES_SHOWN_MAX
-    return f"{shown} and {more} more" if more > 0 else shown

@@ -7,14 +7,20 @@ from dataclasses import replace
 from typing import Any
 
 from agent.catalog.rollout import at_once
-from agent.cli.catalog_document_submission import load_signer, submit_bodies, unpack_body
+from agent.cli.catalog_document_submission import (
+    find_bodies,
+    find_body,
+    load_signer,
+    submit_bodies,
+    unpack_body,
+)
 from agent.cli.client import AdminClient
 from agent.cli.config_lookup import admin_client
 from agent.cli.model_push import POLL_S
 from agent.cli.model_removal_confirmation import confirm
 from agent.cli.model_retire import find_version, refuse_if_deployed
 from agent.cli.output import clean, print_json
-from agent.wire.catalog_documents import Body, Deployment
+from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 
 READY_S_MAX = 30.0
 """Time that loading a model takes as a rule."""
@@ -27,30 +33,30 @@ def remove(args: argparse.Namespace) -> int:
     version = find_version(client, name, number)
     rows = [row for row in client.get("/1/models")["models"] if row["name"] == name]
     changed: list[Body] = []
-    follower = ""
-    deployment = _deployment(client, name)
+    successor = ""
+    deployment = find_body(client, Deployment, "deployment", name)
     if deployment is not None and deployment.is_active and deployment.version == number:
         former = next(_former(client, deployment, rows, number), None)
         changed.append(replace(deployment, is_active=False) if former is None else former)
-        follower = "" if former is None else former.version
+        successor = "" if former is None else former.version
     elif not any(row["deployed"] and row["version"] == number for row in rows):
         refuse_if_deployed(client, name, number)  # it may be what serves until a rollout has ended
-        follower = next((row["version"] for row in rows if row["deployed"]), "")
-    if not follower:
+        successor = next((row["version"] for row in rows if row["deployed"]), "")
+    if not successor:
         served = _served_at(rows, number)
         confirm(args, f"{', '.join(served)} would lose {name}" if served else "")
     if not version.is_retired:
         changed.append(replace(version, is_retired=True))
     results = submit_bodies(client, load_signer(args), changed) if changed else []
     if args.json:
-        print_json({"name": name, "version": number, "now": follower, "results": results})
+        print_json({"name": name, "version": number, "now": successor, "results": results})
         return 0
-    is_served = bool(follower) and _is_served(client, name, follower)
+    is_served = bool(successor) and _is_served(client, name, successor)
     print(f"{args.model} is removed: no site serves it any more, and sites may delete it")
     if is_served:
-        print(f"version {follower} answers for {name}")
-    elif follower:
-        print(f"version {follower} takes its place once a site has it ready: atoll model list")
+        print(f"version {successor} answers for {name}")
+    elif successor:
+        print(f"version {successor} takes its place once a site has it ready: atoll model list")
     elif deployment is not None and deployment.is_active:  # else a job's version may be served
         print(f"no version of {name} is served any more")
     return 0
@@ -69,22 +75,13 @@ def _is_served(client: AdminClient, name: str, version: str) -> bool:
         time.sleep(POLL_S)  # only this command waits
 
 
-def _deployment(client: AdminClient, name: str) -> Deployment | None:
-    rows = client.get("/1/documents", kind="deployment", name=name)["documents"]
-    body = unpack_body(rows[0]["body"]) if rows else None
-    return body if isinstance(body, Deployment) else None
-
-
 def _former(
     client: AdminClient, present: Deployment, rows: list[dict[str, Any]], gone: str
 ) -> Iterator[Deployment]:
     """Former deployments of versions that are still there, the newest first, as they were then."""
     known = {row["version"] for row in rows} - {gone}
-    retired = set()
-    for row in client.get("/1/documents", kind="model")["documents"]:
-        body = unpack_body(row["body"])
-        if getattr(body, "is_retired", False) and getattr(body, "name", "") == present.model:
-            retired.add(getattr(body, "version", ""))
+    versions = find_bodies(client, ModelVersion, "model")
+    retired = {one.version for one in versions if one.name == present.model and one.is_retired}
     history = client.get("/1/documents/history", kind="deployment", name=present.model)["history"]
     for row in history[1:]:
         body = unpack_body(row["body"])

@@ -3,7 +3,7 @@
 import argparse
 from dataclasses import replace
 
-from agent.cli.catalog_document_submission import load_signer, submit_bodies, unpack_body
+from agent.cli.catalog_document_submission import find_body, load_signer, submit_bodies
 from agent.cli.client import AdminClient
 from agent.cli.config_lookup import admin_client
 from agent.cli.output import print_json
@@ -31,10 +31,8 @@ def retire(args: argparse.Namespace) -> int:
 
 def find_version(client: AdminClient, name: str, number: str) -> ModelVersion:
     """The version from the catalog, or as a training job published it."""
-    for row in client.get("/1/documents", kind="model", name=f"{name}:{number}")["documents"]:
-        body = unpack_body(row["body"])
-        if isinstance(body, ModelVersion):
-            return body
+    if (version := find_body(client, ModelVersion, "model", f"{name}:{number}")) is not None:
+        return version
     for row in client.get("/1/models")["models"]:
         if (row["name"], row["version"]) == (name, number):
             return ModelVersion(
@@ -50,10 +48,8 @@ def refuse_if_deployed(client: AdminClient, name: str, number: str) -> None:
     Raises:
         UsageError: one does, or the version is served as the newest result of a job.
     """
-    for row in client.get("/1/documents", kind="deployment", name=name)["documents"]:
-        body = unpack_body(row["body"])
-        if not isinstance(body, Deployment) or not body.is_active:
-            continue
+    body = find_body(client, Deployment, "deployment", name)
+    if body is not None and body.is_active:
         previous = body.rollout.previous if body.rollout is not None else ""
         if number in (body.version, previous):
             raise UsageError(
@@ -63,10 +59,8 @@ def refuse_if_deployed(client: AdminClient, name: str, number: str) -> None:
                 if number == body.version
                 else f"atoll rollout status {name} shows how far that is",
             )
-    deployed = [
-        one for one in client.get("/1/models")["models"] if one["name"] == name and one["deployed"]
-    ]
-    if any(one["version"] == number for one in deployed):
+    rows = client.get("/1/models")["models"]
+    if any(row["deployed"] and (row["name"], row["version"]) == (name, number) for row in rows):
         raise UsageError(
             f"{name}:{number} is what answers for {name}",
             why="it is the newest that a job has made",

@@ -16,7 +16,8 @@ from pathlib import Path
 
 from agent.cli import port_conflicts
 from agent.cli.argument_types import DEFAULT_CONFIG
-from agent.cli.config_lookup import config_path
+from agent.cli.config_lookup import config_option, config_path
+from agent.cli.packaged_service import is_packaged, start_service
 from agent.config.initial_config_file import render
 from agent.config.read import load
 from agent.config.settings import STATE_DIR, ListenPart, SiteSettings
@@ -28,7 +29,7 @@ FREE_BYTES_MIN = 64 << 20
 _HERE = "run this as root, or name another"
 
 
-def settings_to_be(args: argparse.Namespace) -> SiteSettings:
+def planned_settings(args: argparse.Namespace) -> SiteSettings:
     """The settings in the file, if there is one; else the defaults with ``--state-dir``.
 
     Raises:
@@ -119,7 +120,7 @@ def make_state_dir(settings: SiteSettings) -> None:
     """
     folder = settings.state_dir
     try:
-        make_parents(folder)
+        _make_parents(folder)
         folder.mkdir(mode=0o700, exist_ok=True)
     except OSError as error:
         raise ConfigError(
@@ -143,7 +144,7 @@ def write_new_settings(path: Path, text: str) -> bool:
     if path.exists():
         return False
     try:
-        make_parents(path)
+        _make_parents(path)
         with path.open("x", encoding="utf-8") as file:
             file.write(text)
         path.chmod(0o644)  # the agent's user reads it, whatever root's umask is; no secret is in it
@@ -167,7 +168,21 @@ def keep_root_certificate(root: bytes, config: Path) -> None:
         path.chmod(0o644)
 
 
-def make_parents(path: Path) -> None:
+def start_or_advise(args: argparse.Namespace, notes: Sequence[str]) -> None:
+    """Start the packaged service, or say how to start the agent; ``notes`` come from ``check_machine``."""
+    lines = [f"note       {note}" for note in notes]
+    if is_packaged(config_path(args)) and not notes:
+        start_service()
+        lines.append("service    runs, now and at every boot")
+    else:
+        lines.append(
+            f"next       atoll run{config_option(args)}   (or: systemctl enable --now atoll)"
+        )
+    if not args.json:
+        print("\n".join(lines))
+
+
+def _make_parents(path: Path) -> None:
     """The folders above ``path``, open to all: the service's user must get through, whatever root's umask."""
     missing = [one for one in path.parents if not one.exists()]
     for folder in reversed(missing):

@@ -1,7 +1,7 @@
-"""How answers look to a person.
+"""Formats tables, times and sizes for the terminal.
 
-Rule: text from other sites is shown as text: a control character could move the cursor, retitle the
-terminal or hide a line, so none is passed on.
+Control characters in text from other sites are never printed: they could move the cursor, retitle the
+terminal or hide a line.
 """
 
 import json
@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 PLAIN_WIDTH = 400
-"""Where there is no terminal (a pipe, a file), rows are never folded or cut short of this."""
+"""Width of tables that go to a pipe or a file."""
 
 _CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 """Control characters, without tab and end of line."""
@@ -39,8 +39,8 @@ def clean_lines(text: str) -> str:
 
 def print_json(value: Any) -> None:
     """For scripts: stable keys, one document."""
-    is_any_letter = (sys.stdout.encoding or "").lower().replace("-", "") == "utf8"
-    print(json.dumps(value, indent=2, ensure_ascii=not is_any_letter))
+    is_utf8 = (sys.stdout.encoding or "").lower().replace("-", "") == "utf8"
+    print(json.dumps(value, indent=2, ensure_ascii=not is_utf8))
 
 
 def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, nothing: str) -> None:
@@ -87,11 +87,16 @@ def _print_plain(lines: Sequence[Sequence[str]]) -> None:
             print("─" * (sum(widths) + 3 * (len(widths) - 1)))
 
 
-def ago(instant: float | None, now: datetime) -> str:
-    """How long ago a Unix time was: ``3 s``, ``5 min``, ``2 h``, ``4 d``."""
-    if instant is None:
-        return "-"
-    return span((now - datetime.fromtimestamp(instant, UTC)).total_seconds())
+def abridged(names: Sequence[str], shown_max: int) -> str:
+    """The first names, and how many more there are: ``a, b and 3 more``."""
+    shown = ", ".join(map(clean, names[:shown_max]))
+    return f"{shown} and {len(names) - shown_max} more" if len(names) > shown_max else shown
+
+
+def utc(unix_s: float, *, with_seconds: bool = False) -> str:
+    """A Unix time as ``2026-11-26 17:00 UTC``."""
+    pattern = "%Y-%m-%d %H:%M:%S UTC" if with_seconds else "%Y-%m-%d %H:%M UTC"
+    return datetime.fromtimestamp(unix_s, UTC).strftime(pattern)
 
 
 def span(seconds: float) -> str:

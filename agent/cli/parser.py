@@ -54,7 +54,7 @@ COMMANDS = """
   --url [https://]HOST:PORT  text  the site's HTTP endpoint (default: that of the running agent)
   --token-file FILE  Path  file with a token of `atoll app token create`, if the site demands one
   --timeout TIME  seconds =1m  wait at most this long (1m)
-init  init:found  Found a new cluster; this is its first site. At a terminal, it asks for what is missing.
+init  init:init  Found a new cluster; this is its first site. At a terminal, it asks for what is missing.
   --name  name asked  the site's name, unique in the cluster
   --region  name asked  the part of the network it belongs to, such as north
   --tier  choices=edge,regional,core asked
@@ -77,7 +77,7 @@ join  join:join  Make this machine a site of the cluster that made the token.
   --state-dir DIR  absolute  where the site keeps its state, if there is no settings file yet (default /var/lib/atoll)
   --timeout TIME  seconds =30s  wait at most this long for each address in the token (30s)
 run  lifecycle:run  Run this site's agent in the foreground, as systemd does.
-renew  renew:renew  Renew this site's certificate now, before it is due.
+renew  lifecycle:renew  Renew this site's certificate now, before it is due.
 drain  lifecycle:drain  Take no more work from other sites.
   @site
 undrain  lifecycle:undrain  Take work from other sites again.
@@ -336,7 +336,7 @@ trust group  trust_admins_and_jurisdictions:set_group  Define a group of jurisdi
   @root
 trust export  trust_log_changes:export  Write the trust log to a file, for the machine that has the root key.
   --out FILE  Path  (default: standard output)
-trust import  trust_log_changes:take  Submit entries that were signed on another machine.
+trust import  trust_log_changes:import_entries  Submit entries that were signed on another machine.
   file FILE  Path
 upgrade  upgrade:upgrade  Bring a new version of Atoll to sites that were installed from the Debian package.
   files FILE +  text  the Debian package, one for each type of machine; or one of the words status, pause, resume, and back, which returns to the version before
@@ -478,5 +478,5 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
         return common
     is_asking = sys.stdin is not None and sys.stdin.isatty()
     # ``build(is_asking=False)`` would miss what the cache holds for ``build()``.
-    whole = build(is_asking=True) if is_asking else build()
-    return whole.parse_args(arguments, common)
+    top = build(is_asking=True) if is_asking else build()
+    return top.parse_args(arguments, common)

@@ -9,7 +9,6 @@ import asyncio
 import os
 import shutil
 from contextlib import suppress
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import IO, Any
 
@@ -18,11 +17,11 @@ from agent.cli.backup_file import STATE, read_about, read_backup
 from agent.cli.client import AdminClient
 from agent.cli.config_lookup import config_option, config_path
 from agent.cli.new_site_files import keep_root_certificate, make_state_dir, write_new_settings
-from agent.cli.output import clean, print_json
+from agent.cli.output import clean, print_json, utc
 from agent.cli.packaged_service import is_packaged
 from agent.cli.passphrase import known_passphrase
 from agent.cli.service_user import adopt
-from agent.cli.text_files import read_text, unreadable
+from agent.cli.text_files import create_private, read_text, unreadable
 from agent.config.read import FILE_BYTES_MAX, load, parse
 from agent.config.settings import SiteSettings
 from agent.drivers import keystore
@@ -44,7 +43,7 @@ def restore(args: argparse.Namespace) -> int:
     config = config_path(args)
     found = load(config) if config.exists() else None
     if found is not None:
-        _check_place(found, is_replacing=args.replace)
+        _check_unused(found, is_replacing=args.replace)
     try:
         file = args.file.open("rb")
     except OSError as error:
@@ -59,7 +58,7 @@ def restore(args: argparse.Namespace) -> int:
         text = next(parts)[1].read(FILE_BYTES_MAX).decode()
         if found is None:
             found = parse(text, f"the settings in {args.file}")
-            _check_place(found, is_replacing=args.replace)
+            _check_unused(found, is_replacing=args.replace)
         make_state_dir(found)
         staged = found.state_dir / "restoring"
         shutil.rmtree(staged, ignore_errors=True)  # left by an interrupted restoration
@@ -80,7 +79,7 @@ def restore(args: argparse.Namespace) -> int:
     is_new = write_new_settings(config, text)
     keep_root_certificate(keys.root, config)
     adopt(found, config)
-    _tell(args, about, found, former, None if is_new else text)
+    _print_result(args, about, found, former, None if is_new else text)
     return 0
 
 
@@ -104,7 +103,7 @@ def _use_copy(args: argparse.Namespace, found: SiteSettings | None) -> int:
     return 0
 
 
-def _check_place(found: SiteSettings, *, is_replacing: bool) -> None:
+def _check_unused(found: SiteSettings, *, is_replacing: bool) -> None:
     """Check that no agent runs here, and that there is no site, or that it may be replaced."""
     with suppress(Unreachable):
         AdminClient(found.admin_socket).get("/1/status")
@@ -123,7 +122,7 @@ def _check_place(found: SiteSettings, *, is_replacing: bool) -> None:
 
 def _write(path: Path, part: IO[bytes]) -> None:
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+    with create_private(path) as file:
         shutil.copyfileobj(part, file)
         file.flush()
         os.fsync(file.fileno())
@@ -162,7 +161,7 @@ def _move(staged: Path, found: SiteSettings) -> Path | None:
     return former
 
 
-def _tell(
+def _print_result(
     args: argparse.Namespace, about: dict[str, Any], found: SiteSettings, former: Path | None,
     settings: str | None,
 ) -> None:  # fmt: skip
@@ -178,10 +177,7 @@ def _tell(
              "config": str(config), "config_of_backup": beside and str(beside)}
         )  # fmt: skip
         return
-    made_at = datetime.fromtimestamp(about["made_at"], UTC)
-    print(
-        f"{clean(about['name'])} ({about['site'][:8]}) is back as of {made_at:%Y-%m-%d %H:%M} UTC"
-    )
+    print(f"{clean(about['name'])} ({about['site'][:8]}) is back as of {utc(about['made_at'])}")
     print(f"state      {found.state_dir}")
     print(f"settings   {config}" + (f" as it was; the backup's are in {beside}" if beside else ""))
     if former is not None:

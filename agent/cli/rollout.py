@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from agent.catalog.rollout import continued, is_rollout
-from agent.cli.catalog_document_submission import load_signer, submit_bodies, unpack_body
+from agent.cli.catalog_document_submission import find_body, load_signer, submit_bodies
 from agent.cli.client import AdminClient
 from agent.cli.config_lookup import admin_client
 from agent.cli.output import clean, print_json, print_table, span
@@ -19,14 +19,14 @@ def status(args: argparse.Namespace) -> int:
     """Print each rollout: its waves, what each site tells, and why this site is where it is."""
     rows = admin_client(args).get("/1/rollouts", model=args.model or "")["rollouts"]
     if args.model and not rows:
-        raise _none_of(args.model)
+        raise _no_rollout(args.model)
     if args.json:
         print_json({"rollouts": rows})
         return 0
     if not rows:
         print("There are no rollouts.")
     for row in rows:
-        _tell(row)
+        _print_rollout(row)
     return 0
 
 
@@ -65,7 +65,7 @@ def _established(client: AdminClient, present: Deployment | None) -> str:
     return str(rows[0]["established"]) if rows else present.version
 
 
-def _none_of(model: str) -> NotFound:
+def _no_rollout(model: str) -> NotFound:
     return NotFound(
         f"{model!r} has no rollout",
         mend=f"write [deployment.{model}.rollout], apply it, then publish the next version",
@@ -74,12 +74,11 @@ def _none_of(model: str) -> NotFound:
 
 def _change(args: argparse.Namespace, *, is_paused: bool) -> int:
     client = admin_client(args)
-    documents = client.get("/1/documents", kind="deployment", name=args.model)["documents"]
-    bodies = [unpack_body(row["body"]) for row in documents]
+    body = find_body(client, Deployment, "deployment", args.model)
     rows = client.get("/1/rollouts", model=args.model)["rollouts"]
-    if not rows or not bodies or not isinstance(bodies[0], Deployment):
-        raise _none_of(args.model)
-    body, terms = bodies[0], bodies[0].rollout
+    if not rows or body is None:
+        raise _no_rollout(args.model)
+    terms = body.rollout
     assert isinstance(terms, Rollout)
     if not is_paused and args.again:
         terms = replace(terms, attempt=secrets.randbits(ATTEMPT_BITS))
@@ -103,12 +102,12 @@ def _change(args: argparse.Namespace, *, is_paused: bool) -> int:
     return 0
 
 
-def _tell(row: Mapping[str, Any]) -> None:
+def _print_rollout(row: Mapping[str, Any]) -> None:
     terms, here = row["terms"], row["here"]
     paused = ", paused" if terms["is_paused"] else ""
     version, previous = clean(row["version"]), clean(row["previous"])
     print(f"{clean(row['model'])}: version {version} in place of {previous}{paused}")
-    print(f"  each site tries it for {span(terms['observe_s'])}; conditions: {_gates(terms)}")
+    print(f"  each site tries it for {span(terms['observe_s'])}; conditions: {_conditions(terms)}")
     why = here["reason"] or here["waiting"]
     print(f"  this site: {here['stage']}{f' - {clean(why)}' if why else ''}")
     print_table(
@@ -126,14 +125,17 @@ def _tell(row: Mapping[str, Any]) -> None:
     )  # fmt: skip
 
 
-def _gates(terms: Mapping[str, Any]) -> str:
-    told = ["it loads and answers its golden question", f"errors <= {terms['error_rate_max']:.2%}"]
+def _conditions(terms: Mapping[str, Any]) -> str:
+    conditions = [
+        "it loads and answers its golden question",
+        f"errors <= {terms['error_rate_max']:.2%}",
+    ]
     if terms["p99_ms_max"]:
-        told.append(f"p99 <= {terms['p99_ms_max']:g} ms")
+        conditions.append(f"p99 <= {terms['p99_ms_max']:g} ms")
     if terms["p99_ratio_max"]:
-        told.append(f"p99 <= {terms['p99_ratio_max']:g} x the previous version's")
+        conditions.append(f"p99 <= {terms['p99_ratio_max']:g} x the previous version's")
     if terms["accuracy_min"]:
-        told.append(f"accuracy >= {terms['accuracy_min']:g} on {terms['holdout']}")
+        conditions.append(f"accuracy >= {terms['accuracy_min']:g} on {terms['holdout']}")
     if terms["requests_min"]:
-        told.append(f"{terms['requests_min']} requests in each wave")
-    return ", ".join(told)
+        conditions.append(f"{terms['requests_min']} requests in each wave")
+    return ", ".join(conditions)

@@ -34,18 +34,18 @@ def logs(args: argparse.Namespace) -> int:
         print_json(answer)
         return 0
     _show(args, answer["records"])
-    told = ""
+    last_error = ""
     while args.follow:
         time.sleep(FOLLOW_S)
         try:
             answer = asker.ask("log", lines=FOLLOWED_MAX, after=answer["after"])
         except (Busy, OutcomeUnknown, Unreachable) as error:
-            if str(error) != told:
+            if str(error) != last_error:
                 print(f"atoll: {error}; trying again", file=sys.stderr)
-            told = str(error)
+            last_error = str(error)
             time.sleep(RETRY_S)
         else:
-            told = ""
+            last_error = ""
             _show(args, answer["records"])
     return 0
 

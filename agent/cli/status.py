@@ -2,11 +2,10 @@
 
 import argparse
 import itertools
-from datetime import UTC, datetime
 from typing import Any
 
 from agent.cli.config_lookup import admin_client
-from agent.cli.output import clean, print_json, size, span
+from agent.cli.output import clean, print_json, size, span, utc
 
 STATES = ("alive", "suspect", "dead", "left")
 LINES_PER_LIST_MAX = 3
@@ -44,7 +43,7 @@ def lines(answer: dict[str, Any]) -> list[str]:
         f"http      {clean(answer['http'])}",
         f"identity  {_certificate(answer['certificate'])}",
         f"hardware  {clean(hardware['profile'])} ({clean(hardware['why'])}); {provided}"
-        + _measured(answer),
+        + _sensor_readings(answer),
     ]
     if traffic := answer.get("traffic"):  # older sites do not count it
         sent, received = size(traffic["sent_bytes"]), size(traffic["received_bytes"])
@@ -54,7 +53,7 @@ def lines(answer: dict[str, Any]) -> list[str]:
         [
             f"{clean(row['name'])} {clean(row['state'])}"
             f"  pid {clean(row['pid'])}, {size(row['rss_bytes'] or 0)}, {row['restarts']} restarts"
-            + _texts(row)
+            + _text_memory(row)
             for row in answer["processes"]
             if "worker" not in row
         ],
@@ -80,21 +79,19 @@ def lines(answer: dict[str, Any]) -> list[str]:
     return found
 
 
-def _measured(answer: dict[str, Any]) -> str:
+def _sensor_readings(answer: dict[str, Any]) -> str:
     """Temperature and power, as far as they are known; older sites do not tell them."""
     readings = ((answer.get("temperature_c"), "°C"), (answer.get("power_w"), "W"))
     return "".join(f"; {value:.0f} {unit}" for value, unit in readings if value is not None)
 
 
 def _certificate(certificate: dict[str, Any]) -> str:
-    until = (
-        f"{_shown(certificate['expires_at'])}, renewed from {_shown(certificate['renew_at'])} on"
-    )
+    until = f"{utc(certificate['expires_at'])}, renewed from {utc(certificate['renew_at'])} on"
     by = f", last by {clean(certificate['renewed_by'])}" if certificate["renewed_by"] else ""
     return f"certificate until {until}{by}"
 
 
-def _texts(row: dict[str, Any]) -> str:
+def _text_memory(row: dict[str, Any]) -> str:
     """Memory of a language model's texts."""
     if "text_bytes" not in row:
         return ""
@@ -111,10 +108,6 @@ def _worker(row: dict[str, Any]) -> str:
         f" {size(row['rss_bytes'] or 0)}, {clean(row['restarts'])} restarts, {clean(row['models'])} models"
         + "".join(f"; {text}" for text in more if text)
     )
-
-
-def _shown(at: float) -> str:
-    return f"{datetime.fromtimestamp(at, UTC):%Y-%m-%d %H:%M} UTC"
 
 
 def _list(title: str, rows: list[str]) -> list[str]:

@@ -4,11 +4,14 @@ import argparse
 import base64
 from dataclasses import replace
 
-from cryptography.hazmat.primitives.asymmetric.ed25519 import (
-    Ed25519PrivateKey,
-)
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from agent.cli.catalog_document_submission import hand_over, load_signer, submit_bodies, unpack_body
+from agent.cli.catalog_document_submission import (
+    find_bodies,
+    load_signer,
+    submit_bodies,
+    submit_signed,
+)
 from agent.cli.client import AdminClient
 from agent.cli.config_lookup import admin_client
 from agent.cli.output import print_json, print_table
@@ -73,7 +76,7 @@ def _take_over(client: AdminClient, signer: Ed25519PrivateKey, author: bytes) ->
             just_after = Stamp(row["wall_ms"], row["count"] + 1)
             documents.append(sign_packed(signer, just_after, base64.b64decode(row["body"])))
     for first in range(0, len(documents), DOCUMENTS_PER_REQUEST_MAX):
-        hand_over(client, documents[first : first + DOCUMENTS_PER_REQUEST_MAX])
+        submit_signed(client, documents[first : first + DOCUMENTS_PER_REQUEST_MAX])
     return len(documents)
 
 
@@ -110,6 +113,4 @@ def is_submitter(client: AdminClient, author: bytes) -> bool:
 
 
 def _known(client: AdminClient) -> list[Submitter]:
-    rows = client.get("/1/documents", kind="submitter")["documents"]
-    bodies = [unpack_body(row["body"]) for row in rows]
-    return [body for body in bodies if isinstance(body, Submitter)]
+    return find_bodies(client, Submitter, "submitter")

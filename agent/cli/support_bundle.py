@@ -21,12 +21,12 @@ from agent.cli import doctor
 from agent.cli.config_lookup import admin_client, settings
 from agent.cli.output import print_json, size
 from agent.cli.site_logs import line_of
-from agent.cli.text_files import read_text
+from agent.cli.text_files import create_private, read_text, unwritable
 from agent.config.settings import SiteSettings
 from agent.config.shown_settings import keys_with_values, shown_settings
 from agent.drivers.clock import wall
 from agent.drivers.recent_log import READ_MAX, read_recent
-from agent.foundation.errors import AtollError, UsageError
+from agent.foundation.errors import AtollError
 from agent.foundation.secret_redaction import redacted
 
 SECRET_BYTES_MAX = 1 << 16
@@ -48,7 +48,7 @@ def bundle(args: argparse.Namespace) -> int:
     parts = {
         name: redacted(text, known) if isinstance(text, str) else _as_json(text, known)
         for name, (_, make) in PARTS.items()
-        for text in [_made(make, args, found)]
+        for text in [_collect(make, args, found)]
     }
     about = {
         name: parts[name].partition("\n")[0] if parts[name].startswith(_MISSING) else text
@@ -56,12 +56,12 @@ def bundle(args: argparse.Namespace) -> int:
     }
     width = max(map(len, about))
     listed = "\n".join(f"{name:{width}}  {text}" for name, text in about.items())
-    head = f"Atoll support bundle, {now:%Y-%m-%d %H:%M} UTC\n\n{listed}\n\n{_WITHOUT}\n"
+    head = f"Atoll support bundle, {now:%Y-%m-%d %H:%M} UTC\n\n{listed}\n\n{_PRIVACY_NOTE}\n"
     _write(path, {"README.txt": head, **parts}, int(now.timestamp()))
     if args.json:
         print_json({"file": str(path), "bytes": path.stat().st_size, "parts": about})
     else:
-        print(f"{path} ({size(path.stat().st_size)}) has\n\n{listed}\n\n{_WITHOUT}")
+        print(f"{path} ({size(path.stat().st_size)}) has\n\n{listed}\n\n{_PRIVACY_NOTE}")
         print(
             f"Nothing was sent. Look through it before you pass it on: tar --extract --file {path}"
         )
@@ -69,13 +69,13 @@ def bundle(args: argparse.Namespace) -> int:
 
 
 _MISSING = "not available: "
-_WITHOUT = (
+_PRIVACY_NOTE = (
     "It has names and addresses of sites, models and applications. It has no keys, tokens or passphrases,\n"
     "no requests and answers, and no paths of data sets."
 )
 
 
-def _made(make: Part, args: argparse.Namespace, found: SiteSettings) -> Any:
+def _collect(make: Part, args: argparse.Namespace, found: SiteSettings) -> Any:
     try:
         return make(args, found)
     except Exception as error:  # noqa: BLE001 - whatever is broken here may be what the bundle is for
@@ -90,7 +90,7 @@ def _doctor(args: argparse.Namespace, _: SiteSettings) -> str:
     return "".join(
         f"{'ok' if one.ok else 'PROBLEM':7}  {one.check}: {one.evidence}\n"
         + (f"         try: {one.mend}\n" if one.mend else "")
-        for one in doctor.look(args)
+        for one in doctor.run_checks(args)
     )
 
 
@@ -125,11 +125,11 @@ def _sizes(_: argparse.Namespace, found: SiteSettings) -> dict[str, Any]:
     return {
         path.name: {"files": len(sizes), "bytes": sum(sizes)}
         for path in sorted(found.state_dir.iterdir())
-        for sizes in [[*_files(path)]]
+        for sizes in [[*_file_sizes(path)]]
     }
 
 
-def _files(path: Path) -> Iterator[int]:
+def _file_sizes(path: Path) -> Iterator[int]:
     if not path.is_dir():
         yield path.lstat().st_size
         return
@@ -187,15 +187,11 @@ def _redacted(value: Any, known: list[str]) -> Any:
 
 def _write(path: Path, parts: dict[str, str], at: int) -> None:
     try:
-        with (
-            os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file,
-            tarfile.open(fileobj=file, mode="w:gz") as archive,
-        ):
+        with create_private(path) as file, tarfile.open(fileobj=file, mode="w:gz") as archive:
             for name, text in parts.items():
                 data = text.encode("utf-8", "replace")
                 entry = tarfile.TarInfo(f"atoll-support/{name}")
                 entry.size, entry.mode, entry.mtime = len(data), 0o600, at
                 archive.addfile(entry, io.BytesIO(data))
     except OSError as error:
-        why = error.strerror or str(error)
-        raise UsageError(f"{path} cannot be written", why=why, mend="name a new file") from error
+        raise unwritable(path, error, "name a new file") from error

@@ -1,10 +1,11 @@
-"""Files that a person gives to a command, read as text."""
+"""Reads and creates the files that are named on the command line."""
 
+import os
 import sys
 from contextlib import nullcontext
 from io import TextIOWrapper
 from pathlib import Path
-from typing import TextIO
+from typing import BinaryIO, TextIO
 
 from agent.foundation.errors import UsageError
 from agent.foundation.text_file_encoding import (
@@ -26,6 +27,20 @@ def unreadable(what: object, error: OSError) -> UsageError:
         why=error.strerror or str(error),
         mend="name a file that is there and that you may read",
     )
+
+
+def unwritable(path: Path, error: OSError, mend: str = "") -> UsageError:
+    """The error for a file that could not be created or written."""
+    return UsageError(f"{path} cannot be written", why=error.strerror or str(error), mend=mend)
+
+
+def create_private(path: Path) -> BinaryIO:
+    """Create a file that only its owner may read, and open it.
+
+    Raises:
+        OSError: it exists already, or cannot be created.
+    """
+    return os.fdopen(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600), "w+b")
 
 
 def read_text(path: Path, bytes_max: int) -> str:

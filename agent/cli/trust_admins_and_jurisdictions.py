@@ -9,8 +9,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.cli.config_lookup import admin_client
 from agent.cli.output import print_json
-from agent.cli.trust_log_changes import append, hand_over, tell
-from agent.cli.trust_log_files import VerifiedTrustLog, open_root, source
+from agent.cli.trust_log_changes import print_result, submit_or_write
+from agent.cli.trust_log_files import VerifiedTrustLog, load_log, open_root
 from agent.drivers import keystore
 from agent.drivers.clock import wall
 from agent.foundation.errors import NotFound, UsageError
@@ -55,17 +55,17 @@ def add(args: argparse.Namespace) -> int:
     public = public_key(args.key)
     who = key_id(public)
     text = f"admin {who.hex()[:8]} may sign models, jobs and revocations"
-    known = source(args, admin_client(args))
+    known = load_log(args, admin_client(args))
     if who in known.log.admins():
         text = f"admin {who.hex()[:8]} may sign already"
-        return tell(args, known, text, {"admin": who.hex()})
+        return print_result(args, known, text, {"admin": who.hex()})
     action = AddAdmin(public.public_bytes_raw())
     return _change(args, action, text, {"admin": who.hex()})
 
 
 def remove(args: argparse.Namespace) -> int:
     """Let an admin's key sign nothing more."""
-    known = source(args, admin_client(args))
+    known = load_log(args, admin_client(args))
     found = [key for key in sorted(known.log.admins()) if key.hex().startswith(args.admin)]
     if not found:
         raise NotFound(f"there is no admin {args.admin}", mend="`atoll trust` lists them")
@@ -110,17 +110,16 @@ def set_group(args: argparse.Namespace) -> int:
     return _change(args, SetGroup(name, members), text, {"group": name, "members": list(members)})
 
 
-def _change(args: argparse.Namespace, action: Action, text: str, told: dict[str, object]) -> int:
+def _change(args: argparse.Namespace, action: Action, text: str, fields: dict[str, object]) -> int:
     """Have the root sign ``action``; submit it, or write it for somebody who can."""
     client = admin_client(args)
-    known, root = source(args, client), open_root(args)
+    known, root = load_log(args, client), open_root(args)
 
     def sign(now_known: VerifiedTrustLog) -> bytes:
         return sign_entry(now_known.log, action, root.private_key, wall())
 
-    if args.out is not None or args.log is not None:
-        return hand_over(args, sign(known), f"when this is imported: {text}", told)
-    return tell(args, append(client, known, sign), text, told)
+    pending = f"when this is imported: {text}"
+    return submit_or_write(args, client, known, sign, fields, done=text, pending=pending)
 
 
 def public_key(text: str) -> Ed25519PublicKey:

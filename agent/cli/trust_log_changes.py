@@ -4,20 +4,21 @@ No key leaves this process, and no private key of a site comes into it.
 """
 
 import argparse
+import base64
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 from agent.cli.catalog_document_submission import load_signer
 from agent.cli.client import AdminClient
 from agent.cli.config_lookup import admin_client
-from agent.cli.output import clean, print_json
+from agent.cli.output import abridged, clean, print_json
 from agent.cli.trust_log_files import (
     VerifiedTrustLog,
     from_agent,
     from_file,
+    load_log,
     open_root,
     read_entries,
-    source,
     submit,
     write_entries,
     write_log,
@@ -33,6 +34,8 @@ from agent.wire.messagepack_codec import unpack
 TRIES_MAX = 3
 """Somebody else may change the log between reading and writing."""
 NAMES_SHOWN_MAX = 20
+Sign = Callable[[VerifiedTrustLog], bytes]
+"""Signs the entry that follows the log as it is now."""
 
 
 def revoke(args: argparse.Namespace) -> int:
@@ -42,7 +45,9 @@ def revoke(args: argparse.Namespace) -> int:
     site, name = known.find(args.site)
     who = f"{clean(name) if name else 'site'} ({short(site)})"
     if site in known.log.revoked():
-        return tell(args, known, f"{who} is revoked already", {"site": site.hex(), "name": name})
+        return print_result(
+            args, known, f"{who} is revoked already", {"site": site.hex(), "name": name}
+        )
     if not args.yes and any(row["self"] and row["id"] == site.hex() for row in known.sites):
         raise UsageError(
             f"{who} is this very site", mend="add --yes if it is to be shut out of the cluster"
@@ -51,7 +56,7 @@ def revoke(args: argparse.Namespace) -> int:
     def sign(now_known: VerifiedTrustLog) -> bytes:
         return sign_revocation(now_known.log, site, args.reason, signer, wall(), name)
 
-    known = append(client, known, sign)
+    known = _append(client, known, sign)
     kept = [row for row in known.issuers if row["site"] == site.hex()]
     text = f"{who} is revoked: refused here now, and by every other site as soon as it hears of it"
     if kept:
@@ -59,7 +64,9 @@ def revoke(args: argparse.Namespace) -> int:
             f"\nIt keeps issuer key {kept[0]['id'][:8]}, which still admits and renews others:\n"
             f"  atoll issuer remove {kept[0]['id'][:16]} --root-key FILE"
         )
-    return tell(args, known, text, {"site": site.hex(), "name": name, "is_issuer": bool(kept)})
+    return print_result(
+        args, known, text, {"site": site.hex(), "name": name, "is_issuer": bool(kept)}
+    )
 
 
 def add_issuer(args: argparse.Namespace) -> int:
@@ -80,25 +87,25 @@ def add_issuer(args: argparse.Namespace) -> int:
     root = open_root(args)
     identity, entry = certify_request(request, known.log, root, wall())
     who = f"{clean(identity.claims.name)} ({short(identity.site)})"
-    told = {"site": identity.site.hex(), "name": identity.claims.name}
+    fields = {"site": identity.site.hex(), "name": identity.claims.name}
     if args.out is not None or args.request is not None:
-        return hand_over(args, entry, f"{who} becomes an issuer when this is imported", told)
+        return _write_entry(args, entry, f"{who} becomes an issuer when this is imported", fields)
 
     def sign(now_known: VerifiedTrustLog) -> bytes:
         return certify_request(request, now_known.log, root, wall())[1]
 
-    known = append(client, known, sign)
+    known = _append(client, known, sign)
     text = (
         f"{who} is an issuer: it admits and renews as soon as the log has reached it\n"
         "next       atoll token create there"
     )
-    return tell(args, known, text, told)
+    return print_result(args, known, text, fields)
 
 
 def remove_issuer(args: argparse.Namespace) -> int:
     """Refuse an issuer's key and every certificate that it signed."""
     client = admin_client(args)
-    known = source(args, client)
+    known = load_log(args, client)
     row = _issuer(known, args.issuer)
     issuer, name = bytes.fromhex(row["id"]), clean(row["name"]) if row["name"] else row["id"][:8]
     locked = [one for one in known.sites if one["issuer"] == row["id"]]
@@ -109,14 +116,17 @@ def remove_issuer(args: argparse.Namespace) -> int:
     def sign(now_known: VerifiedTrustLog) -> bytes:
         return sign_entry(now_known.log, RemoveIssuer(issuer), root.private_key, wall())
 
-    told = {"issuer": row["id"], "name": row["name"], "locked_out": [one["name"] for one in locked]}
-    if args.out is not None or args.log is not None:
-        return hand_over(args, sign(known), f"issuer {name} is removed when this is imported", told)
-    known = append(client, known, sign)
+    fields = {
+        "issuer": row["id"],
+        "name": row["name"],
+        "locked_out": [one["name"] for one in locked],
+    }
+
     text = f"issuer {name} is removed: its key, and every certificate it signed, is refused"
     if locked:
         text += "\n" + _readmission(locked)
-    return tell(args, known, text, told)
+    pending = f"issuer {name} is removed when this is imported"
+    return submit_or_write(args, client, known, sign, fields, done=text, pending=pending)
 
 
 def request(args: argparse.Namespace) -> int:
@@ -135,7 +145,7 @@ def request(args: argparse.Namespace) -> int:
 def mend(args: argparse.Namespace) -> int:
     """Decide which branch of a forked trust log is the log."""
     client = admin_client(args)
-    known = source(args, client)
+    known = load_log(args, client)
     fork = known.log.fork
     if fork is None:
         raise Refused("the trust log is not forked: there is nothing to mend")
@@ -147,16 +157,15 @@ def mend(args: argparse.Namespace) -> int:
     def sign(now_known: VerifiedTrustLog) -> bytes:
         return sign_mend(now_known.log, keep=branch.first, root=root.private_key, now=wall())
 
-    told = {"kept": branch.tip.hex(), "branches": len(fork.branches)}
-    if args.out is not None or args.log is not None:
-        return hand_over(args, sign(known), "the fork is mended when this is imported", told)
-    known = append(client, known, sign)
+    fields = {"kept": branch.tip.hex(), "branches": len(fork.branches)}
+
     text = (
         f"the fork at height {fork.height} is mended: branch {args.keep} is the log, and what the"
         " others revoke stays revoked\n"
         "Find out who signed the other branch: whoever has that key can do it again."
     )
-    return tell(args, known, text, told)
+    pending = "the fork is mended when this is imported"
+    return submit_or_write(args, client, known, sign, fields, done=text, pending=pending)
 
 
 def export(args: argparse.Namespace) -> int:
@@ -165,7 +174,7 @@ def export(args: argparse.Namespace) -> int:
     return 0
 
 
-def take(args: argparse.Namespace) -> int:
+def import_entries(args: argparse.Namespace) -> int:
     """Give signed entries from a file to the cluster."""
     client = admin_client(args)
     if why := submit(client, read_entries(args.file)):
@@ -174,20 +183,32 @@ def take(args: argparse.Namespace) -> int:
             why=why,
             mend="if the log has moved since it was exported: export, sign and import again",
         )
-    return tell(args, from_agent(client), "accepted: every site will have it soon", {})
+    return print_result(args, from_agent(client), "accepted: every site will have it soon", {})
 
 
 # --- parts ---------------------------------------------------------------------------------------
 def _request_of(client: AdminClient, site: SiteId | None) -> bytes:
-    import base64  # noqa: PLC0415 - one use
-
     body = {"site": "" if site is None else site.hex()}
     return base64.b64decode(client.post("/1/trust/issuer-request", body)["request"])
 
 
-def append(
-    client: AdminClient, known: VerifiedTrustLog, sign: Callable[[VerifiedTrustLog], bytes]
-) -> VerifiedTrustLog:
+def submit_or_write(
+    args: argparse.Namespace,
+    client: AdminClient,
+    known: VerifiedTrustLog,
+    sign: Sign,
+    fields: Mapping[str, object],
+    *,
+    done: str,
+    pending: str,
+) -> int:
+    """Submit the entry and print ``done``; with ``--out`` or ``--log``, write it out and print ``pending``."""
+    if args.out is not None or args.log is not None:
+        return _write_entry(args, sign(known), pending, fields)
+    return print_result(args, _append(client, known, sign), done, fields)
+
+
+def _append(client: AdminClient, known: VerifiedTrustLog, sign: Sign) -> VerifiedTrustLog:
     """Sign and submit the next entry, again if somebody else was quicker; the log afterwards."""
     for _ in range(TRIES_MAX):
         head = known.log.head
@@ -218,12 +239,8 @@ def _require_consent(
 ) -> None:
     troubles = []
     if locked:
-        names = [clean(one["name"]) for one in locked]
-        more = f" and {len(names) - NAMES_SHOWN_MAX} more" if len(names) > NAMES_SHOWN_MAX else ""
-        troubles.append(
-            f"their certificates are by {name}, so they are locked out:"
-            f" {', '.join(names[:NAMES_SHOWN_MAX])}{more}"
-        )
+        names = abridged([str(one["name"]) for one in locked], NAMES_SHOWN_MAX)
+        troubles.append(f"their certificates are by {name}, so they are locked out: {names}")
     if len(known.issuers) == 1:
         troubles.append("it is the last issuer: nobody can join or renew afterwards")
     if troubles:
@@ -244,23 +261,25 @@ def _readmission(locked: Sequence[Mapping[str, object]]) -> str:
     )
 
 
-def hand_over(args: argparse.Namespace, entry: bytes, text: str, told: Mapping[str, object]) -> int:
+def _write_entry(
+    args: argparse.Namespace, entry: bytes, text: str, fields: Mapping[str, object]
+) -> int:
     """Write the signed entry where ``--out`` says, for ``atoll trust import``."""
     out: Path | None = args.out
     write_entries((entry,), out)
     if out is not None and args.json:
-        print_json({**told, "file": str(out)})
+        print_json({**fields, "file": str(out)})
     elif out is not None:
         print(f"{text}\nwritten    {out}\nnext       at any site: atoll trust import {out}")
     return 0
 
 
-def tell(
-    args: argparse.Namespace, known: VerifiedTrustLog, text: str, told: Mapping[str, object]
+def print_result(
+    args: argparse.Namespace, known: VerifiedTrustLog, text: str, fields: Mapping[str, object]
 ) -> int:
-    """Say what was done: ``text`` to a person, ``told`` to a script."""
+    """Say what was done: ``text`` to a person, ``fields`` to a script."""
     if args.json:
-        print_json({**told, "height": known.log.height, "head": known.log.head.hex()})
+        print_json({**fields, "height": known.log.height, "head": known.log.head.hex()})
     else:
         print(text)
     return 0

@@ -6,27 +6,23 @@ one (``atoll trust export``, ``atoll issuer request``), the signed entry goes ba
 """
 
 import base64
-import binascii
 import json
 import sys
 from argparse import Namespace
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
 
-from agent.cli.client import AdminClient
+from agent.cli.client import AdminClient, Json
 from agent.cli.config_lookup import settings
 from agent.cli.passphrase import known_passphrase
-from agent.cli.text_files import read_text
+from agent.cli.text_files import read_text, unwritable
 from agent.drivers import keystore
 from agent.foundation.errors import AtollError, ConfigError, Malformed, NotFound, UsageError
 from agent.foundation.ids import SiteId, short
 from agent.identity.certificates import RootKey, cluster_id
 from agent.identity.trust_log import TrustLog
 from agent.identity.trust_log_entries import Genesis, read_entry
-
-Json = dict[str, Any]
 
 LOG_KIND, ENTRIES_KIND = "atoll trust log 1", "atoll trust entries 1"
 FILE_BYTES_MAX = 16 << 20
@@ -78,10 +74,10 @@ def from_agent(client: AdminClient) -> VerifiedTrustLog:
     Raises:
         Malformed: its answer contradicts itself.
     """
-    told = client.get("/1/trust")
+    answer = client.get("/1/trust")
     entries = entries_of(client)
-    sites, issuers, revoked = (tuple(told[key]) for key in ("sites", "issuers", "revoked"))
-    return VerifiedTrustLog(_proven(entries), sites, issuers, revoked)
+    sites, issuers, revoked = (tuple(answer[key]) for key in ("sites", "issuers", "revoked"))
+    return VerifiedTrustLog(_verified(entries), sites, issuers, revoked)
 
 
 def entries_of(client: AdminClient) -> list[bytes]:
@@ -98,23 +94,23 @@ def from_file(path: Path) -> VerifiedTrustLog:
     value = _read(path, LOG_KIND)
     request = _decoded([value["request"]])[0] if value.get("request") else b""
     sites, issuers = value.get("sites", []), value.get("issuers", [])
-    log = _proven(_decoded(value["entries"]))
+    log = _verified(_decoded(value["entries"]))
     return VerifiedTrustLog(log, tuple(sites), tuple(issuers), request=request)
 
 
-def source(args: Namespace, client: AdminClient) -> VerifiedTrustLog:
+def load_log(args: Namespace, client: AdminClient) -> VerifiedTrustLog:
     """From ``--log``, else from the agent."""
     return from_agent(client) if args.log is None else from_file(args.log)
 
 
 def write_log(client: AdminClient, out: Path | None, request: bytes = b"") -> None:
     """Write what ``from_file`` reads."""
-    told = client.get("/1/trust")
+    answer = client.get("/1/trust")
     value = {
         "kind": LOG_KIND,
         "entries": client.get("/1/trust/entries")["entries"],
-        "sites": told["sites"],
-        "issuers": told["issuers"],
+        "sites": answer["sites"],
+        "issuers": answer["issuers"],
     }
     if request:
         value["request"] = base64.b64encode(request).decode()
@@ -163,7 +159,7 @@ def open_root(args: Namespace) -> RootKey:
     return keystore.load_root(path, known_passphrase(args.passphrase_file))
 
 
-def _proven(entries: Sequence[bytes]) -> TrustLog:
+def _verified(entries: Sequence[bytes]) -> TrustLog:
     """The log of these entries, every signature checked from the root's on."""
     for data in entries:
         action = read_entry(data)[1]
@@ -186,7 +182,7 @@ def _proven(entries: Sequence[bytes]) -> TrustLog:
 def _decoded(texts: Sequence[str]) -> list[bytes]:
     try:
         return [base64.b64decode(text, validate=True) for text in texts]
-    except (binascii.Error, TypeError, ValueError):
+    except (TypeError, ValueError):
         raise Malformed("an entry of the trust log is not base64") from None
 
 
@@ -208,4 +204,4 @@ def _write(value: Json, out: Path | None) -> None:
     try:
         out.write_text(text, encoding="utf-8")
     except OSError as error:
-        raise UsageError(f"{out} cannot be written", why=str(error.strerror)) from error
+        raise unwritable(out, error) from error

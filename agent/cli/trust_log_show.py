@@ -4,7 +4,7 @@ import argparse
 from typing import Any
 
 from agent.cli.config_lookup import admin_client
-from agent.cli.output import clean, print_json, print_table
+from agent.cli.output import abridged, clean, print_json, print_table, utc
 
 ENTRIES_SHOWN_MAX = 20
 NAMES_SHOWN_MAX = 6
@@ -42,14 +42,15 @@ def show(args: argparse.Namespace) -> int:
 
 
 def _issuers(issuers: list[dict[str, Any]]) -> None:
-    from agent.admin_api.trust_log_report import day  # noqa: PLC0415 - the web framework, only when shown
-
-    rows = []
-    for row in issuers:
-        names = row["certified"]
-        more = [f"and {len(names) - NAMES_SHOWN_MAX} more"] if len(names) > NAMES_SHOWN_MAX else []
-        shown = [*names[:NAMES_SHOWN_MAX], *more]
-        rows.append((row["id"][:8], row["name"] or row["site"][:8], day(row["expires_at"]), shown))
+    rows = [
+        (
+            row["id"][:8],
+            row["name"] or row["site"][:8],
+            utc(row["expires_at"]),
+            abridged(row["certified"], NAMES_SHOWN_MAX),
+        )
+        for row in issuers
+    ]
     print_table(
         ("issuer", "kept at", "ends", "certified"),
         rows,
@@ -68,10 +69,8 @@ def _fork(fork: dict[str, Any]) -> None:
 
 
 def _entries(entries: list[dict[str, Any]]) -> None:
-    from agent.admin_api.trust_log_report import day  # noqa: PLC0415 - as above
-
     print_table(
         ("height", "when", "signed by", "what"),
-        [(row["height"], day(row["at"]), row["by"], row["text"]) for row in entries],
+        [(row["height"], utc(row["at"]), row["by"], row["text"]) for row in entries],
         nothing="No entries.",
     )

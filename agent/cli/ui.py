@@ -8,6 +8,7 @@ from pathlib import Path
 
 from agent.cli.config_lookup import admin_client
 from agent.cli.output import print_json
+from agent.cli.text_files import create_private
 
 FILE = "atoll-page.html"
 """In the home folder, and not hidden there: browsers in a snap can read no other place."""
@@ -37,9 +38,8 @@ def ui(args: argparse.Namespace) -> int:
 def write_redirect(url: str, file: Path) -> None:
     """Write a page that leads to ``url`` and that only this person can read; a browser's arguments are seen by all."""
     file.unlink(missing_ok=True)
-    descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    with os.fdopen(descriptor, "w", encoding="utf-8") as target:
+    with create_private(file) as target:
         target.write(
             "<!doctype html>\n<title>Atoll</title>\n"
-            f'<meta http-equiv="refresh" content="0; url={html.escape(url)}">\n'
+            f'<meta http-equiv="refresh" content="0; url={html.escape(url)}">\n'.encode()
         )

@@ -139,11 +139,11 @@ def status(args: argparse.Namespace) -> int:
     if (release := found["release"]) is None:
         print("There has been no upgrade.")
         return 0
-    _tell(release)
+    _print_release(release)
     return 0
 
 
-def _tell(release: Mapping[str, Any]) -> None:
+def _print_release(release: Mapping[str, Any]) -> None:
     here, version = release["here"], clean(release["version"])
     what = f"back from {version}" if release["is_withdrawn"] else f"upgrade to {version}"
     states = [word for word in ("paused", "stopped") if release[f"is_{word}"]]

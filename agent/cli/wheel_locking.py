@@ -139,9 +139,10 @@ def _files(needs: Sequence[str], folder: Path | None, scratch: Path) -> Sequence
     except UsageError as error:
         if lacking(others, version_of):
             raise
-        told = f"{error.what}: {error.why}"  # the sites may have them, too
+        reason = f"{error.what}: {error.why}"  # the sites may have them, too
         print(
-            f"atoll: {told}; so only sites that have the packages can run the code", file=sys.stderr
+            f"atoll: {reason}; so only sites that have the packages can run the code",
+            file=sys.stderr,
         )
         return ()
 
@@ -151,11 +152,11 @@ def _installed() -> Iterator[tuple[str, _Package]]:
     for one in distributions():
         # Without the description, which is long; and each property of ``one`` would read the file again.
         headers = (one.read_text("METADATA") or "").partition("\n\n")[0]
-        told = HeaderParser().parsestr(headers)
-        if told["Name"] and told["Version"]:
+        metadata = HeaderParser().parsestr(headers)
+        if metadata["Name"] and metadata["Version"]:
             yield (
-                canonicalize_name(told["Name"]),
-                _Package(told["Version"], told.get_all("Requires-Dist", ())),
+                canonicalize_name(metadata["Name"]),
+                _Package(metadata["Version"], metadata.get_all("Requires-Dist", ())),
             )
         elif one.name:  # in an old format; a damaged one has none
             yield canonicalize_name(one.name), _Package(one.version, one.requires or ())

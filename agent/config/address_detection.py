@@ -20,7 +20,7 @@ ROUTES_READ_MAX = 4096
 """Lines of the kernel's routing table that are looked at for the default route."""
 LOOPBACK = "127.0.0.1"
 _V4 = 4
-_GATEWAY = "00000000000000000000000000000000"
+_ANY_IPV6 = "00000000000000000000000000000000"
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,8 +67,7 @@ def announced_host(
 
 def choose(addresses: Mapping[str, tuple[str, ...]], default_interface: str | None) -> Announced:
     """The address to announce, of the ``addresses`` by interface."""
-    has_default = default_interface is not None and default_interface in addresses
-    first = [default_interface] if has_default and default_interface is not None else []
+    first = [name for name in addresses if name == default_interface]
     order = [*first, *sorted(set(addresses) - set(first))]
     every = tuple(dict.fromkeys(address for name in order for address in addresses[name]))
     if not every:
@@ -120,7 +119,7 @@ def default_route_interface(
             found.append((_V4, int(columns[6]), columns[0]))
     for line in _lines(proc / "net/ipv6_route"):  # destination length ... metric ... interface
         columns = line.split()
-        is_default = len(columns) > 9 and columns[0] == _GATEWAY and columns[1] == "00"  # noqa: PLR2004 - columns above
+        is_default = len(columns) > 9 and columns[0] == _ANY_IPV6 and columns[1] == "00"  # noqa: PLR2004 - columns above
         if is_default and columns[9] != "lo":
             found.append((6, int(columns[5], 16), columns[9]))
     usable = [one for one in found if not any(fnmatchcase(one[2], entry) for entry in denied)]

@@ -21,7 +21,7 @@ HOST_CHARS_MAX = 64
 PORT_MAX = 65_535
 LATITUDE_MAX, LONGITUDE_MAX = 90, 180
 
-_NAME_TOLD = (
+_NAME_RULE = (
     "a name starts with a lower-case letter or digit and goes on with lower-case letters, digits,"
     f" '.', '_' or '-', {NAME_CHARS_MAX} characters at most"
 )
@@ -34,14 +34,14 @@ _MAILBOX = re.compile(r"[A-Za-z0-9!#$%&'*+/=?^_`{|}~.-]{1,64}")
 """RFC 5321, section 4.1.2, without quoted ones."""
 _HOST_LABEL = re.compile(r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)")
 
-IS_NAME = Matches(NAME, _NAME_TOLD)
+IS_NAME = Matches(NAME, _NAME_RULE)
 """A name as it travels between sites: lower case, no path in it."""
 IS_JURISDICTION = Matches(
     JURISDICTION,
     "it must be a jurisdiction or a group, such as DE",
 )
 IS_NAME_OR_STAR = Matches(
-    re.compile(rf"\*|{NAME.pattern}"), f"it must be '*' or a name; {_NAME_TOLD}"
+    re.compile(rf"\*|{NAME.pattern}"), f"it must be '*' or a name; {_NAME_RULE}"
 )
 
 IS_SERVER_NAME = Matches(
@@ -56,18 +56,9 @@ IS_MODEL_OR_STAR = Matches(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class IsHost:
-    """An IP address or a host name; ``auto`` where ``or_auto``."""
-
-    or_auto: bool = False
-
-    def __call__(self, value: object) -> str | None:
-        """None for something that can be bound or looked up."""
-        text = str(value)
-        if (self.or_auto and text == "auto") or is_host(text):
-            return None
-        return f"is {text!r}; it must be an IP address or a host name"
+def host_name(value: object) -> str | None:
+    """An IP address or a host name."""
+    return None if is_host(str(value)) else f"is {value!r}; it must be an IP address or a host name"
 
 
 def network_interface(value: object) -> str | None:

@@ -16,15 +16,11 @@ _SECTION = re.compile(r"#?\[(.+)\]")
 _KEY = re.compile(r"#(\w+) = .*")
 
 
-def render(
-    values: Mapping[str, object] | None = None,
-    datasets: Mapping[str, tuple[Path, tuple[str, ...]]] | None = None,
-) -> str:
+def render(values: Mapping[str, object] | None = None) -> str:
     """The whole file with ``values`` (``"listen.http_port": 8100``) set.
 
     Args:
         values: dotted key to value; str, Path, int, float, bool, or a list of str.
-        datasets: dataset name to (folder, names of the jobs that may use it).
 
     Raises:
         UsageError: a key that does not exist.
@@ -38,13 +34,9 @@ def render(
             section = heading[1]
         key = _KEY.fullmatch(line)
         if key and (dotted := f"{section}.{key[1]}") in given:
-            lines.append(f"{key[1]} = {toml_value(given.pop(dotted))}")
-            continue
-        if not line and section.startswith("datasets."):
-            for name, (path, jobs) in (datasets or {}).items():
-                lines += [f"[datasets.{name}]", f"path = {toml_value(path)}"]
-                lines += [f"jobs = {toml_value(jobs)}"]
-        lines.append(line)
+            lines.append(f"{key[1]} = {_toml_value(given.pop(dotted))}")
+        else:
+            lines.append(line)
     if given:
         raise UsageError(f"no such setting: {', '.join(sorted(given))}")
     text = "\n".join(lines) + "\n"
@@ -52,7 +44,7 @@ def render(
     return text
 
 
-def toml_value(value: object) -> str:
+def _toml_value(value: object) -> str:
     """``value`` as TOML writes it."""
     match value:
         case bool():
@@ -63,6 +55,6 @@ def toml_value(value: object) -> str:
             # A JSON string is a TOML basic string, but for DEL (TOML 1.0, section String).
             return json.dumps(str(value), ensure_ascii=False).replace("\x7f", "\\u007f")
         case list() | tuple():
-            return "[" + ", ".join(toml_value(one) for one in value) + "]"
+            return "[" + ", ".join(_toml_value(one) for one in value) + "]"
         case _:
             raise UsageError(f"a setting cannot be {type(value).__name__}")

@@ -106,9 +106,9 @@ def _section(name: str, part: type[Any], text: str) -> str:
         declared = keys[key]
         meaning = " ".join(line.removeprefix("# ") for line in explanation.splitlines())
         bounds = next((note for note in declared.notes if isinstance(note, Between)), None)
-        told = f" From {_number(bounds.low)} to {_number(bounds.high)}." if bounds else ""
+        limits = f" From {_number(bounds.low)} to {_number(bounds.high)}." if bounds else ""
         is_unset = declared.is_required or declared.entry.default is None
-        lines.append(f"| `{key}` | {'' if is_unset else f'`{shown}`'} | {meaning}{told} |")
+        lines.append(f"| `{key}` | {'' if is_unset else f'`{shown}`'} | {meaning}{limits} |")
     return "\n".join(lines) + "\n"
 
 

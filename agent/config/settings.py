@@ -18,11 +18,11 @@ from agent.config.field_validators import (
     IS_NAME_OR_STAR,
     IS_SERVER_NAME,
     IS_VARIABLE,
-    IsHost,
     IsHostPort,
     absolute_path,
     application_weight,
     daily_hours,
+    host_name,
     is_loopback,
     mail_address,
     map_place,
@@ -67,15 +67,15 @@ class SitePart:
 class ListenPart:
     """``[listen]``: the addresses and ports of this site."""
 
-    http_host: Annotated[str, IsHost()] = "127.0.0.1"
+    http_host: Annotated[str, host_name] = "127.0.0.1"
     http_tokens: Literal["auto", "always", "never"] = "auto"
     http_certificate: Annotated[Path | None, absolute_path] = None
     http_key: Annotated[Path | None, absolute_path] = None
     http_port: Annotated[int, Between(1, 65_535)] = 8000
-    http_names: Annotated[tuple[str, ...], LengthLimit(16), Each(IsHost())] = ()
+    http_names: Annotated[tuple[str, ...], LengthLimit(16), Each(host_name)] = ()
     grpc_port: Annotated[int, Between(0, 65_535)] = 8001
     metrics_port: Annotated[int, Between(0, 65_535)] = 8002
-    mesh_host: Annotated[str, IsHost(or_auto=True)] = "auto"
+    mesh_host: Annotated[str, host_name] = "auto"
     mesh_port: Annotated[int, Between(1, 65_535)] = 7411
     data_port: Annotated[int, Between(1, 65_535)] = 7412
 
@@ -222,7 +222,7 @@ class HardwarePart:
 class PagePart:
     """``[page]``: the web page for operators."""
 
-    host: Annotated[str, IsHost()] = "127.0.0.1"
+    host: Annotated[str, host_name] = "127.0.0.1"
     port: Annotated[int, Between(1, 65_535)] = 8003
     places: Annotated[tuple[str, ...], LengthLimit(PLACES_MAX), Each(map_place)] = ()
 

@@ -12,7 +12,6 @@ only as honest as the site that serves it. So the page names the command, which 
 """
 
 import base64
-import binascii
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
@@ -20,7 +19,7 @@ from typing import Any, Protocol, TypeVar
 from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from agent.admin_api.json_bodies import Json, answer, read_object
+from agent.admin_api.json_bodies import Json, answer, read_hex, read_object
 from agent.drivers import keystore
 from agent.foundation.errors import Refused, UsageError
 from agent.foundation.ids import ID_BYTES
@@ -80,7 +79,8 @@ def routes(operations: DocumentOperations, admin_key: Path) -> list[web.RouteDef
 
     async def prepare(request: web.Request) -> web.Response:
         given = await read_object(request)
-        bodies, author = _listed(given, "bodies", _for_browser), _hex(given.get("admin"), ID_BYTES)
+        bodies = _listed(given, "bodies", _for_browser)
+        author = read_hex(given.get("admin"), ID_BYTES, "admin")
         unsigned = [
             Unsigned(stamp, author, body)
             for stamp, body in zip(stamps(len(bodies)), bodies, strict=True)
@@ -121,7 +121,7 @@ def _listed(body: Mapping[str, Any], key: str, read: Callable[[object], T]) -> l
 def _decoded(given: object) -> bytes:
     try:
         data = base64.b64decode(given, validate=True) if isinstance(given, str) else b""
-    except (binascii.Error, ValueError):
+    except ValueError:
         data = b""
     if not 0 < len(data) <= UNSIGNED_BYTES_MAX:
         raise UsageError("expected a document in base64")
@@ -139,20 +139,9 @@ def _for_browser(given: object) -> bytes:
     return body
 
 
-def _hex(given: object, length: int) -> bytes:
-    try:
-        data = bytes.fromhex(given) if isinstance(given, str) else b""
-    except ValueError:
-        data = b""
-    if len(data) != length:
-        raise UsageError(f"expected {2 * length} hexadecimal digits")
-    return data
-
-
 def _signed(given: object) -> Document:
     if not isinstance(given, dict):
         raise UsageError("documents: expected objects with unsigned and signature")
     part = unpack(Unsigned, _decoded(given.get("unsigned")), UNSIGNED_BYTES_MAX)
-    return Document(
-        part.stamp, part.author, part.body, _hex(given.get("signature"), SIGNATURE_BYTES)
-    )
+    signature = read_hex(given.get("signature"), SIGNATURE_BYTES, "signature")
+    return Document(part.stamp, part.author, part.body, signature)

@@ -26,8 +26,8 @@ from agent.foundation.errors import Busy, NotFound, UsageError
 from agent.foundation.text_file_encoding import plain_pem
 from agent.serving.request import HEADER_NAME
 
-SENT_ON = ("Content-Type", "Accept", "Atoll-Residency", HEADER_NAME)
-SENT_BACK = ("Content-Type", "Atoll-Served-By", HEADER_NAME)
+REQUEST_HEADERS = ("Content-Type", "Accept", "Atoll-Residency", HEADER_NAME)
+RESPONSE_HEADERS = ("Content-Type", "Atoll-Served-By", HEADER_NAME)
 CONNECT_S = 5.0
 READ_S = 90.0
 """Longest pause in an answer: an inference may take 60 s, and texts have an empty piece every 20 s."""
@@ -52,22 +52,22 @@ class Gateway:
 
 def routes(gateway: Gateway) -> list[web.RouteDef]:
     """Routes of this module."""
-    places = 0
+    running = 0
 
     async def inputs(request: web.Request) -> web.Response:
         path = _path(request)
         async with await _session(gateway) as session:
-            return answer(await _described(gateway, session, path))
+            return answer(await _metadata(gateway, session, path))
 
     async def ask(request: web.Request) -> web.StreamResponse:
-        nonlocal places
-        if places >= TRIALS_MAX:
+        nonlocal running
+        if running >= TRIALS_MAX:
             raise Busy("too many models are being tried at once", why=f"the bound is {TRIALS_MAX}")
-        places += 1
+        running += 1
         try:
-            return await _pass_on(gateway, request)
+            return await _forward(gateway, request)
         finally:
-            places -= 1
+            running -= 1
 
     return [web.get("/data/model/inputs", inputs), web.post("/data/model/ask", ask)]
 
@@ -104,42 +104,46 @@ async def _headers(gateway: Gateway) -> dict[str, str]:
     return {"Authorization": f"Bearer {await gateway.token()}"}
 
 
-async def _described(gateway: Gateway, session: aiohttp.ClientSession, path: str) -> Json:
+async def _metadata(gateway: Gateway, session: aiohttp.ClientSession, path: str) -> Json:
     try:
         async with session.get(path, headers=await _headers(gateway)) as response:
             found: Json = orjson.loads(await response.read())
     except (aiohttp.ClientError, TimeoutError, orjson.JSONDecodeError) as error:
-        raise _not_there(error) from None
+        raise _no_answer(error) from None
     if response.status != OK:
         raise NotFound("no site describes this model now", why=str(found.get("error", "")))
     return found
 
 
-async def _pass_on(gateway: Gateway, request: web.Request) -> web.StreamResponse:
+async def _forward(gateway: Gateway, request: web.Request) -> web.StreamResponse:
     size = request.content_length
     if size is None:
         raise UsageError("a request to a model needs a Content-Length")
     if size > BODY_BYTES_MAX:
         raise UsageError("the request is too large", why=f"the bound is {BODY_BYTES_MAX:,} bytes")
-    headers = {name: request.headers[name] for name in SENT_ON if name in request.headers}
+    headers = {name: request.headers[name] for name in REQUEST_HEADERS if name in request.headers}
     headers |= await _headers(gateway) | {"Content-Length": str(size)}
     path = f"{_path(request)}/{'infer' if HEADER_NAME in headers else 'ask'}"
     async with await _session(gateway) as session:
         try:
-            asked = await session.post(path, headers=headers, data=request.content)
+            upstream = await session.post(path, headers=headers, data=request.content)
         except (aiohttp.ClientError, TimeoutError) as error:
-            raise _not_there(error) from None
-        async with asked:
-            back = {name: asked.headers[name] for name in SENT_BACK if name in asked.headers}
-            response = web.StreamResponse(status=asked.status, headers=back)
+            raise _no_answer(error) from None
+        async with upstream:
+            back = {
+                name: upstream.headers[name]
+                for name in RESPONSE_HEADERS
+                if name in upstream.headers
+            }
+            response = web.StreamResponse(status=upstream.status, headers=back)
             await response.prepare(request)
-            async for piece in asked.content.iter_chunked(PIECE_BYTES):
+            async for piece in upstream.content.iter_chunked(PIECE_BYTES):
                 await response.write(piece)
             await response.write_eof()
             return response
 
 
-def _not_there(error: Exception) -> Busy:
+def _no_answer(error: Exception) -> Busy:
     return Busy(
         "this site's gateway does not answer", why=str(error) or type(error).__name__,
         mend="it is restarted when it has ended; try again",

@@ -32,7 +32,7 @@ from aiohttp import web
 from aiohttp.hdrs import METH_GET, ORIGIN
 from aiohttp.typedefs import Handler
 
-from agent.admin_api.error_responses import failure
+from agent.admin_api.error_responses import error_body, failure
 from agent.admin_api.json_bodies import Json, answer, read_object
 from agent.drivers.tls_handshake_limits import HandshakeGate
 from agent.foundation.errors import AtollError, Refused, UsageError
@@ -259,22 +259,12 @@ class PageServer:
         except AtollError as error:
             return failure(error)
         except web.HTTPException as error:
-            told = {
-                "what": f"{request.method} {request.path}: {error.reason}",
-                "why": "",
-                "mend": "",
-            }
-            return answer({"error": told}, error.status)
+            return _error(error.status, f"{request.method} {request.path}: {error.reason}")
         except (ConnectionError, asyncio.CancelledError):
             raise
         except Exception:  # noqa: BLE001 - one defect must not cost the operator the rest of the page
             _log.exception("the page's request %s %s failed", request.method, request.path)
-            told = {
-                "what": f"{request.path} failed",
-                "why": "a defect in the agent",
-                "mend": "see its log",
-            }
-            return answer({"error": told}, 500)
+            return _error(500, f"{request.path} failed", "a defect in the agent", "see its log")
 
     def _check_origin(self, request: web.Request) -> None:
         """Refuse what a foreign web page may have sent.
@@ -290,11 +280,11 @@ class PageServer:
                 "only the page itself may change something",
                 why=f"the request comes from {origin or 'no page'!r:.80}",
             )
-        whence = request.headers.get("Sec-Fetch-Site", "none")
-        if request.path != "/" and whence not in ("same-origin", "none"):
+        fetch_site = request.headers.get("Sec-Fetch-Site", "none")
+        if request.path != "/" and fetch_site not in ("same-origin", "none"):
             raise Refused(
                 "the request comes from another web page",
-                why=f"the browser calls it {whence!r:.20}",
+                why=f"the browser calls it {fetch_site!r:.20}",
             )
 
     async def _answer(self, request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -302,12 +292,8 @@ class PageServer:
             return await handler(request)
         session = self._session(request)
         if session is None:
-            told = {
-                "what": "nobody is signed in",
-                "why": "",
-                "mend": "run `atoll ui`, or sign in with an admin's key",
-            }
-            return answer({"error": told}, 401)
+            mend = "run `atoll ui`, or sign in with an admin's key"
+            return _error(401, "nobody is signed in", mend=mend)
         request[SESSION] = session
         if request.path == "/events":
             return await handler(request)
@@ -365,6 +351,10 @@ class PageServer:
         response = answer({})
         response.del_cookie(self._cookie)
         return response
+
+
+def _error(status: int, what: str, why: str = "", mend: str = "") -> web.Response:
+    return answer(error_body(AtollError(what, why=why, mend=mend)), status)
 
 
 def _address(request: web.Request) -> str:

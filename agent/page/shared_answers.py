@@ -114,8 +114,8 @@ class SharedAnswers:
                     async with asyncio.timeout(KEEP_ALIVE_S):
                         await stream.wake.wait()
                 stream.wake.clear()
-                told, stream.changed = stream.changed, {}
-                events = "".join(f"event: {path}\ndata:\n\n" for path in told)
+                changed_paths, stream.changed = stream.changed, {}
+                events = "".join(f"event: {path}\ndata:\n\n" for path in changed_paths)
                 await response.write(events.encode() or b"event: alive\ndata:\n\n")
         except ConnectionError:
             pass  # the browser is gone
@@ -177,10 +177,10 @@ class SharedAnswers:
         if read.body != response.body:
             read.body, read.compressed = response.body, None
         if is_changed:
-            self._tell(path)
+            self._notify(path)
         return response
 
-    def _tell(self, path: str) -> None:
+    def _notify(self, path: str) -> None:
         for stream in self._streams:
             stream.changed[path] = None
             stream.wake.set()

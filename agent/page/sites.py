@@ -69,7 +69,7 @@ class SiteReports:
         """A report that is nearly new."""
         known = self._reports.get(name)
         if known is None or _now() - known.at >= REPORT_LIVE_S:
-            known = self._reports[name] = await self._asked(name)
+            known = self._reports[name] = await self._request(name)
         return known
 
     async def close(self) -> None:
@@ -79,11 +79,11 @@ class SiteReports:
             await asyncio.gather(self._asking, return_exceptions=True)
 
     async def _ask_in_turn(self) -> None:
-        places = asyncio.Semaphore(ASKED_AT_ONCE_MAX)
+        slots = asyncio.Semaphore(ASKED_AT_ONCE_MAX)
 
         async def ask(name: str) -> None:
-            async with places:
-                self._reports[name] = await self._asked(name)
+            async with slots:
+                self._reports[name] = await self._request(name)
 
         async with asyncio.TaskGroup() as group:
             while _now() < self._watched_until:
@@ -98,7 +98,7 @@ class SiteReports:
                 await asyncio.sleep(IDLE_S)
         self._asking = None
 
-    async def _asked(self, name: str) -> _Report:
+    async def _request(self, name: str) -> _Report:
         try:
             return _Report(_now(), await self._ask(name))
         except AtollError as error:
@@ -131,7 +131,7 @@ class SiteViews:
         (None until the site has reported: machine, profile, versions by name, differences [str])}].
         """
         members, coordinates = self._members(), self._coordinates()
-        reports = self._reports.watch([one["name"] for one in members if is_there(one)])
+        reports = self._reports.watch([one["name"] for one in members if is_present(one)])
         rows = [
             site_row(one, reports.get(one["name"]), coordinates.get(one["site"])) for one in members
         ]
@@ -158,30 +158,30 @@ class SiteViews:
         member = next((one for one in self._members() if one["name"] == name), None)
         if member is None:
             raise NotFound(f"there is no site {name[:80]!r}")
-        report = await self._reports.fetch(name) if is_there(member) else None
+        report = await self._reports.fetch(name) if is_present(member) else None
         row = site_row(member, report, None)
         body = None if report is None else report.body
         problem = "" if report is None else report.problem
         return {"site": row, "serving": member["serving"], "report": body, "problem": problem}
 
 
-def is_there(member: Json) -> bool:
+def is_present(member: Json) -> bool:
     """Whether a member can answer now."""
     return member["status"] in ("alive", "draining", "suspect")
 
 
 def site_row(member: Json, report: _Report | None, coordinate: Sequence[float] | None) -> Json:
     """A site as ``SiteViews.sites`` describes it."""
-    told: Mapping[str, Any] = (
-        report.body if report is not None and is_there(member) else None
+    body: Mapping[str, Any] = (
+        report.body if report is not None and is_present(member) else None
     ) or {}
-    kind, state, causes = health(member, told)
+    kind, state, causes = health(member, body)
     return {
         **{key: member[key] for key in ("site", "name", "region", "tier", "jurisdiction")},
         "is_here": member["self"], "kind": kind, "state": state, "causes": causes[:REASONS_MAX],
         "rtt_ms": _rounded(member["rtt_ms"]), "load": round(member["load"], 2),
         "models": len(member["serving"]),
-        **{key: told.get(key) for key in ("version", "power_w", "temperature_c")},
+        **{key: body.get(key) for key in ("version", "power_w", "temperature_c")},
         "coordinate": coordinate, "firmware": None,
     }  # fmt: skip
 

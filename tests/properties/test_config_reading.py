@@ -5,7 +5,7 @@ import contextlib
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from agent.config import parse
+from agent.config.read import parse
 from agent.foundation.errors import ConfigError
 from agent.foundation.toml_line_numbers import positions
 from tests.effort import portion

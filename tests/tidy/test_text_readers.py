@@ -16,7 +16,7 @@ READERS = {
     "installer/installer.py": {"Installer._root"},
     "cli/text_files.py": {"first_line_bytes", "open_text", "read_text"},
     "cli/doctor_site_offline.py": {"_applications"},
-    "cli/gateway_request.py": {"_where"},
+    "cli/gateway_request.py": {"_endpoint"},
     "config/read.py": {"load"},
     "drivers/keystore.py": {"_read"},
     "drivers/gateway_certificate.py": {"_content"},
@@ -83,7 +83,7 @@ MACHINES = {
     "cli/source_files.py": {"_read"},  # Python decodes its source itself
     "cli/infer.py": {"_read"},  # for a model: a file of any kind
     "cli/model_files.py": {"_opened"},  # models and data sets: no text
-    "cli/base_model_file_check.py": {"find_base"},
+    "cli/base_model_checks.py": {"find_base"},
     "cli/job_submit.py": {"submit"},
     "cli/model_push.py": {"_push_code"},  # wheels
     # wheels, and what pip writes

@@ -9,7 +9,8 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from agent.cli.demo.story import DemoFailed, Story
+from agent.cli.demo.cluster import DemoFailed
+from agent.cli.demo.story import Story
 from agent.foundation.errors import AtollError
 
 INTERRUPTED = 130
@@ -36,11 +37,8 @@ def main(arguments: Sequence[str]) -> int:
         parser.error("--rounds: from 3 to 50")
     story = Story(args.folder, args.data, args.rounds, keep=args.keep)
     try:
-        story.tell()
-    except DemoFailed as failure:
-        story.screen.failed(str(failure), story.cluster.folder if story.cluster else None)
-        return 1
-    except AtollError as error:
+        story.run()
+    except (DemoFailed, AtollError) as error:
         story.screen.failed(str(error), story.cluster.folder if story.cluster else None)
         return 1
     except KeyboardInterrupt:

@@ -108,7 +108,7 @@ class DemoSite:
         """Run a verb of the command line for this site; its output.
 
         Raises:
-            Failed: the command failed; with what it said.
+            DemoFailed: the command failed; with what it said.
         """
         verb = module_command("agent", *arguments, "--config", str(self.config))
         done = subprocess.run(
@@ -161,16 +161,15 @@ class Cluster:
         passphrase = self.folder / "passphrase"
         passphrase.touch(mode=0o600)
         passphrase.write_text(secrets.token_urlsafe(24))
-        self._certify(self.founder, "init", "--passphrase-file", str(passphrase))
+        self.founder.atoll(
+            "init", *_place(self.founder.place), "--passphrase-file", str(passphrase)
+        )
 
     def join(self, site: DemoSite) -> None:
         """A token from the founder, and ``atoll join`` with it."""
         place = site.place
         token = self.founder.atoll("token", "create", *_place(place))
         site.atoll("join", token)
-
-    def _certify(self, site: DemoSite, verb: str, *more: str) -> None:
-        site.atoll(verb, *_place(site.place), *more)
 
     def stop(self) -> None:
         """Stop all daemons, at once."""
@@ -199,7 +198,7 @@ def until(
     """Look again and again until there is something; it, and how long that took in seconds.
 
     Raises:
-        Failed: ``what`` did not happen in time; with the last error met while looking.
+        DemoFailed: ``what`` did not happen in time; with the last error met while looking.
     """
     began = time.monotonic()
     trouble = ""
@@ -218,7 +217,7 @@ def free_network() -> int:
     """The N of a loopback network 127.0.N.x where five sites find their ports free.
 
     Raises:
-        Failed: there is none.
+        DemoFailed: there is none.
     """
     for network in NETWORKS:
         if all(

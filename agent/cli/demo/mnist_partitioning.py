@@ -45,7 +45,7 @@ def find(given: Path | None) -> Path:
     """The folder with the four files.
 
     Raises:
-        Failed: it is nowhere.
+        DemoFailed: it is nowhere.
     """
     places = [given] if given else [
         Path.cwd() / ".cache" / "mnist", Path(agent.__file__).parents[1] / ".cache" / "mnist",
@@ -64,19 +64,19 @@ def read(folder: Path, prefix: str) -> Images:
     """The images and labels of ``prefix`` (train or t10k).
 
     Raises:
-        Failed: the files are not IDX files that belong together.
+        DemoFailed: the files are not IDX files that belong together.
     """
     images = (folder / f"{prefix}-images-idx3-ubyte").read_bytes()
     labels = (folder / f"{prefix}-labels-idx1-ubyte").read_bytes()
     magic, count, rows, columns = struct.unpack_from(">IIII", images)
     label_magic, label_count = struct.unpack_from(">II", labels)
-    is_sound = (
+    is_valid = (
         (magic, label_magic) == (IMAGES_MAGIC, LABELS_MAGIC)
         and count == label_count == len(labels) - 8
         and rows == columns
         and len(images) == 16 + count * rows * columns
     )
-    if not is_sound:
+    if not is_valid:
         raise DemoFailed(f"the {prefix} files in {folder} are damaged: fetch them again")
     return Images(rows, images[16:], labels[8:])
 

@@ -17,7 +17,7 @@ def check_history(rounds: Sequence[Json]) -> None:
     """Rounds follow without gap or repeat, epochs never fall, and no update is counted twice.
 
     Raises:
-        Failed: naming the first round where that is not so.
+        DemoFailed: naming the first round where that is not so.
     """
     seen: dict[str, int] = {}
     epoch = 0
@@ -39,7 +39,7 @@ def compare(one: Sequence[Json], two: Sequence[Json]) -> None:
     """Two databases hold the same rounds.
 
     Raises:
-        Failed: naming the first difference.
+        DemoFailed: naming the first difference.
     """
     for mine, theirs in zip(one, two, strict=True):
         for key in ("round", "epoch", "parameters", "contributions"):

@@ -14,8 +14,6 @@ from agent.cli.demo.round_history_checks import check_history, compare, counted_
 from agent.cli.demo.screen import Screen
 from agent.drivers.landlock_version import landlock_abi
 
-__all__ = ["DemoFailed", "Story"]
-
 Json = dict[str, Any]
 SEED = 1
 ACCURACY_MIN = 0.85
@@ -46,11 +44,11 @@ class Story:
         self._killed: DemoSite | None = None
         self._job = ""
 
-    def tell(self) -> None:
+    def run(self) -> None:
         """All steps.
 
         Raises:
-            Failed, AtollError: a step did not do what it claims.
+            DemoFailed, AtollError: a step did not do what it claims.
         """
         folder = mnist_partitioning.find(self._mnist)
         self._train = mnist_partitioning.read(folder, "train")
@@ -283,9 +281,9 @@ class Story:
         self.figures["round_s"] = statistics.median(of_five or of_four or [0.0])
 
     def _follow(
-        self, show: Callable[[Json], None], is_far: Callable[[Json], bool], times: list[float]
+        self, show: Callable[[Json], None], is_done: Callable[[Json], bool], times: list[float]
     ) -> None:
-        """Show the job until ``is_far``; the durations of whole rounds go to ``times``."""
+        """Show the job until ``is_done``; the durations of whole rounds go to ``times``."""
         last, since = -1, time.monotonic()
 
         def look() -> bool | None:
@@ -300,7 +298,7 @@ class Story:
                 if last >= 1:
                     times.append((now - since) / (job["round"] - last))
                 last, since = job["round"], now
-            return is_far(job) or (False if is_next else None)
+            return is_done(job) or (False if is_next else None)
 
         while not until("the job moves on", 120, look)[0]:
             pass  # each round has this time
@@ -350,7 +348,7 @@ class Story:
         screen.say(
             f"exported to ONNX by {job['aggregator']} and compared with PyTorch before the commit"
         )
-        self._evidence(survivors)
+        self._compare_databases(survivors)
         self._images = mnist_partitioning.Images(
             self._test.side, self._test.pixels[: TEST_IMAGES * self._test.side**2],
             self._test.labels[:TEST_IMAGES],
@@ -381,7 +379,7 @@ class Story:
             f"{score.image_ms:.3f}",
         )  # fmt: skip
 
-    def _evidence(self, survivors: list[DemoSite]) -> None:
+    def _compare_databases(self, survivors: list[DemoSite]) -> None:
         """Rounds as two sites' own databases have them."""
         first, second = survivors[0], survivors[-1]
 
@@ -467,9 +465,9 @@ class Story:
         for text in self._proven:
             screen.proven(text)
         if self._keep:
-            self._invite()
+            self._suggest_commands()
 
-    def _invite(self) -> None:
+    def _suggest_commands(self) -> None:
         screen, cluster = self.screen, self._cluster
         site = cluster.founder
         screen.say("\nThe sites go on running. Try:")

@@ -32,7 +32,7 @@ class FileTypes:
         """The model inside the installed package, which itself is not imported.
 
         Raises:
-            Failed: the package is not installed or holds no model.
+            DemoFailed: the package is not installed or holds no model.
         """
         found = importlib.util.find_spec("magika")
         folders = list(found.submodule_search_locations or ()) if found is not None else []

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.cli.job_try import _export, _Told
+from agent.cli.job_try import _export, _Results
 from agent.cli.job_try_runner import SiteFailed
 from agent.training.trainer_messages import AttemptFailed
 
@@ -14,7 +14,7 @@ class Unexportable:
 
 @pytest.mark.parametrize("publish", ["", "digits"])
 async def test_a_missing_onnx_model_is_a_problem_only_if_it_is_published(publish, capsys) -> None:
-    told = _Told()
+    told = _Results()
     await _export(Unexportable(), told, publish=publish, as_json=False)
     assert [("an operator is missing" in one) for one in told.problems] == [True] * bool(publish)
     assert ("no model.onnx: an operator is missing" in capsys.readouterr().err) == (not publish)

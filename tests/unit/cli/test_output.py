@@ -1,11 +1,9 @@
 """``agent.cli.output``: sizes, times, and text without control characters."""
 
-from datetime import UTC, datetime
-
 import pytest
 
 from agent.cli import output as output_module
-from agent.cli.output import ago, clean, print_table, size, span
+from agent.cli.output import abridged, clean, print_table, size, span, utc
 
 
 @pytest.mark.parametrize(
@@ -48,8 +46,16 @@ def test_sizes_have_their_unit(count: int, shown: str) -> None:
 )
 def test_spans_have_their_unit(seconds: float, shown: str) -> None:
     assert span(seconds) == shown
-    now = datetime(2026, 1, 1, tzinfo=UTC)
-    assert ago(now.timestamp() - seconds, now) == shown
+
+
+def test_times_are_in_utc() -> None:
+    assert utc(2e9) == "2033-05-18 03:33 UTC"
+    assert utc(2e9, with_seconds=True) == "2033-05-18 03:33:20 UTC"
+
+
+def test_a_long_list_says_how_many_names_are_left_out() -> None:
+    assert abridged(["a", "b"], 2) == "a, b"
+    assert abridged(["a", "b", "c"], 2) == "a, b and 1 more"
 
 
 def test_a_table_in_a_pipe_is_neither_folded_nor_cut(capsys: pytest.CaptureFixture[str]) -> None:

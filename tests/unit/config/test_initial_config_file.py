@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
-from agent.config import SiteSettings, parse
 from agent.config.initial_config_file import render
+from agent.config.read import parse
+from agent.config.settings import SiteSettings
 from agent.foundation.errors import ConfigError, UsageError
 
 
@@ -48,14 +49,12 @@ def test_given_values_are_written_so_that_they_read_back() -> None:
             "discovery.mdns": False,
             "discovery.seeds": ["127.0.0.1:7411"],
         },
-        datasets={"mnist": (Path("/data"), ("*",))},
     )
     settings = parse(text)
     assert settings.site.state_dir == odd
     assert settings.listen.http_port == 8100
     assert not settings.discovery.mdns
     assert settings.seeds == (("127.0.0.1", 7411),)
-    assert settings.datasets["mnist"].path == Path("/data")
 
 
 def test_unknown_keys_and_bad_values_are_refused_before_a_file_exists() -> None:

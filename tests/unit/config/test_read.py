@@ -2,7 +2,8 @@ from pathlib import Path
 
 import pytest
 
-from agent.config import SiteSettings, load, parse
+from agent.config.read import load, parse
+from agent.config.settings import SiteSettings
 from agent.foundation.errors import ConfigError
 
 

@@ -1,4 +1,4 @@
-"""``agent.cli.base_model_file_check``: mistakes that are told before anything is uploaded."""
+"""``agent.cli.base_model_checks``: mistakes that are told before anything is uploaded."""
 
 from dataclasses import replace
 
@@ -7,7 +7,7 @@ from numpy import zeros
 from safetensors.numpy import save_file
 
 from agent.admin_api.job_spec import JobSpec
-from agent.cli.base_model_file_check import find_base
+from agent.cli.base_model_checks import find_base
 from agent.foundation.errors import UsageError
 
 SPEC = JobSpec("a", "b", code="a.py", base="model.safetensors", share=("head.*",))
