@@ -88,7 +88,7 @@ def routes(operations: AuditOperations) -> list[web.RouteDef]:
         period = Period(_number(request, "since", 0.0), _number(request, "until", math.inf))
         label = request.query.get("jurisdiction", "")
         if label and not JURISDICTION.fullmatch(label):
-            raise UsageError(f"jurisdiction: {label!r:.80} is not one, such as DE")
+            raise UsageError(f"jurisdiction: {label!r:.80} is not a jurisdiction such as DE")
         return await answer_slowly(request, operations.report(period, label))
 
     async def flows(request: web.Request) -> web.StreamResponse:
@@ -118,5 +118,5 @@ def _number(request: web.Request, name: str, default: float) -> float:
     except ValueError:
         value = math.nan
     if not value >= 0:
-        raise UsageError(f"{name}: {text!r:.40} is not a number from 0 on")
+        raise UsageError(f"{name}: {text!r:.40} must be a number, 0 or more")
     return value

@@ -291,6 +291,6 @@ def _problems_together(raw: Mapping[str, Any]) -> Iterator[Problem]:
         for key in ("regions", "staleness_max"):
             if raw.get(key):
                 text = (
-                    "does not go with correction: control variates are of one round and of one site"
+                    "does not go with correction: control variates belong to one round and one site"
                 )
                 yield Problem((key,), f"{key} {text}")

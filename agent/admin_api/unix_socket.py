@@ -93,7 +93,7 @@ def _clear(path: Path) -> None:
         except (ConnectionRefusedError, FileNotFoundError):
             path.unlink(missing_ok=True)
         except BlockingIOError:
-            raise _taken(path) from None  # its backlog is full: it lives
+            raise _taken(path) from None  # its backlog is full, so it is running
         else:
             raise _taken(path)
 

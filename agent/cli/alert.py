@@ -10,7 +10,7 @@ TIMEOUT_S = 90.0
 
 
 def test(args: argparse.Namespace) -> int:
-    """Have the agent send a test message; 1 if a server has not taken it."""
+    """Have the agent send a test message; 1 if it was not delivered everywhere."""
     answer = admin_client(args).post("/1/alerts/test", timeout_s=TIMEOUT_S)
     results = answer["results"]
     if args.json:

@@ -17,7 +17,7 @@ from agent.serving.token_authentication import SECRET_BYTES, check_scopes, mint
 from agent.serving.token_store import RESERVED
 from agent.wire.catalog_documents import Scope
 
-_UNCONFIRMED = "the gateway has not confirmed it yet (atoll status shows how it is)"
+_UNCONFIRMED = "the gateway has not confirmed it yet (check with atoll status)"
 
 
 def create(args: argparse.Namespace) -> int:
@@ -25,8 +25,8 @@ def create(args: argparse.Namespace) -> int:
     if args.jurisdictions and not args.fleet:
         raise UsageError(
             "--jurisdictions needs --fleet",
-            why="a token without it is valid at this site only",
-            mend="give --fleet too",
+            why="without --fleet, the token is valid at this site only",
+            mend="add --fleet",
         )
     answer = (
         _create_for_fleet(args)
@@ -46,7 +46,7 @@ def create(args: argparse.Namespace) -> int:
         print(
             f"{args.name} sends it with each request, as the header\n"
             "  Authorization: Bearer TOKEN\n"
-            "It is not kept anywhere and cannot be shown again.",
+            "It is not stored anywhere and cannot be shown again.",
             file=sys.stderr,
         )
     return 0
@@ -59,7 +59,7 @@ def list_tokens(args: argparse.Namespace) -> int:
         print_json(answer)
         return 0
     print_table(
-        ("application", "valid at", "state", "scopes", "made", "ends", "revoked"),
+        ("application", "valid at", "state", "scopes", "created", "expires", "revoked"),
         [
             (
                 row["name"],
@@ -72,7 +72,7 @@ def list_tokens(args: argparse.Namespace) -> int:
             )
             for row in answer["tokens"]
         ],
-        nothing="There is no token; `atoll app token create NAME --scope infer:MODEL` makes one.",
+        nothing="There is no token; `atoll app token create NAME --scope infer:MODEL` creates one.",
     )
     return 0
 
@@ -87,7 +87,7 @@ def revoke(args: argparse.Namespace) -> int:
     elif answer["is_in_force"]:
         print(f"revoked: the next request of {args.name} is refused")
     else:
-        print(f"revoked, for good; but {_UNCONFIRMED}")
+        print(f"revoked, but {_UNCONFIRMED}")
     return 0
 
 
@@ -101,7 +101,7 @@ def _create_for_fleet(args: argparse.Namespace) -> dict[str, Any]:
     if present is not None and present.is_active and not 0 < present.expires_at_s <= now:
         raise UsageError(
             f"the application {args.name!r} has a token at every site",
-            why="an application has one token, and is counted by its name",
+            why="an application has only one token, because its usage is counted by name",
             mend=f"revoke it first: atoll app token revoke {args.name} --fleet",
         )
     token, digest = mint(os.urandom(SECRET_BYTES))
@@ -127,7 +127,7 @@ def _revoke_for_fleet(args: argparse.Namespace) -> int:
     if present is None:
         raise NotFound(
             f"no application {args.name!r} has a token at every site",
-            mend="see atoll app token list; without --fleet the one of this site is revoked",
+            mend="see atoll app token list; leave out --fleet to revoke a token of this site",
         )
     if present.is_active:
         submit_bodies(client, signer, [replace(present, is_active=False)])

@@ -1,4 +1,4 @@
-"""Types of the command line's arguments: what a person types, as a value."""
+"""Converts and checks the command line's arguments (``type=`` of ``argparse``)."""
 
 import argparse
 import re
@@ -100,7 +100,7 @@ def model_name(text: str) -> str:
     """The name of a model, or of one of its versions."""
     if not MODEL.fullmatch(text):
         raise argparse.ArgumentTypeError(
-            f"{text!r} is not a model's name or version: letters, digits and . _ - (at most 64)"
+            f"{text!r} is not a model name or version: letters, digits and . _ - (at most 64)"
         )
     return text
 
@@ -115,14 +115,14 @@ def model(text: str) -> str:
 def model_version(text: str) -> str:
     """``NAME:VERSION``."""
     if ":" not in text:
-        raise argparse.ArgumentTypeError(f"{text!r} names no version; write NAME:VERSION")
+        raise argparse.ArgumentTypeError(f"{text!r} has no version; write NAME:VERSION")
     return model(text)
 
 
 def job(text: str) -> str:
     """A job's id: ``name-xxxxxxxx``."""
     if not JOB_ID.fullmatch(text):
-        raise argparse.ArgumentTypeError(f"{text!r} is not a job's id; `atoll job list` shows them")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a job id; `atoll job list` shows them")
     return text
 
 
@@ -162,7 +162,7 @@ def moment(text: str) -> datetime:
 def cluster(text: str) -> bytes:
     """A cluster's id."""
     if not re.fullmatch("[0-9a-f]{64}", text):
-        raise argparse.ArgumentTypeError(f"{text!r} is not a cluster's id: 64 hexadecimal digits")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a cluster id: 64 hexadecimal digits")
     return bytes.fromhex(text)
 
 
@@ -222,5 +222,7 @@ def waves(text: str) -> tuple[float, ...]:
     found = tuple(float(part) for part in parts if part.isdecimal())
     is_fit = len(found) == len(parts) <= WAVES_MAX and list(found) == sorted(set(found))
     if not is_fit or not 0 < found[0] <= found[-1] <= 100:  # noqa: PLR2004 - percent
-        raise argparse.ArgumentTypeError(f"{text!r} are no ascending percentages such as 10,50")
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is not a list of ascending percentages such as 10,50"
+        )
     return found

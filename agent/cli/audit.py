@@ -18,7 +18,7 @@ from agent.foundation.ids import SiteId
 WITNESSES_ASKED = 12
 """A site has three witnesses; others may have taken their place since."""
 _ALLOWED = {True: "yes", False: "NO", None: "unknown"}
-"""Judged by the receiver's jurisdiction when the data left. Unknown: an older version did not record it, and
+"""By the receiver's jurisdiction when the data left. Unknown: an older version did not record it, and
 the receiver is no longer known."""
 
 
@@ -42,7 +42,7 @@ def verify(args: argparse.Namespace) -> int:
 
 
 def accept(args: argparse.Namespace) -> int:
-    """End the alarms about a restored site's log at its witnesses."""
+    """Clear the alarms that witnesses have raised about a restored site's log."""
     from agent.audit.witnesses import choose  # noqa: PLC0415 - cryptography, which other verbs need not wait for
     from agent.cli.site_questions import SiteAsker  # noqa: PLC0415 - as above
 
@@ -55,7 +55,7 @@ def accept(args: argparse.Namespace) -> int:
     }
     site = next((site for site, one in members.items() if one["name"] == wanted), None)
     if site is None:
-        raise NotFound(f"there is no site {wanted}", mend="atoll members shows all")
+        raise NotFound(f"there is no site {wanted}", mend="atoll members lists all sites")
     others = [one for one in members if one != site and members[one]["status"] == "alive"]
     accepted, silent = [], []
     for witness in choose(site, others, WITNESSES_ASKED):
@@ -87,9 +87,9 @@ def _verify_file(args: argparse.Namespace) -> int:
             cluster = keystore.load(settings(args).identity_dir).identity.claims.cluster
         except AtollError:
             raise UsageError(
-                "whose log should it be?",
-                why="this machine is no site that knows its cluster's id",
-                mend="name it with --cluster; atoll status shows it at any site",
+                "the cluster of the log is not known",
+                why="this machine is not a site, so it has no cluster id to check the log against",
+                mend="give the id with --cluster; atoll status shows it at any site",
             ) from None
     try:
         with open_text(args.file) as file:
@@ -132,7 +132,11 @@ def _conclude(findings: list[str], witnesses: int, *, as_json: bool) -> int:
     if findings:
         raise Refused("the audit log is not sound", why="\n".join(map(clean, findings)))
     if not as_json:
-        by = "" if witnesses else "; nobody has witnessed where it ends, so entries may lack there"
+        by = (
+            ""
+            if witnesses
+            else "; nobody has witnessed where it ends, so its last entries could be missing"
+        )
         print(f"sound: nothing was changed, removed or added{by}")
     return 0
 

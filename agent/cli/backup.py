@@ -1,4 +1,4 @@
-"""``atoll backup``: one encrypted file with all that makes this site whole again on another machine."""
+"""``atoll backup``: one encrypted file with everything needed to restore this site on another machine."""
 
 import argparse
 import os
@@ -33,7 +33,7 @@ def back_up(args: argparse.Namespace) -> int:
     found = settings(args)
     keys = keystore.load(found.identity_dir)
     if args.file.exists():
-        raise UsageError(f"{args.file} is there already", mend="name a new file")
+        raise UsageError(f"{args.file} exists already", mend="name a new file")
     passphrase = new_passphrase(args.passphrase_file, BACKUP)
     about = {
         "atoll": __version__, "made_at": wall_s(), "site": keys.site.hex(),
@@ -61,15 +61,15 @@ def back_up(args: argparse.Namespace) -> int:
         print_json({"file": str(args.file), "bytes": written, **about, "identity": names})
         return 0
     print(
-        f"{about['name']} ({short(keys.site)}) is in {args.file}: {size(written)}, read back and whole"
+        f"{about['name']} ({short(keys.site)}) is in {args.file}: {size(written)}, read back and verified"
     )
     kept = {"admin.key": "an admin key", "operator/root.key": "the cluster's root key"}
     more = [text for name, text in kept.items() if name in names]
-    print(f"has        settings, keys, database and audit log{''.join(f', {one}' for one in more)}")
-    print("has not    models, which come from other sites; data sets; files elsewhere that the")
-    print("           settings name")
+    print(f"contains   settings, keys, database and audit log{''.join(f', {one}' for one in more)}")
+    print("omits      models, which come from other sites; data sets; other files that the")
+    print("           settings refer to")
     print(
-        "next       keep the file and its passphrase apart; atoll restore FILE brings the site back"
+        "next       store the file and its passphrase separately; atoll restore FILE brings the site back"
     )
     return 0
 
@@ -103,7 +103,7 @@ def _new_file(path: Path) -> Iterator[BinaryIO]:
 
 
 def _check(file: BinaryIO, passphrase: str, count: int) -> None:
-    """Read the backup from the disk, as a restoration does."""
+    """Read the backup from the disk, as ``atoll restore`` does."""
     file.flush()
     os.fsync(file.fileno())
     os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
@@ -130,7 +130,7 @@ def _database(
             yield [(one, stack.enter_context(one.open("rb"))) for one in before]
         if _fingerprints(path) != before:
             raise Busy(
-                "the database has changed meanwhile",
+                "the database has changed during the backup",
                 why="the agent was started",
                 mend="run the command again",
             ) from None

@@ -29,7 +29,7 @@ STATE = "state/"
 ABOUT_BYTES_MAX = 1 << 16
 
 _STATE_FILE = re.compile(r"state/(atoll\.db(-wal)?|audit\.journal|identity(/[^/.][^/]*)+)")
-"""What is unpacked: nothing outside the state folder, whoever has made the archive."""
+"""Files that may be unpacked. None is outside the state folder, whoever made the archive."""
 
 
 def write_backup(
@@ -54,7 +54,7 @@ def read_backup(file: BinaryIO, passphrase: str) -> Iterator[tuple[str, IO[bytes
     """Yield the parts of a backup in their order; each must be read before the next one.
 
     Raises:
-        UsageError: it is no backup, or the passphrase is wrong.
+        UsageError: it is not a backup, or the passphrase is wrong.
         Refused: a newer version has written it.
         Corruption: it was cut or changed.
     """
@@ -91,7 +91,7 @@ def read_about(part: IO[bytes], database: int) -> dict[str, Any]:
     about: dict[str, Any] = json.loads(part.read(ABOUT_BYTES_MAX))
     if about["format"] > FORMAT or about["database"] > database:
         raise Refused(
-            f"the backup is of a newer Atoll ({about['atoll']})",
+            f"the backup was made by a newer Atoll ({about['atoll']})",
             why=f"its format is {about['format']} and its database {about['database']}; this version"
             f" knows {FORMAT} and {database}",
             mend=f"install Atoll {about['atoll']} or a newer one, then restore it",
@@ -100,4 +100,4 @@ def read_about(part: IO[bytes], database: int) -> dict[str, Any]:
 
 
 def _not_a_backup(file: BinaryIO, why: str) -> Corruption:
-    return Corruption(f"{file.name} is no backup of a site", why=why, mend="name another file")
+    return Corruption(f"{file.name} is not a backup of a site", why=why, mend="name another file")

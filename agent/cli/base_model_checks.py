@@ -29,13 +29,13 @@ def find_base(spec: JobSpec, job_file: Path) -> Path | None:
     path = job_file.parent / spec.base
     if not spec.share:
         raise UsageError(
-            "the job file has base and no share",
-            why="without share every parameter travels, and no part of the model is fixed",
+            "the job file has base but no share",
+            why="without share, all parameters are exchanged, so no part of the model is fixed",
             mend='name the parameters that are trained, e.g. share = ["*lora*", "head.*"]',
         )
     if not path.is_file():
         raise UsageError(
-            f"there is no file {path}", mend="base is a path from the job file's folder"
+            f"there is no file {path}", mend="`base` is a path relative to the job file's folder"
         )
     try:
         size = path.stat().st_size
@@ -50,7 +50,7 @@ def find_base(spec: JobSpec, job_file: Path) -> Path | None:
             mend="download model.safetensors, or save a state dict with safetensors.torch.save_file",
         ) from None
     if size > FILE_BYTES_MAX:
-        raise UsageError(f"{path} is too large", why=f"it may have {FILE_BYTES_MAX >> 30} GiB")
+        raise UsageError(f"{path} is too large", why=f"the limit is {FILE_BYTES_MAX >> 30} GiB")
     return path.resolve()  # in the cache of Hugging Face it is a link
 
 

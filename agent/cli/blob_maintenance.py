@@ -73,7 +73,7 @@ def verify(args: argparse.Namespace) -> int:
     total = size(sum(row["bytes"] for row in rows))
     print(f"{len(rows)} blobs ({total}) were read, {len(damaged)} of them are damaged")
     if damaged:
-        print("they are fetched again from sites that have them; atoll status shows it")
+        print("they are being fetched again from other sites; atoll status shows the progress")
         print("check this disk: smartctl -a, dmesg")
     return 1 if damaged else 0
 

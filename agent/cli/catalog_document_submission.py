@@ -41,8 +41,8 @@ def load_signer(args: argparse.Namespace) -> Ed25519PrivateKey:
     if not path.exists():
         raise ConfigError(
             f"there is no admin key at {path}",
-            why="an admin signs this, and the key of the first one is where the cluster was founded",
-            mend="run this there, or bring the key and name it with --admin-key FILE",
+            why="this needs an admin's signature; the first admin key is at the site where `atoll init` was run",
+            mend="run the command there, or give a key with --admin-key FILE",
         )
     return keystore.load_admin(path)
 
@@ -101,11 +101,11 @@ def submit_packed(
         except AtollError as error:
             if not first:
                 raise
-            taken = f"the {first} documents before it were taken"
+            taken = f"the {first} documents before it were accepted"
             raise type(error)(
                 error.what,
                 why=f"{error.why}; {taken}" if error.why else taken,
-                mend=f"{error.mend}; then run the command again: it goes on with the rest",
+                mend=f"{error.mend}; then run the command again: it continues with the rest",
             ) from error
     return results
 
@@ -138,9 +138,9 @@ def submit_signed(client: AdminClient, documents: Sequence[Document]) -> list[di
     for row in results:
         if not row["accepted"]:
             raise Refused(
-                f"the site did not take {row['kind']} {row['name']}",
+                f"the site did not accept {row['kind']} {row['name']}",
                 why=row["reason"],
-                mend="somebody may have changed it at the same time: look, then try again",
+                mend="somebody may have changed it at the same time: check, then try again",
             )
     return results
 

@@ -99,7 +99,7 @@ def get(args: argparse.Namespace) -> int:
     texts = []
     for _, body in rows:
         text = "" if isinstance(body, Release | UnknownDocument) else write(body)
-        if isinstance(body, Job):  # applied by nobody: submitted once
+        if isinstance(body, Job):  # jobs are submitted, not applied
             text = "".join(f"# {line}\n" for line in text.splitlines())
         elif isinstance(body, Release):
             text = f"# {body.name} {body.version}: atoll upgrade status\n"
@@ -141,12 +141,12 @@ def history(args: argparse.Namespace) -> int:
 
 
 def rollback(args: argparse.Namespace) -> int:
-    """Sign the content of a former document anew, so that it is the newest."""
+    """Sign an earlier version of a document again, so that it is the newest."""
     client = admin_client(args)
     if args.kind == "job":
         raise UsageError(
             "a job cannot be rolled back",
-            why="what it has trained stays",
+            why="training cannot be undone",
             mend="atoll job cancel ends it",
         )
     documents = _history(client, args.kind, args.name)
@@ -157,14 +157,14 @@ def rollback(args: argparse.Namespace) -> int:
     (_, present), *former = documents
     if not former:
         raise NotFound(
-            f"this site knows no former version of {args.kind} {args.name}",
-            mend="look with `atoll history` at another site, or change it with `atoll apply`",
+            f"this site knows no earlier version of {args.kind} {args.name}",
+            mend="try `atoll history` at another site, or change it with `atoll apply`",
         )
     row, found = former[0] if args.to is None else _of_stamp(former, args.to)
     key = Key(args.kind, args.name)
     # It is signed below as it is, and could be anything, such as a version of the agent.
     if key_of(found) != key:
-        raise Refused(f"the site returns another document than {key.kind} {key.name}")
+        raise Refused(f"the site returned a document other than {key.kind} {key.name}")
     if found == present:
         print(f"{key.kind} {key.name} is unchanged: it has this content already")
         return 0
@@ -174,9 +174,9 @@ def rollback(args: argparse.Namespace) -> int:
         and found.blobs != present.blobs
     ):
         raise UsageError(
-            f"model {args.name} had another file then",
+            f"model {args.name} had a different file at that time",
             why="the content of a version never changes",
-            mend=f"atoll rollback deployment {present.name} goes back to the version before",
+            mend=f"atoll rollback deployment {present.name} goes back to the previous version",
         )
     # Scripts roll back with this command in an emergency: it must never wait for a person.
     confirm_losses(client, args, [found], is_needed=False)
@@ -204,7 +204,7 @@ def _read(path: Path) -> dict[Key, Body]:
             f"{path} has {len(found)} documents",
             why=f"it must have 1 to {DOCUMENTS_PER_FILE_MAX}",
             mend='write [deployment.MODEL], [policy.NAME] and [model."NAME:VERSION"]; atoll get shows'
-            " the form",
+            " the format",
         )
     return found
 
@@ -239,7 +239,7 @@ def _check_versions(wanted: dict[Key, Body], present: dict[Key, Body]) -> None:
         if terms is not None and bool(terms.accuracy_min) != bool(terms.holdout):
             raise UsageError(
                 f"the rollout of {key_of(body).name} has only one of accuracy_min and holdout",
-                why="accuracy is judged on the data set that holdout names, where a site has bound it",
+                why="accuracy is measured on the data set that holdout names, at the sites that have it",
                 mend="give both, or neither",
             )
         if isinstance(body, Deployment) and body.is_active:
@@ -253,7 +253,7 @@ def _check_versions(wanted: dict[Key, Body], present: dict[Key, Body]) -> None:
             if isinstance(version, ModelVersion) and version.is_retired:
                 raise UsageError(
                     f"deployment {body.model} names {key.name}, which is retired",
-                    why="sites need not keep its bytes any more",
+                    why="sites may have deleted its files",
                     mend="atoll model push publishes it again; or apply it without is_retired, if "
                     "atoll blobs list shows that somebody still has it",
                 )
@@ -275,7 +275,7 @@ def _check_contents(client: AdminClient, wanted: dict[Key, Body]) -> None:
 def _with_publish_times(
     client: AdminClient, wanted: dict[Key, Body], present: dict[Key, Body]
 ) -> dict[Key, Body]:
-    """The versions with the time at which they were published, which no file says."""
+    """Add the time of publication to model versions; files do not have it."""
     found, now_ms = dict(wanted), 0
     for key, body in wanted.items():
         if isinstance(body, ModelVersion):
@@ -311,7 +311,7 @@ def _of_stamp(
             return row, body
         known.append(_stamp(row))
     raise NotFound(
-        f"no former document has the stamp {stamp.wall_ms}.{stamp.count}",
+        f"no earlier version has the stamp {stamp.wall_ms}.{stamp.count}",
         why=f"known here: {', '.join(known)}",
     )
 

@@ -27,7 +27,8 @@ def chat(args: argparse.Namespace) -> int:
     if not args.question and sys.stdin.isatty():
         if args.json:
             raise UsageError(
-                "a conversation is not printed as JSON", mend="write the question behind the model"
+                "a conversation is not printed as JSON",
+                mend="write the question after the model's name",
             )
         _converse(conversation, args.model)
         return 0
@@ -37,7 +38,9 @@ def chat(args: argparse.Namespace) -> int:
         read_text(Path("-"), PIPED_BYTES_MAX).strip() if word == "-" else word for word in words
     )
     if not question.strip():
-        raise UsageError("there is no question", mend="write it behind the model, or pipe it in")
+        raise UsageError(
+            "there is no question", mend="write it after the model's name, or pipe it in"
+        )
     if args.json:
         print_json(conversation.whole_answer(question))
         return 0
@@ -50,7 +53,7 @@ def chat(args: argparse.Namespace) -> int:
 def _converse(conversation: "_Conversation", model: str) -> None:
     with contextlib.suppress(ImportError):
         import readline  # noqa: F401, PLC0415 - lets the line be edited
-    print(f"Chat with {model}. Ctrl-C stops an answer, {NEW} begins again, {EXIT} ends.")
+    print(f"Chat with {model}. Ctrl-C stops an answer, {NEW} starts over, {EXIT} quits.")
     while True:
         try:
             question = input("> ").strip()
@@ -58,7 +61,7 @@ def _converse(conversation: "_Conversation", model: str) -> None:
             print()
             return
         except KeyboardInterrupt:
-            print(f"\n{EXIT} or Ctrl-D ends.")
+            print(f"\n{EXIT} or Ctrl-D quits.")
             continue
         if question == EXIT:
             return
@@ -149,16 +152,16 @@ class _Conversation:
 def _pieces(response: HTTPResponse) -> Iterator[tuple[str, str]]:
     """Yield thoughts and texts of a stream of server-sent events."""
     while line := response.readline():
-        field, _, data = line.partition(b":")  # some servers write no blank behind it
+        field, _, data = line.partition(b":")  # some servers write no space after it
         if field != b"data":
             continue
         if data.strip() == b"[DONE]":
             return
         event = json.loads(data)
         if why := error_text(event):
-            raise AtollError("the answer ends here", why=why)
+            raise AtollError("the answer was cut off", why=why)
         for choice in event["choices"]:
             delta = choice["delta"]
             thought = delta.get("reasoning_content") or delta.get("reasoning")  # servers differ
             yield thought or "", delta.get("content") or ""
-    raise AtollError("the answer ends here", why="the site has closed the connection")
+    raise AtollError("the answer was cut off", why="the site has closed the connection")

@@ -154,9 +154,11 @@ class AdminClient:
     def _unreachable(self, error: BaseException, timeout_s: float) -> Unreachable:
         match error:
             case FileNotFoundError():
-                why = "there is no such socket: the agent does not run, or uses another runtime_dir"
+                why = (
+                    "there is no such socket: the agent is not running, or uses another runtime_dir"
+                )
             case ConnectionRefusedError():
-                why = "the socket is a leftover: the agent does not run"
+                why = "the socket is a leftover: the agent is not running"
             case TimeoutError():
                 why = f"no answer within {timeout_s:g} s"
             case _:
@@ -177,7 +179,7 @@ def _decoded(data: bytes) -> Json:
     if not isinstance(value, dict):
         raise Malformed(
             "the agent's answer is not JSON",
-            mend="is it an Atoll agent that listens on this socket?",
+            mend="check that this is the socket of an Atoll agent",
         )
     return value
 

@@ -61,7 +61,7 @@ def peers(args: argparse.Namespace) -> int:
         return 0
     columns = ["source", "target", "name", "outcome", "cause", "last", "tries"]
     if args.why:
-        columns += ["in words", "try"]
+        columns += ["details", "try"]
     rows = []
     for row in answer["peers"]:
         cells = [
@@ -78,7 +78,7 @@ def peers(args: argparse.Namespace) -> int:
     print_table(
         columns,
         rows,
-        nothing="No other site has been looked for: mDNS is off and there are no seeds"
+        nothing="This site has not searched for others: mDNS is off and there are no seeds"
         " (see [discovery] in the settings).",
     )
     return 0

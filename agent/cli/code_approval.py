@@ -118,7 +118,7 @@ def _decide(args: argparse.Namespace, word: str) -> int:
         if job["state"] == "allowed":
             print(f"{clean(job['id'])}: this site takes part")
         elif job["state"] == "refused":
-            print(f"{clean(job['id'])}: this site takes no part: {clean(job['reason'])}")
+            print(f"{clean(job['id'])}: this site does not take part: {clean(job['reason'])}")
     for model in decided.get("models", ()):
         named = f"{clean(model['name'])}:{clean(model['version'])}"
         if model["state"] == "refused":

@@ -22,12 +22,12 @@ def config_path(args: argparse.Namespace) -> Path:
 
 
 def config_option(args: argparse.Namespace) -> str:
-    """The option with which another command means the same site; empty for the packaged settings."""
+    """The ``--config`` option for commands that are suggested to the user; empty for the packaged settings."""
     return "" if args.config is None else f" --config {args.config}"
 
 
 def own_config(args: argparse.Namespace) -> Path | None:
-    """The settings file that was named, whole; None for the packaged one."""
+    """The absolute path of the settings file; None for the packaged one."""
     path = config_path(args)
     return None if path == DEFAULT_CONFIG else path.resolve()
 
@@ -59,8 +59,8 @@ def admin_client(args: argparse.Namespace) -> AdminClient:
             raise Unreachable(
                 "this machine is not a site yet",
                 why=f"there is no {DEFAULT_CONFIG}, and no agent answers on {DEFAULT_SOCKET}",
-                mend="`atoll init` founds a cluster, `atoll join TOKEN` joins one; if it should join on its own,"
-                " `journalctl -u atoll-join` says why it has not; if an agent runs with other settings, name its --config",
+                mend="`atoll init` creates a cluster, `atoll join TOKEN` joins one; if it should have joined automatically,"
+                " `journalctl -u atoll-join` says why it did not; if an agent runs with other settings, name its --config",
             )
         return AdminClient(DEFAULT_SOCKET)
     return AdminClient(settings(args).admin_socket)

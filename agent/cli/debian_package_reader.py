@@ -31,11 +31,11 @@ class DebianPackage:
         """``file``: the open package.
 
         Raises:
-            UsageError: it is no package of the agent.
+            UsageError: it is not a package of the agent.
         """
         self._path = path
         if file.read(len(MAGIC)) != MAGIC:
-            raise self._not_a_package("it is no Debian package")
+            raise self._not_a_package("it is not a Debian package")
         parts = {name.partition(".")[0]: data for name, data in self._parts(file)}
         if not {"control", "data"} <= parts.keys():
             raise self._not_a_package("a part is missing")
@@ -93,7 +93,7 @@ class DebianPackage:
         try:
             return tarfile.open(fileobj=data)
         except tarfile.TarError as error:
-            raise self._not_a_package(f"its compression is not known here: {error}") from None
+            raise self._not_a_package(f"its compression is not supported: {error}") from None
 
     @contextmanager
     def _reporting_damage(self) -> Iterator[None]:
@@ -104,6 +104,6 @@ class DebianPackage:
 
     def _not_a_package(self, why: str) -> UsageError:
         return UsageError(
-            f"{self._path} is no package of Atoll", why=why,
-            mend="name the file that `make package` has made",
+            f"{self._path} is not a package of Atoll", why=why,
+            mend="name the file that `make package` built",
         )  # fmt: skip

@@ -1,4 +1,4 @@
-"""``atoll doctor``: what is wrong with this machine or site, and how to mend it.
+"""``atoll doctor``: what is wrong with this machine or site, and how to fix it.
 
 It works with the agent down, offline, before the machine is a site, and with packages missing; with
 the agent up it adds what only the agent knows.
@@ -19,7 +19,7 @@ from agent.foundation.errors import AtollError, ConfigError, Unreachable
 
 
 def doctor(args: argparse.Namespace) -> int:
-    """Print every finding; 0 if all is in order or only advised about, else 1."""
+    """Print every finding; 1 if there is a problem; advice does not count."""
     findings = run_checks(args) if args.site is None else _of_other_site(args)
     problems = [finding for finding in findings if not finding.ok]
     if args.json:
@@ -49,12 +49,12 @@ def run_checks(args: argparse.Namespace) -> list[Finding]:
         if is_done:
             return findings
     except (AtollError, ImportError, OSError):
-        pass  # found again below, and told
+        pass  # the checks below find and report it
     findings += machine_findings(has_data=_has_data(args))
     agent, answered = _agent(args)
     try:
         found = settings(args)
-        findings.append(Finding("settings", ok=True, evidence="every key is understood"))
+        findings.append(Finding("settings", ok=True, evidence="all keys are valid"))
         if closed := _closed_folder(found.state_dir):
             return [*findings, closed]
         from agent.cli.doctor_service import service_findings  # noqa: PLC0415 - the same
@@ -78,17 +78,17 @@ def _has_data(args: argparse.Namespace) -> bool:
 
 
 def _closed_folder(folder: Path) -> Finding | None:
-    """The only finding of a user who may not look at the site: all checks would fail, also of a healthy one."""
+    """The only finding if this user may not read the state folder: all checks would fail, even at a healthy site."""
     if not os.path.isdir(folder) or os.access(folder, os.R_OK | os.X_OK):  # noqa: PTH112 - never raises
         return None
     return Finding(
         "state folder", ok=False, evidence=f"this user may not read {folder}, so the site is not checked",
-        mend=f"run `sudo atoll doctor`; if it says the same, give the folder to the agent's user: chown -R atoll {folder}",
+        mend=f"run `sudo atoll doctor`; if that fails too, make the agent's user the owner: chown -R atoll {folder}",
     )  # fmt: skip
 
 
 def _of_other_site(args: argparse.Namespace) -> list[Finding]:
-    """What the agent of another site finds; its machine is looked at by the doctor there."""
+    """The findings of another site's agent; only a doctor that runs there checks its machine."""
     from agent.cli.site_questions import SiteAsker  # noqa: PLC0415 - a package may be missing
 
     return read_findings(SiteAsker(args, args.site).ask("doctor"))

@@ -29,7 +29,7 @@ def dataset_finding(name: str, bound: DatasetPart) -> Finding:
     if not os.access(path, os.R_OK | (os.X_OK if path.is_dir() else 0)):
         return problem(
             f"{path} is not a file or folder that this user may read",
-            f"bind [datasets.{name}] to the file or folder that holds the data",
+            f"set path in [datasets.{name}] to the file or folder that holds the data",
         )
     images = find(path, (*TRAINED_ON, *HELD_OUT), "images") if path.is_dir() else None
     if images is not None and not os.access(images, os.R_OK):
@@ -43,7 +43,7 @@ def dataset_finding(name: str, bound: DatasetPart) -> Finding:
         held = instead(path) if path.is_dir() else f"it is {format_of(path)}"
         return problem(
             f"{path} has no images that a recipe can read: {held}",
-            "bind a folder of IDX files, or set `code` to allow jobs with their own code:"
+            "set `path` to a folder of IDX files, or set `code` to allow jobs with their own code:"
             " see docs/train.md (Data sets)",
         )
     return _read(bound, format_of(path))

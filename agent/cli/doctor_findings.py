@@ -7,8 +7,8 @@ from typing import Any
 from agent.foundation.errors import AtollError
 
 _NOT_ALLOWED = (
-    "run `sudo atoll doctor`. If it says the same, the file was left by a command of another user: give it to the"
-    " agent's user (sudo chown atoll FILE)"
+    "run `sudo atoll doctor`. If that fails too, the file belongs to another user: make the agent's user"
+    " its owner (sudo chown atoll FILE)"
 )
 
 

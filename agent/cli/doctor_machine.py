@@ -40,7 +40,7 @@ _TIMEX_BYTES = 256
 
 
 def machine_findings(*, has_data: bool) -> Iterator[Finding]:
-    """Every finding about this machine, in the order of dependence; ``has_data``: its site binds data sets."""
+    """Every finding about this machine, the most basic first; ``has_data``: its site binds data sets."""
     checks: dict[str, Callable[[], Finding]] = {
         "python": _python,
         "sqlite": _sqlite,
@@ -88,7 +88,7 @@ def _onnxruntime() -> Finding:
     both = len(found) == len(ONNXRUNTIME_PACKAGES)
     return fine(
         ", ".join(found),
-        "both packages write one folder, so the one installed last has replaced parts of the"
+        "both packages install into the same folder, so one has overwritten parts of the"
         " other: remove both and install one"
         if both
         else "",
@@ -107,11 +107,17 @@ def _gpu() -> Finding:
             "models run on the CPU: install NVIDIA's driver and restart the agent, or remove `atoll-gpu`",
         )
     command = module_command("agent.workers.cuda_libraries")
-    done = subprocess.run(
-        command, env=without_python_settings(), capture_output=True, text=True, timeout=GPU_S_MAX, check=False
-    )  # fmt: skip
+    try:
+        done = subprocess.run(
+            command, env=without_python_settings(), capture_output=True, text=True, timeout=GPU_S_MAX, check=False
+        )  # fmt: skip
+    except subprocess.TimeoutExpired:
+        return fine(
+            f"CUDA's libraries did not load within {GPU_S_MAX:.0f} s",
+            "check NVIDIA's driver with nvidia-smi",
+        )
     if done.returncode:
-        return fine("there is one, and ONNX Runtime does not start")
+        return fine("there is a GPU, but ONNX Runtime does not start")
     missing = done.stdout.strip()
     what = (
         "NVIDIA's driver"
@@ -119,7 +125,7 @@ def _gpu() -> Finding:
         else "`atoll-gpu` beside the Debian package, or the extra `gpu`"
     )
     return fine(
-        f"CUDA's {missing} is missing" if missing else "CUDA's libraries are there",
+        f"CUDA's {missing} is missing" if missing else "CUDA's libraries are installed",
         f"models run on the CPU: install {what} (docs/operate.md, Install)" if missing else "",
     )
 
@@ -127,7 +133,7 @@ def _gpu() -> Finding:
 def _training_packages(*, has_data: bool) -> Finding:
     found, missing = _versions(TRAINING_PACKAGES)
     if not found and not has_data:
-        return fine("none: this site only serves; `atoll-train` or the extra `train` has them")
+        return fine("none: this site only serves; `atoll-train` or the extra `train` installs them")
     parts = (", ".join(found), f"missing: {', '.join(missing)}" if missing else "")
     return fine(
         "; ".join(filter(None, parts)),
@@ -152,7 +158,7 @@ def _landlock() -> Finding:
         return fine(f"ABI {abi}")
     return fine(
         f"this kernel lacks it ({os.strerror(ctypes.get_errno())})",
-        "jobs with their own code are refused, and workers can read files they need not: boot a kernel with Landlock"
+        "jobs with their own code are refused, and workers can read files that they do not need: boot a kernel with Landlock"
         " (5.13 or newer, lsm=landlock,...)",
     )
 
@@ -163,14 +169,14 @@ def _seccomp() -> Finding:
         return fine("the kernel filters system calls")
     return fine(
         "this kernel lacks it",
-        "workers are not kept from opening sockets: use a kernel with CONFIG_SECCOMP_FILTER",
+        "nothing prevents workers from opening sockets: use a kernel with CONFIG_SECCOMP_FILTER",
     )
 
 
 def _clock() -> Finding:
     state = ctypes.CDLL(None, use_errno=True).adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES))
     if state not in (-1, _TIME_ERROR):
-        return fine("synchronised, as the kernel says")
+        return fine("synchronised, according to the kernel")
     return fine(
         "not synchronised, as far as the kernel knows",
         "run a time service (systemd-timesyncd, chrony): certificates and catalog changes need"

@@ -65,17 +65,17 @@ def _upgrades(settings: SiteSettings, config: Path) -> Finding:
     own, known = settings.identity_dir / ROOT_CERTIFICATE, config.with_name(ROOT_CERTIFICATE)
     if own.exists() and not (known.exists() and filecmp.cmp(own, known, shallow=False)):
         return problem(
-            f"{known} is not the cluster's root certificate, so nothing is installed here",
+            f"{known} is not the cluster's root certificate, so upgrades are not installed here",
             f"as root: install -m 644 {own} {known}",
         )
-    return fine("root knows whose versions it may install")
+    return fine("the installer can verify who signed an upgrade")
 
 
 def as_service_user(settings: SiteSettings, config: Path) -> tuple[list[Finding], bool]:
-    """As root: all findings of the user that runs the agent, and whether there are any.
+    """As root, run the doctor as the agent's user; return the findings, and whether they are complete.
 
-    None are needed if that is this user; then the list is empty. If it cannot run the doctor, that is
-    the finding, and this user must look.
+    The list is empty if this is the agent's user. If that user cannot run the doctor, this is the only
+    finding, and the caller has to run the checks.
     """
     if os.geteuid() != 0 or (user := service_user(settings, config)) is None:
         return [], False
@@ -124,10 +124,10 @@ def unit_of(shown: Mapping[str, str]) -> Unit | None:
 
 def service(unit: Unit, *, is_running: bool) -> Finding:
     """Whether systemd keeps the agent running, or only keeps trying."""
-    evidence = f"{UNIT} is {unit.state}, started again {unit.restarts} times"
+    evidence = f"{UNIT} is {unit.state}, restarted {unit.restarts} times"
     if unit.program is not None and not unit.program.exists():
         return problem(
-            f"{UNIT} starts {unit.program}, which is not there",
+            f"{UNIT} starts {unit.program}, which does not exist",
             f"install the agent there, or name its program in ExecStart= (systemctl edit {UNIT})",
         )
     is_failing = unit.state.startswith("failed") or unit.state.endswith("auto-restart")
@@ -135,7 +135,7 @@ def service(unit: Unit, *, is_running: bool) -> Finding:
         journal = _journal()
         return problem(
             f"{evidence}, last result {unit.result or 'unknown'}{': ' if journal else ''}{journal}",
-            f"journalctl -u {UNIT} -e says why it ends",
+            f"journalctl -u {UNIT} -e shows why it exits",
         )
     return fine(evidence)
 
@@ -146,18 +146,18 @@ def _programs() -> Finding:
             importlib.import_module(name)
         except ImportError as error:
             return problem(f"{name} does not load: {error}", INSTALL_AGAIN)
-    return fine("they load")
+    return fine("all of them load")
 
 
 def _last_run(settings: SiteSettings) -> Finding:
     if failure := read_failure(settings):
-        return problem(failure, "mend that; `atoll run` shows whether it is enough")
+        return problem(failure, "fix that, then check with `atoll run`")
     if settings.admin_socket.exists():
         return problem(
-            f"the agent ended without being stopped: it has left {settings.admin_socket}",
-            "it crashed, was killed or lost its power: its log and `dmesg` say more; start it again",
+            f"the agent ended without being stopped: it left {settings.admin_socket} behind",
+            "it crashed, was killed or lost power: see its log and `dmesg`, then start it again",
         )
-    return fine("it ended as it was told, or was never started")
+    return fine("it was stopped cleanly, or was never started")
 
 
 def _unit() -> Unit | None:

@@ -1,6 +1,6 @@
 """Checks of one site: its settings, files, certificate, ports and disk.
 
-They hold with the agent down. The database is never opened here: a second connection to it is what
+They work while the agent is down. The database is never opened here: a second connection to it is what
 corrupts files with the SQLite of Debian 12; its first bytes tell enough.
 """
 
@@ -28,7 +28,7 @@ from agent.foundation.text_file_encoding import plain_pem
 MEMORY_BYTES_MIN = 128 << 20
 """A model worker takes 80 MiB before it has loaded a model."""
 LOOK_UP_S = 10.0
-"""Names that are still to be looked up then are left out: name servers that are away take seconds for each."""
+"""Time for looking up all seeds; the rest are skipped. A name server that is down takes seconds for each."""
 EXPIRY_WARNING_SHARE = 0.2
 """Certificates are renewed after a third of their life: a fifth left means that renewals fail."""
 _HEADER_BYTES = 100
@@ -40,7 +40,7 @@ _OUR_APPLICATION_ID = b"ATOL"
 def site_findings(
     settings: SiteSettings, *, is_running: bool, config: Path | None = None
 ) -> Iterator[Finding]:
-    """Every finding about this site, in the order of dependence.
+    """Every finding about this site, the most basic first.
 
     ``config``: the file with these settings, for commands to type; None: the packaged one.
     """
@@ -73,12 +73,12 @@ def _state_folder(settings: SiteSettings) -> Finding:
     if not folder.is_dir():
         return problem(
             f"{folder} does not exist",
-            "`atoll init` founds a cluster, `atoll join TOKEN` enters one",
+            "`atoll init` creates a cluster, `atoll join TOKEN` joins one",
         )
     if os.statvfs(folder).f_flag & os.ST_RDONLY:
         return problem(
             f"the file system of {folder} is read-only",
-            "Linux does that after errors of a disk: dmesg says more. Check the disk, then mount it for writing",
+            "Linux does that after disk errors (see dmesg). Check the disk, then remount it read-write",
         )
     found = folder.stat()
     usable = os.access(folder, os.R_OK | os.W_OK | os.X_OK)
@@ -97,7 +97,7 @@ def _disk(settings: SiteSettings) -> Finding:
     evidence = f"{size(usage.free)} of {size(usage.total)} free at {folder}"
     if usage.free < FREE_BYTES_MIN:
         return problem(evidence, "free at least 1 GiB there")
-    mend = "it fills up: `atoll blobs list` shows what models take"
+    mend = "the disk is filling up: `atoll blobs list` shows how much space models take"
     return fine(evidence, mend if fills_up(usage.free, usage.total) else "")
 
 
@@ -106,13 +106,13 @@ def _identity_files(settings: SiteSettings) -> Finding:
     if not folder.is_dir():
         return problem(
             f"{folder} does not exist: this machine is not a site yet",
-            "`atoll init` founds a cluster, `atoll join TOKEN` enters one",
+            "`atoll init` creates a cluster, `atoll join TOKEN` joins one",
         )
     loose = [path for path in _inside(folder) if path.stat().st_mode & 0o077]
     if loose:
         return problem(
             f"others may read {', '.join(str(path) for path in loose[:4])}",
-            f"chmod -R go= {folder}, and consider the keys known to other users",
+            f"chmod -R go= {folder}, and assume that other users have seen the keys",
         )
     count = sum(1 for path in _inside(folder) if path.is_file())
     return fine(f"{count} files in {folder}, readable by the owner only")
@@ -147,8 +147,8 @@ def _certificate(settings: SiteSettings, config: Path | None) -> Finding:
     is_issuer = (settings.identity_dir / "issuer.key").exists()  # which certifies its own site
     if is_too_late(identity, now) and not is_issuer:
         return problem(
-            f"{evidence}; nobody renews it so late",
-            "set the clock if it is wrong; else make a new token at a site that admits others"
+            f"{evidence}; it expired too long ago to be renewed",
+            "set the clock if it is wrong; otherwise create a token at an issuer"
             f" ({token_command(identity.claims)}), then join again here"
             f" ({join_commands(settings.state_dir, config)})",
         )
@@ -156,11 +156,11 @@ def _certificate(settings: SiteSettings, config: Path | None) -> Finding:
         return problem(
             evidence,
             "start the agent: it renews the certificate from any issuer it can reach;"
-            " local inference goes on meanwhile",
+            " local inference keeps working",
         )
     return fine(
         evidence,
-        "renewal fails: is an issuer alive (`atoll members`)? `atoll renew` tries at once"
+        "renewal is failing: check that an issuer is alive (`atoll members`), then run `atoll renew`"
         if left_s < EXPIRY_WARNING_SHARE * (identity.not_after - identity.begins_at).total_seconds()
         else "",
     )
@@ -188,7 +188,7 @@ def _database(settings: SiteSettings) -> Finding:
     ):
         return problem(
             f"{path} is not an Atoll database",
-            "move it away; the agent makes a new one and learns from the other sites",
+            "move it away; the agent creates a new one and catches up from the other sites",
         )
     evidence = f"{path}, {size(path.stat().st_size)}"
     if damaged:
@@ -239,7 +239,7 @@ def _seeds(settings: SiteSettings) -> Finding:
 
 
 def _applications(settings: SiteSettings) -> Finding:
-    """Who can reach the applications' ports; whether there are tokens only the agent knows."""
+    """Who can use the applications' ports. Only the agent knows whether any tokens exist."""
     listen = settings.listen
     where = f"{listen.http_host}:{listen.http_port}"
     who = "whoever has a token" if listen.is_token_required else "whoever reaches it"
@@ -249,7 +249,7 @@ def _applications(settings: SiteSettings) -> Finding:
     mends = []
     if not listen.is_local and not listen.is_token_required:
         mends.append(
-            'remove [listen] http_tokens = "never", and make tokens: atoll app token create'
+            'remove [listen] http_tokens = "never", and create tokens: atoll app token create'
         )
     if listen.http_certificate is not None and listen.http_key is not None:
         from cryptography import x509  # noqa: PLC0415 - if it is installed
@@ -258,16 +258,16 @@ def _applications(settings: SiteSettings) -> Finding:
         chain = plain_pem(listen.http_certificate.read_bytes())
         left = x509.load_pem_x509_certificate(chain).not_valid_after_utc - wall()
         if left.total_seconds() < 0:
-            mend = f"renew {listen.http_certificate}: it is read anew when it changes"
+            mend = f"renew {listen.http_certificate}: the agent reloads it when it changes"
             evidence = (
-                f"the certificate at {where} ended {-left.days} days ago: applications refuse it"
+                f"the certificate at {where} expired {-left.days} days ago: applications refuse it"
             )
             return problem(evidence, mend)
-        who += f", over TLS with a certificate for {left.days} days more"
+        who += f", over TLS with a certificate that expires in {left.days} days"
         if left.days < SERVED_DAYS_MIN:
-            mends.append(f"renew {listen.http_certificate}: it is read anew when it changes")
+            mends.append(f"renew {listen.http_certificate}: the agent reloads it when it changes")
     elif not listen.is_local:
-        mends.append("set [listen] http_certificate: tokens and data travel in clear")
+        mends.append("set [listen] http_certificate: tokens and data are sent unencrypted")
     return fine(f"{who}, at {where}", "; ".join(mends))
 
 

@@ -117,7 +117,7 @@ def _export(path: Path, task: str, file: Path) -> None:
         raise UsageError(
             f"{path} cannot be converted",
             why=clean(lines[-1]) if lines else f"the exporter ended with status {done.returncode}",
-            mend="models like BERT, RoBERTa and MPNet can, if they have their parameters as safetensors",
+            mend="use a model like BERT, RoBERTa or MPNet, with its parameters as safetensors",
         )
 
 
@@ -127,7 +127,7 @@ def _notes(path: Path, task: str) -> Mapping[str, str]:
     if not tokenizer:
         raise UsageError(
             f"{path} has no tokenizer.json",
-            why="sites need it to read texts",
+            why="sites need it to tokenize texts",
             mend="in Python: transformers.AutoTokenizer.from_pretrained(FOLDER).save_pretrained(FOLDER)",
         )
     config = read_json_object(path / "config.json")
@@ -191,7 +191,7 @@ def _embedding(path: Path, config: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _scores(path: Path, config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return what happens to the scores of documents; without a word about it, they are mapped to 0 to 1."""
+    """Return what happens to the scores of documents; by default they are mapped to 0 to 1."""
     given = read_json_object(path / "config_sentence_transformers.json").get("activation_fn")
     given = given or (config.get("sentence_transformers") or {}).get("activation_fn")
     given = given or config.get("sbert_ce_default_activation_function") or ""

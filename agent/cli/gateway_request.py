@@ -67,7 +67,7 @@ def post_to_gateway(
         yield response, sent_at
     except (OSError, http.client.HTTPException) as error:
         if is_answered and isinstance(error, BrokenPipeError):
-            raise  # of standard output: its reader has seen enough
+            raise  # the reader of standard output has closed it
         raise Unreachable(
             f"no answer from {'http' if context is None else 'https'}://{address}",
             why=str(error) or type(error).__name__,
@@ -98,7 +98,7 @@ def error_of(response: http.client.HTTPResponse, body: bytes) -> AtollError:
         case _ if status < 500:  # noqa: PLR2004 - HTTP's own border between the two sides
             return UsageError(what, why=why)
         case _:
-            mend = "the agent's log has the details; of a model's code, `atoll model logs NAME`"
+            mend = "see the agent's log, or `atoll model logs NAME` if the model is Python code"
             return AtollError(what, why=why, mend=mend)
 
 
@@ -118,11 +118,11 @@ def _endpoint(args: argparse.Namespace) -> tuple[str, ssl.SSLContext | None]:
     if not (shown := status.get("http_certificate")):
         return status["http"], None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False  # this very certificate is meant, whatever name it has
+    context.check_hostname = False  # trust exactly this certificate, whatever name it has
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     try:
-        pem = plain_pem(Path(shown).read_bytes()).decode("ascii", "replace")
-        context.load_verify_locations(cadata=pem.replace("\N{REPLACEMENT CHARACTER}", "?"))
+        pem = plain_pem(Path(shown).read_bytes())
+        context.load_verify_locations(cadata=pem.decode("ascii", "ignore"))
     except ssl.SSLError as error:
         raise UsageError(f"{shown} is not a PEM certificate", why=error.reason or "") from None
     except OSError as error:
@@ -133,5 +133,5 @@ def _endpoint(args: argparse.Namespace) -> tuple[str, ssl.SSLContext | None]:
 def _token(source: Path) -> str:
     token = read_line(source, TOKEN_FILE_BYTES_MAX).strip()
     if not (token.isascii() and token.isprintable() and 0 < len(token) <= TOKEN_CHARS_MAX):
-        raise UsageError(f"{source} holds no token", mend="its first line must be one")
+        raise UsageError(f"{source} holds no token", mend="put the token on its first line")
     return token

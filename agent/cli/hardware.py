@@ -46,7 +46,7 @@ def hardware(args: argparse.Namespace) -> int:
     print_table(
         ("fact", "value", "read from"),
         [(name, clean(value)[:SHOWN_CHARS_MAX], source) for name, value, source in rows],
-        nothing="Nothing is known of this machine.",
+        nothing="Nothing is known about this machine.",
     )
     return 0
 

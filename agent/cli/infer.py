@@ -106,7 +106,7 @@ def _send_form(args: argparse.Namespace) -> int:
     if kind in ("application/json", "text/plain"):
         print(clean_lines(data.decode("utf-8", "replace")))
     elif sys.stdout.isatty():
-        raise UsageError(f"the answer is a file ({kind})", mend="write it to one: > FILE")
+        raise UsageError(f"the answer is a file ({kind})", mend="redirect the output: > FILE")
     else:
         sys.stdout.buffer.write(data)
     return 0
@@ -130,7 +130,7 @@ def _form(values: list[str], boundary: str) -> bytes:
     for given in values:
         name, is_named, value = given.partition("=")
         if not is_named:
-            raise UsageError(f"{given!r} is no input", mend="write NAME=VALUE or NAME=@FILE")
+            raise UsageError(f"{given!r} is not an input", mend="write NAME=VALUE or NAME=@FILE")
         content = _read(value[1:]) if value.startswith("@") else os.fsencode(value)
         head = f'Content-Disposition: form-data; name="{name.replace(chr(34), "%22")}"\r\n\r\n'
         parts.append(b"--%b\r\n%b%b\r\n" % (boundary.encode(), head.encode(), content))
@@ -144,5 +144,5 @@ def _read(name: str) -> bytes:
     except OSError as error:
         raise unreadable(name, error) from None
     if len(content) > REQUEST_BYTES_MAX:
-        raise UsageError(f"{name} is too long", why=f"the bound is {REQUEST_BYTES_MAX:,} bytes")
+        raise UsageError(f"{name} is too long", why=f"the limit is {REQUEST_BYTES_MAX:,} bytes")
     return content

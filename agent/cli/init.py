@@ -38,8 +38,8 @@ def init(args: argparse.Namespace) -> int:
     if vocabulary and jurisdiction not in vocabulary:
         raise UsageError(
             f"jurisdiction {jurisdiction} is not in --jurisdictions",
-            why="they are all that sites of this cluster may have, this one included",
-            mend="name it there too",
+            why="every site of the cluster, including this one, must be in one of them",
+            mend="add it to --jurisdictions",
         )
     check_place(args.name, args.region, args.tier, jurisdiction, tuple(args.roles))
     settings = planned_settings(args)

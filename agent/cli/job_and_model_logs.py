@@ -35,9 +35,9 @@ def _why_nothing(model: str, known: list[dict[str, Any]]) -> str:
     """
     versions = [row for row in known if row["name"] == model]
     if not versions:
-        raise NotFound(f"there is no model {model!r}", mend="atoll model list shows all")
+        raise NotFound(f"there is no model {model!r}", mend="atoll model list shows all models")
     if not any(row["is_code"] for row in versions):
-        return f"{model} is no Python code, so it prints nothing."
+        return f"{model} is not Python code, so it prints nothing."
     sites = {site["name"] for row in versions for site in row["sites"] if site["state"] == "ready"}
     where = (
         f" It runs at {clean(', '.join(sorted(sites)))}; each site has its own log."

@@ -19,8 +19,8 @@ from agent.training.code_bundle import CHECKPOINT, CodeBundle, SourceFile, parse
 from agent.training.code_report_filter import COMPUTED, OWN_LOOP
 
 ADVICE = Advice(
-    missing="code in the job file is a path from the job file's folder",
-    large="data belongs to the sites' data sets",
+    missing="`code` is a path relative to the job file's folder",
+    large="data belongs in the sites' data sets, not in the code",
     unreadable="save text as UTF-8 and tensors with safetensors.torch.save_file; move other files elsewhere",
 )
 OWN_ARGUMENTS = 2
@@ -44,7 +44,7 @@ def make_bundle(spec: JobSpec, job_file: Path) -> CodeBundle:
 
 
 def _check(spec: JobSpec, bundle: CodeBundle) -> None:
-    """Tell mistakes in the source that would only show at the sites."""
+    """Report mistakes in the source that would only show at the sites."""
     compile_sources(bundle.files, "submit the job again")
     known = words(bundle)
     if "Model" not in known and "model" not in known:
@@ -56,7 +56,7 @@ def _check(spec: JobSpec, bundle: CodeBundle) -> None:
     best = spec.best.removeprefix("-")
     if best and best not in DEFAULT_METRICS and best not in known:
         raise UsageError(
-            f"the code has no metric {best!r}, which best names",
+            f"the code has no metric {best!r}, which `best` refers to",
             mend=f'return it from evaluate, e.g. {{"{best}": 0.9}}',
         )
 
@@ -74,7 +74,7 @@ def _check_train(spec: JobSpec, main: SourceFile) -> None:
         )
     if spec.precision != "float32":
         raise UsageError(
-            "precision is for the default training, and the code has its own",
+            "precision is for the default training, but the code defines its own train",
             mend="leave it out, and use torch.autocast in train",
         )
     taken = [one.arg for one in (*train.posonlyargs, *train.args)][OWN_ARGUMENTS:]

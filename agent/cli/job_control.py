@@ -1,4 +1,4 @@
-"""Cancel, pause and resume a job: its document is signed anew, and every site follows it."""
+"""Cancel, pause and resume a job: its document is signed again, and every site follows it."""
 
 import argparse
 from collections.abc import Callable
@@ -50,7 +50,7 @@ def _change(args: argparse.Namespace, wanted: str, changed: Callable[[Job], Job]
     if state in ENDED and state != wanted:
         raise UsageError(
             f"job {job.id} has ended already: it is {state}",
-            mend="atoll job submit begins a new one",
+            mend="atoll job submit starts a new one",
         )
     after = changed(job)
     is_changed = after != job

@@ -1,4 +1,4 @@
-"""How a job's metrics look to a person: by round, and at each site."""
+"""Formats a job's metrics, by round and by site."""
 
 from collections.abc import Iterable, Mapping
 from typing import Any
@@ -19,7 +19,7 @@ def number(value: float | None) -> str:
 
 
 def metrics_of(answer: Mapping[str, Any]) -> dict[str, float]:
-    """The metrics in an answer; an agent of an older version tells accuracy and loss only."""
+    """The metrics in an answer; an agent of an older version reports accuracy and loss only."""
     if (known := answer.get("metrics")) is not None:
         return dict(known)
     return {name: answer[name] for name in ("accuracy", "loss") if answer.get(name) is not None}

@@ -59,8 +59,8 @@ def _names_in_sets(bundle: CodeBundle, columns: Collection[str]) -> Iterator[str
             name = one.value
             if isinstance(name, str) and name != name.casefold() and name.casefold() in columns:
                 yield (
-                    f"{file.path}:{one.lineno}: the set does not find the column {name!r}, because the table has its"
-                    f" names in lower case: write {name.casefold()!r}"
+                    f"{file.path}:{one.lineno}: the set does not match the column {name!r}, because the table's column"
+                    f" names are in lower case: write {name.casefold()!r}"
                 )
 
 
@@ -87,7 +87,7 @@ def time_series_hint(summary: Mapping[str, Any], bundle: CodeBundle) -> str:
         return ""
     return (
         "if neighbouring rows belong together, name the column with their time in the job file, such as"
-        f" time_column = {json.dumps(columns[0], ensure_ascii=False)}; otherwise rows from anywhere are held out"
+        f" time_column = {json.dumps(columns[0], ensure_ascii=False)}; otherwise random rows are held out"
     )
 
 
@@ -100,7 +100,7 @@ def column_problems(summary: Mapping[str, Any], bundle: CodeBundle) -> list[str]
     found: Mapping[str, list[str]] = summary.get("classes", {})
     declared = {one.column.casefold() for one in bundle.classes}
     wrong = [
-        f"classes names {one.column!r}, which is no column of the data; the columns are: {', '.join(columns)}"
+        f"classes names {one.column!r}, which is not a column of the data; the columns are: {', '.join(columns)}"
         for one in bundle.classes
         if columns and one.column.casefold() not in columns
     ]

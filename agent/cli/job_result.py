@@ -76,7 +76,9 @@ def _prepare_folder(folder: Path, job: str, names: set[str]) -> None:
         present = {path.name for path in folder.iterdir()}
     except (FileExistsError, NotADirectoryError):
         raise UsageError(
-            f"cannot write to {folder}", why="it, or what it is in, is a file", mend="name a folder"
+            f"cannot write to {folder}",
+            why="it or one of its parents is a file",
+            mend="name a folder",
         ) from None
     except OSError as error:
         raise _unwritable(folder, error) from None
@@ -84,7 +86,7 @@ def _prepare_folder(folder: Path, job: str, names: set[str]) -> None:
         return
     if taken := sorted(present & names):
         raise UsageError(
-            f"{folder} holds {taken[0]} already", why="it is not of this job", mend="name another folder"
+            f"{folder} holds {taken[0]} already", why="that file does not belong to this job", mend="name another folder"
         )  # fmt: skip
 
 

@@ -93,11 +93,11 @@ def show(args: argparse.Namespace) -> int:
         for line in _dates(answer):
             print(line)
     if answer.get("committee_trouble"):
-        print(f"a change of the committee waits: {clean(answer['committee_trouble'])}")
+        print(f"a change of the committee is pending: {clean(answer['committee_trouble'])}")
     if answer.get("recoveries"):
         print(
-            "TAKEN OVER by an operator after the loss of the committee's majority, times:"
-            f" {answer['recoveries']}; rounds that only the lost members knew are gone"
+            f"TAKEN OVER by an operator {answer['recoveries']} time(s), after most of the committee was lost;"
+            " rounds that only the lost members knew are gone"
         )
     _print_rounds(answer)
     for line in _left_out(answer):
@@ -156,14 +156,14 @@ def _outcome(answer: dict[str, Any]) -> list[str]:
         )
         if name == "final" and one["is_at_chance"]:
             lines.append(
-                f"NOTHING WAS LEARNED: guessing with the same answers is right for {one['chance']:.4f} of the"
+                f"NOTHING WAS LEARNED: guessing would be right for {one['chance']:.4f} of the"
                 " samples; try another learning_rate, more rounds, or outer = 'none', and look at the data's labels"
             )
     if answer.get("best_unknown"):
         lines.append(f"NO BEST ROUND: {clean(answer['best_unknown'])}")
     if answer["state"] == "finished" and answer.get("final", ...) is None:
         lines.append(
-            "the result was not evaluated: no site with data was there, or the code reports no metrics"
+            "the result was not evaluated: no site with data was available, or the code reports no metrics"
         )
     if answer.get("published"):
         lines.append(f"published as {clean(answer['published'])}")
@@ -188,7 +188,7 @@ def _dates(answer: dict[str, Any]) -> list[str]:
     """Deadlines to begin and to end; agents of older versions do not report them."""
     lines = []
     if answer.get("begin_by") and not answer["round"]:
-        lines.append(f"fails if it has not made a round by {_instant(answer['begin_by'])}")
+        lines.append(f"fails if it has not completed a round by {_instant(answer['begin_by'])}")
     if answer.get("end_by"):
         lines.append(f"fails if it is not over by {_instant(answer['end_by'])}")
     return lines
@@ -292,7 +292,7 @@ def _line(change: dict[str, Any], *, has_metrics: bool) -> str:
 
 
 def _by_site(sites: list[dict[str, Any]], change: dict[str, Any]) -> list[str]:
-    """What each site has found of the parameters; nothing if there is only one, as the line before tells the same."""
+    """Each site's metrics; nothing for a single site, as the line above has the same numbers."""
     if len(sites) <= 1:
         return []
     lines = [

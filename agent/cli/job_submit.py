@@ -31,7 +31,7 @@ def submit(args: argparse.Namespace) -> int:
     """Check the file, let the site choose id and committee, sign, submit."""
     text = read_text(Path(args.file), FILE_BYTES_MAX)
     raw = parse_toml(text, args.file)
-    spec = parse_job_spec(raw, text)  # tells every mistake before the agent is asked
+    spec = parse_job_spec(raw, text)  # reports every mistake before the agent is asked
     code = make_bundle(spec, Path(args.file)) if spec.code else None
     base = find_base(spec, Path(args.file))
     if code is not None and base is not None:
@@ -67,7 +67,5 @@ def submit(args: argparse.Namespace) -> int:
     else:
         print(f"submitted {body.id} (committee of {len(body.committee)})")
         if approved:
-            print(
-                f"sites that ask for it approve the code with: atoll code approve {body.code.hex()[:12]}"
-            )
+            print(f"at sites that require approval, run: atoll code approve {body.code.hex()[:12]}")
     return follow(client, body.id, as_json=args.json) if args.watch else 0

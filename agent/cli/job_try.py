@@ -1,6 +1,6 @@
 """``atoll job try``: the whole job on this machine, before it is submitted.
 
-Errors of the job's code are shown whole, and what it prints: the data are the author's own.
+Errors and output of the job's code are shown in full, because the data is the author's own.
 """
 
 import argparse
@@ -55,7 +55,7 @@ class _Results:
 
 
 def try_job(args: argparse.Namespace) -> int:
-    """Run the job at pretended sites; 1 if it fails, or would fail in a cluster."""
+    """Run the job at simulated sites; 1 if it fails, or would fail in a cluster."""
     file = Path(args.file)
     text = read_text(file, FILE_BYTES_MAX)
     spec = parse_job_spec(parse_toml(text, args.file), text)
@@ -66,7 +66,7 @@ def try_job(args: argparse.Namespace) -> int:
     bundle = make_bundle(spec, file) if spec.code else None
     base = find_base(spec, file)
     sample = LocalData(str(args.data.resolve()), args.query, args.holdout)
-    # The pretended sites have the packages of this machine.
+    # The simulated sites have the packages of this machine.
     needs = spec.needs if lacking(spec.needs, version_of) else ()
     with locked_wheels(needs, wheels_folder(spec, file)) as wheels:
         if bundle is not None:
@@ -190,7 +190,7 @@ def _conclude(trial: JobTrial, best_by: str, results: _Results, args: argparse.N
     if args.out is not None:
         print(f"{', '.join(trial.files)} are in {args.out}")
     if results.problems:
-        print("\nThis will go wrong in a cluster:")
+        print("\nThis will fail in a cluster:")
         for problem in results.problems:
             print(f"- {problem}")
     else:

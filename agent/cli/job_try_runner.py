@@ -1,4 +1,4 @@
-"""Runs a job on this machine: pretended sites share a sample of data, and nothing is sent.
+"""Runs a job on this machine: simulated sites share a sample of data, and nothing is sent.
 
 Each site has a trainer of its own: the same process, sandbox and limits as at a real site.
 """
@@ -38,7 +38,7 @@ class TriedRound:
 
 
 class SiteFailed(Exception):
-    """The job failed at a pretended site."""
+    """The job failed at a simulated site."""
 
     def __init__(self, site: int, error: AttemptFailed) -> None:
         """``site``: from 0."""
@@ -47,7 +47,7 @@ class SiteFailed(Exception):
 
 
 class JobTrial:
-    """A job at pretended sites."""
+    """A job at simulated sites."""
 
     def __init__(
         self, job: Job, code: CodeBundle | None, base: Path | None, wheels: Path, sample: LocalData,

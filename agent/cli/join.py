@@ -128,8 +128,8 @@ def _join_with_prepared_token(args: argparse.Namespace) -> int:
             report(
                 UsageError(
                     "there is no token",
-                    why=f"none was given, and none was left in {TOKEN_FILE}",
-                    mend="atoll join TOKEN, with what `atoll token create` printed",
+                    why=f"none was given, and there is none in {TOKEN_FILE}",
+                    mend="run atoll join TOKEN with the output of `atoll token create`",
                 ),
                 as_json=args.json,
             )
@@ -137,10 +137,10 @@ def _join_with_prepared_token(args: argparse.Namespace) -> int:
         code = _join(args, decode_token(text))
     except (UsageError, ConfigError) as error:
         if isinstance(error, Refused) and error.what != REFUSED:
-            raise  # not the issuer's word: the clock may be wrong, or the network another one
+            raise  # not the issuer's decision: the clock may be wrong, or this may be another network
         report(error, as_json=args.json)
         return NOT_ADMITTED
-    with suppress(OSError):  # it may be mounted into a container, and is good for nothing any more
+    with suppress(OSError):  # it may be mounted into a container, and is used up anyway
         TOKEN_FILE.unlink(missing_ok=True)
     return code
 
@@ -259,7 +259,7 @@ def admit(
             continue
         except (Refused, Malformed) as error:
             if not is_hint or error.what == REFUSED:
-                raise  # the operator's own address, or the issuer's word
+                raise  # an address from the token, or the issuer's decision
             troubles.append(f"{_address(host, port)} (announced): {error}")
             continue
         try:
@@ -334,7 +334,7 @@ def _exchange(
     raise Malformed(
         f"{connection.host}:{connection.port} answers {response.status} to {method} {path}",
         why=reason,
-        mend="is it an Atoll site of this version?",
+        mend="check that it is an Atoll site of this version",
     )
 
 
@@ -355,7 +355,7 @@ def _token_text(given: str) -> str:
     else:
         text = read_line(Path("-"), TOKEN_FILE_BYTES_MAX)
     if not text.strip():
-        raise UsageError("no token came in", mend="copy what `atoll token create` printed")
+        raise UsageError("no token was entered", mend="copy what `atoll token create` printed")
     return text
 
 

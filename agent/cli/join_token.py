@@ -34,12 +34,12 @@ def create_token(args: argparse.Namespace) -> int:
     if living:
         print(
             f"note: {args.name} ({', '.join(living)}) is alive now; a site that joins"
-            " with this token replaces it for good",
+            " with this token replaces it permanently",
             file=sys.stderr,
         )
     if sys.stdout.isatty():
         print(
-            f"Within {span(args.ttl)}, on the machine that is to be {args.name}:\n"
+            f"Within {span(args.ttl)}, run this on the machine that will be {args.name}:\n"
             "  atoll join TOKEN\n"
             "Whoever has the token can take that name; it works once.",
             file=sys.stderr,

@@ -113,7 +113,7 @@ def _convert(path: Path, folder: Path) -> None:
         raise UsageError(
             f"{path} cannot be converted",
             why=reason,
-            mend="push the folder of the original model as Hugging Face has it; or run the file in llama.cpp, and push"
+            mend="push the original model's Hugging Face folder; or run the file in llama.cpp, and push"
             " it with --upstream",
         )
     _require(path, PACKAGES, reason)
@@ -126,7 +126,7 @@ def _convert(path: Path, folder: Path) -> None:
         raise UsageError(
             f"{path} cannot be converted",
             why=f"onnxruntime-genai's model builder fails on its architecture {clean(_architecture(path))}: {reason}",
-            mend="models like Llama, Mistral, Qwen, Phi and SmolLM usually can; run others in vLLM, Ollama or llama.cpp,"
+            mend="models like Llama, Mistral, Qwen, Phi and SmolLM usually work; run others in vLLM, Ollama or llama.cpp,"
             " and push them with --upstream",
         )
 
@@ -241,7 +241,7 @@ def _notes(built: Path, source: Path) -> Mapping[str, str]:
     if not tokenizer or not model:
         raise UsageError(
             f"{source} has no tokenizer.json",
-            why="sites need it to read prompts",
+            why="sites need it to tokenize prompts",
             mend="in Python: transformers.AutoTokenizer.from_pretrained(FOLDER).save_pretrained(FOLDER)",
         )
     special = {

@@ -20,7 +20,7 @@ def keep_failure(settings: SiteSettings, error: AtollError) -> None:
 
 
 def forget_failure(settings: SiteSettings) -> None:
-    """Delete the record: the agent has ended as it was told."""
+    """Delete the record: the agent was stopped cleanly."""
     with suppress(OSError):
         _path(settings).unlink(missing_ok=True)
 

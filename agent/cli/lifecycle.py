@@ -60,7 +60,11 @@ def _set_draining(args: argparse.Namespace, *, draining: bool) -> int:
     if args.json:
         print_json(answer)
     else:
-        print("draining: no new work from other sites" if draining else "taking work again")
+        print(
+            "draining: no new work from other sites"
+            if draining
+            else "accepting work from other sites again"
+        )
     return 0
 
 
@@ -68,7 +72,7 @@ def leave(args: argparse.Namespace) -> int:
     """Say goodbye and stop; `atoll run` brings the site back under the same identity."""
     admin_client(args).post("/1/leave")
     if not args.json:
-        print("left: the other sites know; the agent stops")
+        print("left: the other sites were told, and the agent is stopping")
     return 0
 
 
@@ -76,7 +80,7 @@ def stop(args: argparse.Namespace) -> int:
     """Stop the agent without goodbye, as a reboot would."""
     admin_client(args).post("/1/stop")
     if not args.json:
-        print("the agent stops")
+        print("the agent is stopping")
     return 0
 
 

@@ -51,7 +51,7 @@ def bundled(path: Path) -> CodeBundle:
             if file.suffix == ".onnx":
                 name = re.sub(r"\W", "_", file.stem)
                 raise UsageError(
-                    f"{file} is a model of its own and no part of the code",
+                    f"{file} is a model of its own, not part of the code",
                     mend=f"move it elsewhere and push it by itself with --name {name}; the code calls it as"
                     f" models.{name}(...)",
                 )
@@ -84,6 +84,6 @@ def _needs(file: SourceFile | None) -> Iterator[str]:
             raise UsageError(
                 f"{REQUIREMENTS}, line {number} {problem}",
                 why="sites compare the names and versions with their own packages",
-                mend="write one package a line, without options and addresses",
+                mend="write one package per line, without options or URLs",
             )
         yield need

@@ -65,7 +65,7 @@ def opened(path: Path) -> Iterator[tuple[ModelFile, ...]]:
         path: an ONNX file, or a folder or ZIP archive with a single one.
 
     Raises:
-        UsageError: a file is missing, cannot be read, or is none of a model.
+        UsageError: a file is missing, cannot be read, or is not part of a model.
         Refused: the weights are in several files, or elsewhere.
     """
     if path.is_dir() and not path.is_symlink() and len(found := list(path.glob("[!.]*.onnx"))) == 1:
@@ -185,7 +185,7 @@ def _check_type(file: ModelFile) -> None:
 
 
 def _check_size(weights: ModelFile, needed: WeightsFile) -> None:
-    """Check that the second file can hold all tensors; a shorter one is another's, or cut off."""
+    """Check that the second file can hold all tensors; a shorter one is cut off, or belongs to another model."""
     if weights.bytes >= needed.bytes_min:
         return
     mistaken = wrong_file_type(weights.content) if weights.bytes else None
@@ -224,7 +224,7 @@ def _opened(path: Path, stack: ExitStack) -> ModelFile:
                 why, mend = f"it is {folder.kind}", folder.mend
                 raise UsageError(f"{path} is not an ONNX model", why=why, mend=mend)
             mend = (
-                "a folder needs an .onnx file, a serve.py with a function answer, or a model as Hugging Face has it"
+                "a folder needs an .onnx file, a serve.py with a function answer, or a Hugging Face model"
                 if path.is_dir()
                 else ""
             )
@@ -234,7 +234,7 @@ def _opened(path: Path, stack: ExitStack) -> ModelFile:
     except OSError as error:
         raise unreadable(path, error) from None
     found = os.fstat(file.fileno())
-    if why := _why_no_file(path, found):  # another one by now
+    if why := _why_no_file(path, found):  # it was replaced after lstat
         raise UsageError(f"{path} is not a model", why=why)
     return ModelFile(str(path), file, found.st_size)
 
@@ -246,7 +246,7 @@ def _why_no_file(path: Path, found: os.stat_result) -> str:
         if is_kind(found.st_mode):
             return f"it is {kind}, and a model is a file"
     if not found.st_size:
-        return "it is empty: an export, copy or download that was not finished; make it again"
+        return "it is empty: the export, copy or download did not finish; repeat it"
     if found.st_size > BLOB_BYTES_MAX:
         return f"it has {found.st_size:,} bytes, and a model has at most {BLOB_BYTES_MAX:,}"
     return ""

@@ -15,7 +15,7 @@ def release_model(args: argparse.Namespace) -> int:
     if args.json:
         print_json(before)
     elif before["state"] == "refused":
-        print(f"{args.model} is tried again; it was refused: {before['reason']}")
+        print(f"{args.model} will be tried again; it was refused: {before['reason']}")
     else:
         print(f"there was nothing to release: {args.model} is {before['state']}")
     return 0
@@ -31,7 +31,7 @@ def unload_model(args: argparse.Namespace) -> int:
     return _control(
         args,
         "unload",
-        f"{args.model} is not served here any more; atoll model load {args.model} ends that",
+        f"{args.model} is not served here any more; atoll model load {args.model} serves it again",
     )
 
 

@@ -101,7 +101,7 @@ def _check_no_wheels(args: argparse.Namespace) -> None:
     if args.wheels is not None:
         raise UsageError(
             f"--wheels does nothing for {args.file}",
-            why="only code brings packages",
+            why="only models that are Python code have packages",
             mend="leave it out",
         )
 
@@ -162,7 +162,7 @@ def _push(
         return 0
     needs = deployment.accelerator, deployment.memory_bytes_min, deployment.power_free_w_min
     if upstream or any(needs):
-        expected = []  # who has that, only the sites themselves know
+        expected = []  # only the sites know which of them meet these needs
     return _wait(client, args, tuple(expected), deployment.replicas, version)
 
 
@@ -191,8 +191,8 @@ def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
             raise
         check(plan.language_golden)
         print(
-            f"atoll: {version.name}:{version.version} gives another answer to the golden"
-            " question of the version before, so it is published without it; add its own"
+            f"atoll: {version.name}:{version.version} gives a different answer to the golden"
+            " question of the previous version, so it is published without it; add its own"
             " with --golden FILE",
             file=sys.stderr,
         )
@@ -218,7 +218,7 @@ def _print_published(plan: PushPlan, length: int, *, is_changed: bool) -> None:
         back = f"atoll rollback deployment {version.name}"
         print(f"it replaces version {plan.former_version}; {back} brings that one back")
     if is_rollout(deployment):
-        print(f"it comes in waves: atoll rollout status {version.name} shows how far it is")
+        print(f"it is rolled out in waves: atoll rollout status {version.name} shows the progress")
 
 
 def _warn_of_absent_sites(client: AdminClient, plan: PushPlan, expected: Sequence[str]) -> None:
@@ -276,7 +276,7 @@ def _wait(
         raise AtollError(
             f"{args.name}:{args.version} is not ready everywhere after {span(args.timeout)}",
             why=str(state),
-            mend="`atoll model list` shows it later; `atoll members` shows which sites are alive",
+            mend="check later with `atoll model list`; `atoll members` shows which sites are alive",
         )
     ready = [clean(place["name"]) for place in state.places if place["state"] == "ready"]
     if ready and not args.json:
@@ -285,7 +285,7 @@ def _wait(
 
 
 def _refusal(client: AdminClient, place: dict[str, Any], model: str) -> AtollError:
-    """Why a site does not serve the model, in its own words if it can be asked."""
+    """Why a site does not serve the model; the site is asked for the full reason."""
     reason = place["reason"]
     if place["state"] == "refused":
         with contextlib.suppress(AtollError):
@@ -294,11 +294,11 @@ def _refusal(client: AdminClient, place: dict[str, Any], model: str) -> AtollErr
     reason = reason.partition(REMOVES)[0]
     mend = f"correct the model and push it as the next version; atoll model remove {model} takes this one out of service"
     if place["state"] == "unloaded":
-        mend = f"there: atoll model load {model.partition(':')[0]}"
+        mend = f"run at that site: atoll model load {model.partition(':')[0]}"
     elif "lacks the package" in reason:
         mend = "install it there, into the agent's environment, and restart the agent"
     elif "cannot be fetched" in reason:
-        mend = "once that is mended the site goes on by itself"
+        mend = "once that is fixed, the site continues by itself"
     return AtollError(f"{clean(place['name'])} refuses {model}", why=clean(reason), mend=mend)
 
 

@@ -45,7 +45,7 @@ class PushPlan:
 
         Raises:
             Refused: the version is published with other bytes.
-            UsageError: the golden question is none.
+            UsageError: the golden question is not valid.
         """
         self._client, self._args = client, args
         self._is_code, self._upstream = is_code, upstream
@@ -58,7 +58,7 @@ class PushPlan:
         if known is not None and blobs_in(known) != tuple(blobs):
             raise content_differs(args.name, args.version, [row["version"] for row in rows])
         self.is_known = known is not None
-        """Whether these very bytes are published under this version."""
+        """Whether the same bytes are published under this version."""
         self._placed = client.get("/1/publishing", model=args.name)
         self._old_version = find_body(client, ModelVersion, "model", f"{args.name}:{args.version}")
         self._old_deployment = find_body(client, Deployment, "deployment", args.name)
@@ -148,7 +148,7 @@ def blobs_in(row: Mapping[str, Any]) -> tuple[Digest, ...]:
 
 
 def _next_version(rows: Sequence[Mapping[str, Any]], blobs: Sequence[Digest]) -> str:
-    """The version that has these very bytes, else the number after the highest one."""
+    """The version that has the same bytes, else the number after the highest one."""
     numbers = [int(row["version"]) for row in rows if row["version"].isdecimal()]
     same = (row["version"] for row in rows if blobs_in(row) == tuple(blobs))
     return next(same, str(max(numbers, default=0) + 1))
@@ -163,5 +163,5 @@ def _is_selective(args: argparse.Namespace) -> bool:
 def _golden(path: Path) -> str:
     text = read_text(path, GOLDEN_CHARS_MAX).strip()
     if why := golden_question(text):
-        raise UsageError(f"{path} is no golden question", why=f"it {why}")
+        raise UsageError(f"{path} is not a golden question", why=f"it {why}")
     return text

@@ -14,7 +14,7 @@ from agent.wire.catalog_documents import BODIES, Body, Deployment, ModelVersion
 NAMES_SHOWN_MAX = 8
 CHANGES_PER_REQUEST = 32
 """A deployment and its version are together; twice as many documents are what the agent takes at once."""
-_KEEP = "; to keep it there, name those sites too or leave out the options about the place"
+_KEEP = "; to keep it there, name those sites too or leave out the placement options"
 
 
 def confirm_losses(
@@ -73,7 +73,7 @@ def confirm(args: argparse.Namespace, loss: str, keep: str = "", *, is_needed: b
     if not loss or args.yes:
         return
     if not args.json and sys.stdin.isatty():
-        print(f"{loss}. Go on? [y/N] ", end="", file=sys.stderr, flush=True)
+        print(f"{loss}. Continue? [y/N] ", end="", file=sys.stderr, flush=True)
         if sys.stdin.readline().strip().lower() in ("y", "yes"):
             return
     elif not is_needed:

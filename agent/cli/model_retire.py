@@ -54,15 +54,15 @@ def refuse_if_deployed(client: AdminClient, name: str, number: str) -> None:
         if number in (body.version, previous):
             raise UsageError(
                 f"{name}:{number} is deployed"
-                + (" until its successor has proved itself" if number == previous else ""),
+                + (" until the rollout of its successor is complete" if number == previous else ""),
                 mend=f"atoll model remove {name}:{number} goes back to the version before it"
                 if number == body.version
-                else f"atoll rollout status {name} shows how far that is",
+                else f"atoll rollout status {name} shows the progress",
             )
     rows = client.get("/1/models")["models"]
     if any(row["deployed"] and (row["name"], row["version"]) == (name, number) for row in rows):
         raise UsageError(
-            f"{name}:{number} is what answers for {name}",
-            why="it is the newest that a job has made",
+            f"{name}:{number} is the default version of {name}",
+            why="it is the newest result of a training job",
             mend=f"deploy another version of {name} first",
         )

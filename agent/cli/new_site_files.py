@@ -64,13 +64,13 @@ def check_machine(args: argparse.Namespace, settings: SiteSettings) -> list[str]
         raise ConfigError(
             f"{settings.identity_dir} already holds an identity",
             why="a site belongs to one cluster, and its keys are never overwritten",
-            mend="choose another state_dir, or move the folder away if the site is to start anew",
+            mend="choose another state_dir, or move the folder away to start over",
         )
     config = config_path(args)
     _check_folder(settings.state_dir, "the state folder", f"{_HERE} folder with --state-dir")
     for folder in (settings.identity_dir, settings.blobs_dir, settings.jobs_dir):
         if folder.exists():
-            _check_folder(folder, "the folder", "give it to this user (chown), or move it away")
+            _check_folder(folder, "the folder", "make this user its owner (chown), or move it away")
     if not config.exists():
         _check_folder(config.parent, "the settings' folder", f"{_HERE} file with --config")
     troubles = port_conflicts.troubles(settings)
@@ -124,7 +124,7 @@ def make_state_dir(settings: SiteSettings) -> None:
         folder.mkdir(mode=0o700, exist_ok=True)
     except OSError as error:
         raise ConfigError(
-            f"the state folder {folder} cannot be made",
+            f"the state folder {folder} cannot be created",
             why=error.strerror or str(error),
             mend=f"{_HERE} folder with --state-dir",
         ) from error
@@ -201,7 +201,7 @@ def _check_folder(folder: Path, what: str, mend: str) -> None:
         free = shutil.disk_usage(place).free
     except OSError as error:
         raise ConfigError(
-            f"{what} {folder} cannot be {'written' if place == folder else 'made'}",
+            f"{what} {folder} cannot be {'written' if place == folder else 'created'}",
             why=f"{place}: {error.strerror or error}",
             mend=mend,
         ) from error

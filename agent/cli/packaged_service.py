@@ -39,7 +39,7 @@ def start_service() -> None:
     )  # fmt: skip
     if done.returncode:
         raise AtollError(
-            "the site is made, but its agent does not start",
+            "the site was created, but its agent does not start",
             why=done.stderr.strip()[-400:],
             mend="`atoll doctor` says what is wrong; then run systemctl start atoll",
         )

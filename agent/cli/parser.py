@@ -38,53 +38,53 @@ _TYPES = {"int": int, **vars(argument_types)}
 COMMANDS = """
 @site
   site SITE ?  name  another site (default: this one)
-  --admin-key FILE  Path  the admin key that signs what another site is asked (default: this site's own)
+  --admin-key FILE  Path  admin key that signs requests to another site (default: this site's own)
 @admin-key
-  --admin-key FILE  Path  the admin key that signs the change (default: this site's own)
+  --admin-key FILE  Path  admin key that signs the change (default: this site's own)
 @yes
-  --yes  flag  do not ask when sites would lose a model
+  --yes  flag  do not ask for confirmation when sites would stop serving a model
 @root
   --root-key FILE  Path  the encrypted root key, with root.pem in the same folder (default: where `atoll init` put it)
   --passphrase-file FILE  Path  file whose first line is the passphrase of the root key (default: asked for)
-  --out FILE  Path  write the signed entry there instead of submitting it
+  --out FILE  Path  write the signed entry to this file instead of submitting it
 @log
-  --log FILE  Path  a file of `atoll trust export`, if no agent runs here
+  --log FILE  Path  read the trust log from this output of `atoll trust export`, if no agent runs here
 @request
-  --residency,--label DE,FR  labels =()  jurisdictions in which it may be answered (default: anywhere)
+  --residency,--label DE,FR  labels =()  jurisdictions in which the request may be answered (default: anywhere)
   --url [https://]HOST:PORT  text  the site's HTTP endpoint (default: that of the running agent)
-  --token-file FILE  Path  file with a token of `atoll app token create`, if the site demands one
+  --token-file FILE  Path  file with a token from `atoll app token create`, if the site requires one
   --timeout TIME  seconds =1m  wait at most this long (1m)
-init  init:init  Found a new cluster; this is its first site. At a terminal, it asks for what is missing.
+init  init:init  Create a new cluster with this machine as its first site. At a terminal, missing options are asked for.
   --name  name asked  the site's name, unique in the cluster
   --region  name asked  the part of the network it belongs to, such as north
   --tier  choices=edge,regional,core asked
   --jurisdiction  label asked  the country whose law applies there, such as DE
-  --role  name append=roles =[]  a word of your own in the site's certificate; repeat for several
+  --role  name append=roles =[]  a tag of your choice for the site's certificate; repeat for several
   --passphrase-file FILE  Path  file whose first line is the passphrase of the cluster's root key (default: asked for)
   --jurisdictions DE,FR  labels =()  the only jurisdictions that sites of this cluster may have (default: any)
   --state-dir DIR  absolute  where the site keeps its state, if there is no settings file yet (default /var/lib/atoll)
-token  -  Tokens with which new sites join.
-token create  join_token:create_token  Make a token for one new site.
+token  -  Join tokens for new sites.
+token create  join_token:create_token  Create a token that lets one new site join.
   --name  name required  the site's name, unique in the cluster
   --region  name required  the part of the network it belongs to, such as north
   --tier  choices=edge,regional,core required
   --jurisdiction  label required  the country whose law applies there, such as DE
-  --role  name append=roles =[]  a word of your own in the site's certificate; repeat for several
+  --role  name append=roles =[]  a tag of your choice for the site's certificate; repeat for several
   --ttl TIME  seconds =1h  valid for this long, up to 7 days (1h)
-  --life TIME  seconds =0s  how long each of the site's certificates lives, 30 s to 14 days (14d)
-join  join:join  Make this machine a site of the cluster that made the token.
-  token TOKEN ?  text  from `atoll token create`; - reads stdin (default: the one that was left for this machine)
+  --life TIME  seconds =0s  lifetime of each of the site's certificates, 30 s to 14 days (14d)
+join  join:join  Join the cluster that created the token, as a new site.
+  token TOKEN ?  text  from `atoll token create`; - reads stdin (default: /etc/atoll/join.token, or atoll.token= on the kernel's command line)
   --state-dir DIR  absolute  where the site keeps its state, if there is no settings file yet (default /var/lib/atoll)
   --timeout TIME  seconds =30s  wait at most this long for each address in the token (30s)
 run  lifecycle:run  Run this site's agent in the foreground, as systemd does.
 renew  lifecycle:renew  Renew this site's certificate now, before it is due.
-drain  lifecycle:drain  Take no more work from other sites.
+drain  lifecycle:drain  Stop accepting work from other sites.
   @site
-undrain  lifecycle:undrain  Take work from other sites again.
+undrain  lifecycle:undrain  Accept work from other sites again.
   @site
-leave  lifecycle:leave  Say goodbye to the other sites and stop the agent.
+leave  lifecycle:leave  Tell the other sites that this one is leaving, and stop the agent.
 stop  lifecycle:stop  Stop the agent.
-status  status:status  Show how a site is doing.
+status  status:status  Show the state of a site.
   @site
 members  cluster_tables:members  List the sites of the cluster, as this one sees them.
 peers  cluster_tables:peers  Show how this site has searched for others.
@@ -92,25 +92,25 @@ peers  cluster_tables:peers  Show how this site has searched for others.
 doctor  doctor:doctor  Check this machine and this site, whether the agent runs or not.
   @site
   --problems  flag  print only problems
-hw  hardware:hardware  Show what this machine is, and how firmware and drivers differ from what is expected.
+hw  hardware:hardware  Show this machine's hardware, and where firmware and drivers differ from the expected versions.
   drift ?  choices=drift  show versions of firmware and drivers only
-  --fleet  flag  compare those of all sites, in one table
+  --fleet  flag  compare the versions of all sites in one table
 logs  site_logs:logs  Print the latest log records of a site.
   @site
-  --follow  flag  go on with those that come
-  --lines N  count =100  how many (100)
-  --since TIME  seconds =0s  only of this last time, such as 1h
-ui  ui:ui  Open the web page of all sites, signed in.
+  --follow  flag  keep printing new records
+  --lines N  count =100  number of records (100)
+  --since TIME  seconds =0s  only records newer than this, such as 1h
+ui  ui:ui  Open the cluster's web page, already signed in.
 version  lifecycle:version  Print the version.
 model  -  Models and where they are served.
 model push  model_push:push  Publish a model and serve it.
-  file FILE  Path  an ONNX model, with its weights inside or in a second file beside it, or a folder or ZIP archive of these files; or the code of a model: a Python file with a function answer, or a folder with one; or a language model, which is converted: its folder as Hugging Face has it, or a GGUF file; or, with --upstream, the name of a model there, such as llama3.2:3b
+  file FILE  Path  an ONNX file (its weights may be in a second file beside it), or a folder or ZIP archive with one; a Python file that defines answer(), or a folder with one; a language model as a Hugging Face folder or GGUF file, which is converted; or, with --upstream, the model's name at that server, such as llama3.2:3b
   --name  model_name required
   --version  model_name  (default: the next number)
-  --upstream NAME  name  sites answer with a model of the server that they have as [upstreams.NAME] in their configuration
-  --wheels FOLDER  Path  has the wheels of the packages in the code's requirements.txt (default: pip fetches them)
-  --residency DE,FR  labels  jurisdictions where it may be stored and run (default: like the version before, or anywhere)
-  --sites A,B  names alone =()  serve it at these sites (default: where the version before is, or here)
+  --upstream NAME  name  sites pass requests on to the server that they have configured as [upstreams.NAME]
+  --wheels FOLDER  Path  folder with wheels for the code's requirements.txt (default: pip fetches them)
+  --residency DE,FR  labels  jurisdictions where it may be stored and run (default: same as the previous version, or anywhere)
+  --sites A,B  names alone =()  serve it at these sites (default: same as the previous version, or this site)
   --everywhere  flag alone  serve it at every allowed site
   --replicas N  count alone =0  serve it at N sites, chosen automatically
   --tiers edge,core  tiers =()  only at sites of these tiers
@@ -119,14 +119,14 @@ model push  model_push:push  Publish a model and serve it.
   --gpu  flag  only at sites with a GPU
   --memory-min MIB  mebibytes =0  only at sites with at least this much memory, MiB
   --power-min W  watts =0.0  only at sites with at least this much spare power, watts
-  --golden FILE.json  Path  a request with its expected outputs; sites serve the version only if it answers like that
-  --no-check  flag  publish it without trying it here first, if this site is too small for it
+  --golden FILE.json  Path  a request with its expected outputs; sites serve the version only if it gives these outputs
+  --no-check  flag  publish it without a test run here, for example if this site is too small for it
   @yes
   --no-wait  flag  do not wait until it is ready
   --timeout TIME  seconds =2m  wait at most this long (2m)
   @admin-key
 model list  cluster_tables:models  List model versions and where each is ready.
-model release  model_load:release_model  Try a model again that this site refused or quarantined.
+model release  model_load:release_model  Retry a model that this site has refused or quarantined.
   model NAME:VERSION  model_version
 model retire  model_retire:retire  Mark a version as no longer needed, so that sites may delete it.
   model NAME:VERSION  model_version
@@ -143,24 +143,24 @@ model unload  model_load:unload_model  Stop serving a model at this site until i
   model NAME[:VERSION]  model
 infer  infer:infer  Run a model through this site.
   model MODEL[:VERSION]  model
-  values NAME=VALUE *  text  an input of the model: a text, JSON, or NAME=@FILE for a file, as `curl -F` has it
+  values NAME=VALUE *  text  an input of the model: a text, JSON, or NAME=@FILE for a file, as with `curl -F`
   --input FILE.json  text  instead of inputs, an Open Inference Protocol v2 request; - reads stdin
   @request
 chat  chat:chat  Chat with a language model through this site.
   model MODEL[:VERSION]  model
-  question TEXT *  text  one question, instead of a conversation; - stands for what is piped in
+  question TEXT *  text  one question, instead of a conversation; - reads stdin
   --system TEXT  text  instructions for the whole conversation
   --temperature NUMBER  temperature  0 for the most probable answer, up to 2 for more surprising ones (default: the model's)
   @request
 route  -  Where requests go.
 route explain  route_explain:explain  Show which site would answer a request, and why others would not.
   model MODEL[:VERSION]  model
-  --residency,--label DE,FR  labels =()  jurisdictions in which it may be answered (default: anywhere)
-  --application NAME  name =local  the application that asks, by the name of its token (default: local, without a token)
+  --residency,--label DE,FR  labels =()  jurisdictions in which the request may be answered (default: anywhere)
+  --application NAME  name =local  the calling application, by the name of its token (default: local, without a token)
 policy  -  Test residency policies.
 policy test  policy_test:test  Check test cases against policies, without a cluster; exit code 1 if one is not as expected.
   policies POLICIES.toml ?  Path  a file for atoll apply with the policies to test
-  cases CASES.toml  Path  [case."NAME"]: request and model (labels), site (its jurisdiction), expect (allow or deny); for policies also name (of the model), origin (a jurisdiction) and application
+  cases CASES.toml  Path  [case."NAME"] tables with request and model (their labels), site (its jurisdiction) and expect (allow or deny); to test policies, also name (of the model), origin (a jurisdiction) and application
 job  -  Federated training jobs.
 job submit  job_submit:submit  Sign a training job and start it.
   file JOB.toml  Path
@@ -169,14 +169,14 @@ job submit  job_submit:submit  Sign a training job and start it.
 job try  job_try:try_job  Run a job on this machine, without a cluster; exit code 1 if it would fail in one.
   file JOB.toml  Path
   --data FILE  Path required  a file or folder with sample data
-  --sites N  count =2  divide the data among N pretended sites (2)
-  --query SQL  =  for a SQLite database
+  --sites N  count =2  divide the data among N simulated sites (2)
+  --query SQL  =  selects the rows, if the data is a SQLite database
   --holdout SHARE  share =0.1  share of the samples that are held out for the metrics (0.1)
-  --rounds N  count  instead of the job's
-  --out DIR  Path  write the parameters and the ONNX model there
+  --rounds N  count  number of rounds (default: as in the job file)
+  --out DIR  Path  write the parameters and the ONNX model to this folder
 job watch  job_status:watch  Follow a job until it has ended.
   job ID  job
-job list  job_status:list_jobs  List jobs and how far they are.
+job list  job_status:list_jobs  List jobs and their progress.
 job show  job_status:show  Show a job: its rounds and which sites were counted in each.
   job ID  job
 job logs  job_and_model_logs:logs  Print what a job's code has printed at this site.
@@ -184,7 +184,7 @@ job logs  job_and_model_logs:logs  Print what a job's code has printed at this s
 job result  job_result:result  Write a job's results into a folder: metrics.csv, charts, the final and the best parameters, the ONNX model.
   job ID  job
   --out DIR  Path  the folder, created if it is missing (default: ./ID)
-job cancel  job_control:cancel  End a job for good, at every site.
+job cancel  job_control:cancel  Cancel a job permanently, at every site.
   job ID  job
   @admin-key
 job pause  job_control:pause  Pause a job at every site until it is resumed.
@@ -193,40 +193,40 @@ job pause  job_control:pause  Pause a job at every site until it is resumed.
 job resume  job_control:resume  Continue a paused job after its last round.
   job ID  job
   @admin-key
-job audit  training_update_inclusion:audit  Check from the data whether this site's updates were counted; exit code 1 if a round is wrong.
+job audit  training_update_inclusion:audit  Verify that this site's updates were counted; exit code 1 if a round is wrong.
   job ID  job
 job replace  committee:replace  Replace a lost site in a job's committee (revoked sites are replaced automatically).
   job ID  job
   gone SITE  name
   --by SITE  name  the site that takes its place (default: chosen automatically)
-job recover  committee:recover  Continue a job after most of its committee was lost for good and revoked.
+job recover  committee:recover  Continue a job after most of its committee was permanently lost and has been revoked.
   job ID  job
-  members SITE +  name  the new committee: one, three or five sites, including those that are left
-apply  catalog_file_commands:apply  Put the entries of a file into the catalog.
+  members SITE +  name  the new committee: one, three or five sites, including the surviving members
+apply  catalog_file_commands:apply  Apply the entries of a file to the catalog.
   file FILE.toml  Path  - reads stdin
   @yes
   @admin-key
-diff  catalog_file_commands:diff  Show what apply would change; exit code 3 if anything.
+diff  catalog_file_commands:diff  Show what apply would change; exit code 3 if there are changes.
   file FILE.toml  Path  - reads stdin
 get  catalog_file_commands:get  Print the catalog in the form that apply reads.
   kind KIND ?  choices=model,deployment,job,policy,scope,submitter  model, deployment, job, policy, scope or submitter
   name NAME ?  text
-history  catalog_file_commands:history  Show former versions of a catalog entry, and who signed them.
+history  catalog_file_commands:history  Show earlier versions of a catalog entry, and who signed them.
   kind KIND  choices=model,deployment,job,policy,scope,submitter  model, deployment, job, policy, scope or submitter
   name NAME  text
-rollback  catalog_file_commands:rollback  Restore a former version of a catalog entry.
+rollback  catalog_file_commands:rollback  Restore an earlier version of a catalog entry.
   kind KIND  choices=model,deployment,job,policy,scope,submitter  model, deployment, job, policy, scope or submitter
   name NAME  text
-  --to STAMP  stamp  the version to restore, as atoll history shows it (default: the one before)
+  --to STAMP  stamp  the version to restore, as atoll history shows it (default: the previous one)
   @yes
   @admin-key
-rollout  -  New versions of models that go to a few sites first.
-rollout status  rollout:status  Show the waves, the state of each site, and the conditions to go on.
+rollout  -  Gradual rollouts of new model versions.
+rollout status  rollout:status  Show the waves, the state of each site, and the conditions for the next wave.
   model MODEL ?  text  (default: all)
-rollout pause  rollout:pause  Start no further sites.
+rollout pause  rollout:pause  Pause a rollout: no further site switches to the new version.
   model MODEL  text
   @admin-key
-rollout resume  rollout:resume  Continue after a pause.
+rollout resume  rollout:resume  Resume a paused rollout.
   model MODEL  text
   --again  flag  after a failure: start again from the first wave
   @admin-key
@@ -237,17 +237,17 @@ code show  code_approval:show  Print the code of a job or model.
   --out DIR  Path  write its files into this new folder instead
 code approve  code_approval:approve  Let the code of a job or model run at this site.
   digest DIGEST  digest
-code revoke  code_approval:revoke  Stop the code of a job or model at this site, and run it no more.
+code revoke  code_approval:revoke  Stop the code of a job or model at this site, and withdraw its approval.
   digest DIGEST  digest
 blobs  -  Models, parameters and updates on this site's disk.
 blobs list  blob_maintenance:show  List every blob here, why it is kept, and how much space is free.
-blobs collect  blob_maintenance:collect  Delete blobs that neither the catalog nor a job needs now, instead of after an hour.
+blobs collect  blob_maintenance:collect  Delete unused blobs now instead of after an hour.
 blobs verify  blob_maintenance:verify  Read every blob here, and fetch damaged ones again from other sites.
-alert  -  Messages when something is wrong.
-alert test  alert:test  Send a test message to all who get alerts, and say what fails.
+alert  -  Alerts by webhook or e-mail.
+alert test  alert:test  Send a test alert to every recipient, and report failures.
 app  -  Applications that use this site.
 app token  -  Tokens of applications, valid at this site or at every one.
-app token create  application_tokens:create  Make a token for one application, shown once.
+app token create  application_tokens:create  Create a token for one application; it is shown only once.
   name NAME  name  name of the application
   --scope SCOPE  scope append=scopes required  infer:MODEL, infer:* (any model), read (descriptions, index, statistics, metrics) or repository (load and unload); repeat for several
   --expires TIME  seconds =0s  valid for this long, such as 90d (default: until revoked)
@@ -255,44 +255,44 @@ app token create  application_tokens:create  Make a token for one application, s
   --jurisdictions DE,FR  labels =()  with --fleet: only at sites of these jurisdictions
   @admin-key
 app token list  application_tokens:list_tokens  List tokens with their scopes and dates.
-app token revoke  application_tokens:revoke  Refuse an application's token from now on.
+app token revoke  application_tokens:revoke  Revoke an application's token.
   name NAME  name
-  --fleet  flag  the token that is valid at every site
+  --fleet  flag  revoke the token that is valid at every site
   @admin-key
-audit  -  Which data has left this site.
-audit verify  audit:verify  Check that the audit log is complete and unchanged, also with the receipts of other sites.
-  file FILE ?  Path  a file of atoll audit export (default: this site's log)
+audit  -  The audit log of data that has left this site.
+audit verify  audit:verify  Check that the audit log is complete and unchanged, and that it matches the receipts of other sites.
+  file FILE ?  Path  a file from atoll audit export (default: this site's log)
   --cluster ID  cluster  the cluster that the export is from (default: this site's)
-audit accept  audit:accept  After a site was restored from a backup: have its witnesses accept that its audit log is shorter now.
+audit accept  audit:accept  Make the witnesses of a restored site accept that its audit log is now shorter.
   @site
-audit report  audit:report  Sum up what left this site, by label and receiver; exit code 1 if any went where its label forbids.
+audit report  audit:report  Summarize the data that left this site, by label and receiver; exit code 1 if any went where its label forbids.
   --jurisdiction DE  label  only data with this jurisdiction in its label
   --since DATE  moment  from this moment on (UTC)
   --until DATE  moment  up to this moment (UTC)
-  --csv  flag  comma-separated values
+  --csv  flag  print CSV
 audit export  audit:export  Write the log to a new file that can be verified on any machine.
   file FILE  Path
 backup  backup:back_up  Write this site's keys, settings, database and audit log to one encrypted file.
   file FILE  Path  a new file
   --passphrase-file FILE  Path  file whose first line is the passphrase of the backup (default: asked for)
-restore  restore:restore  Make this machine the site that a backup was made of.
+restore  restore:restore  Restore a site from a backup onto this machine.
   file FILE  Path  from `atoll backup`
   --passphrase-file FILE  Path  file whose first line is the passphrase of the backup (default: asked for)
   --replace  flag  if there is a site here already, move its files into another folder
-support-bundle  support_bundle:bundle  Write state, settings and logs of this site to an archive for whoever helps you, without secrets.
+support-bundle  support_bundle:bundle  Write state, settings and logs of this site to an archive for support, without secrets.
   file FILE ?  Path  a new file (default: atoll-support-NAME-TIME.tar.gz here)
 site  -  Sites of the cluster.
-site revoke  trust_log_changes:revoke  Shut a site out of the cluster, for ever.
+site revoke  trust_log_changes:revoke  Exclude a site from the cluster permanently.
   site NAME|ID  site
-  --reason  =  told to the site, and kept in the trust log
-  --yes  flag  confirm that it is this very site
+  --reason  =  shown to the site, and kept in the trust log
+  --yes  flag  confirm, if it is this site itself
   @admin-key
-issuer  -  Sites that admit and renew others.
-issuer add  trust_log_changes:add_issuer  Let a site admit others, with the root key.
+issuer  -  Sites that admit new sites and renew certificates.
+issuer add  trust_log_changes:add_issuer  Let a site admit others. Needs the root key.
   site NAME|ID ?  site  the site, which must be alive
-  --request FILE  Path  a file of `atoll issuer request`, if no agent runs here
+  --request FILE  Path  a file from `atoll issuer request`, if no agent runs here
   @root
-issuer remove  trust_log_changes:remove_issuer  Reject an issuer and every certificate that it signed, for ever.
+issuer remove  trust_log_changes:remove_issuer  Permanently reject an issuer and every certificate that it signed. Needs the root key.
   issuer NAME|ID  site  the issuer's site, or the issuer's own id
   --yes  flag  confirm that sites will be shut out
   @log
@@ -300,36 +300,36 @@ issuer remove  trust_log_changes:remove_issuer  Reject an issuer and every certi
 issuer request  trust_log_changes:request  Write a request to make this site an issuer, for the machine that has the root key.
   --out FILE  Path  (default: standard output)
 admin  -  Keys that sign models, jobs and revocations.
-admin key  trust_admins_and_jurisdictions:make_key  Make an admin key, on the machine that will use it.
+admin key  trust_admins_and_jurisdictions:make_key  Create an admin key. Run this on the machine that will use it.
   --out FILE  Path required  a new file for the key
-admin add  trust_admins_and_jurisdictions:add  Accept an admin's key, with the root key.
+admin add  trust_admins_and_jurisdictions:add  Add an admin key. Needs the root key.
   key PUBLIC  text  the 64 hex digits that `atoll admin key` printed
   @log
   @root
-admin remove  trust_admins_and_jurisdictions:remove  Reject an admin's key, for ever, with the root key.
+admin remove  trust_admins_and_jurisdictions:remove  Remove an admin key permanently. Needs the root key.
   admin ID  key_id  8 or more digits; see atoll trust
-  --yes  flag  confirm that it is the last one
+  --yes  flag  confirm, if it is the last admin
   @log
   @root
 submitter  -  Keys that sign training jobs, and nothing else.
 submitter add  submitters:add  Let somebody who is not an admin submit jobs.
-  name NAME  name  whose key it is
-  key PUBLIC  text  the 64 hex digits that `atoll admin key` printed there
+  name NAME  name  the owner of the key
+  key PUBLIC  text  the 64 hex digits that `atoll admin key` printed for the owner
   @admin-key
-submitter remove  submitters:remove  Withdraw the permission; submitted jobs go on.
+submitter remove  submitters:remove  Withdraw the permission; submitted jobs keep running.
   name NAME  name
   @admin-key
 submitter list  submitters:list_all  List who may submit jobs.
 trust  trust_log_show:show  Show the trust log: issuers, admins, revoked sites and groups of jurisdictions.
-trust mend  trust_log_changes:mend  Resolve a fork of the trust log, with the root key.
-  --keep NUMBER  int required  the branch to keep, as atoll trust numbers them; revocations of all branches hold
+trust mend  trust_log_changes:mend  Resolve a fork of the trust log. Needs the root key.
+  --keep NUMBER  int required  the branch to keep, as atoll trust numbers them; revocations on all branches stay in force
   @log
   @root
-trust jurisdictions  trust_admins_and_jurisdictions:set_jurisdictions  Set which jurisdictions new sites may have, with the root key.
+trust jurisdictions  trust_admins_and_jurisdictions:set_jurisdictions  Set which jurisdictions new sites may have. Needs the root key.
   labels DE,FR|any  labels_or_any  the new list
   @log
   @root
-trust group  trust_admins_and_jurisdictions:set_group  Define a group of jurisdictions, such as EU, with the root key.
+trust group  trust_admins_and_jurisdictions:set_group  Define a group of jurisdictions, such as EU. Needs the root key.
   group NAME  label  name of the group
   labels DE,FR|none ?  labels_or_none  its members, or none to remove the group; may be left out for EU and EEA
   @log
@@ -338,15 +338,15 @@ trust export  trust_log_changes:export  Write the trust log to a file, for the m
   --out FILE  Path  (default: standard output)
 trust import  trust_log_changes:import_entries  Submit entries that were signed on another machine.
   file FILE  Path
-upgrade  upgrade:upgrade  Bring a new version of Atoll to sites that were installed from the Debian package.
-  files FILE +  text  the Debian package, one for each type of machine; or one of the words status, pause, resume, and back, which returns to the version before
+upgrade  upgrade:upgrade  Upgrade Atoll at sites that were installed from the Debian package.
+  files FILE +  text  the Debian package, one for each type of machine; or status, pause, resume, or back (return to the previous version)
   --all  flag alone  at every site (default: at this one)
   --sites A,B  names alone =()  at these sites
-  --waves 10,50  waves =5,25  percent of the sites that have it after each wave; the rest follows (5,25)
-  --observe TIME  seconds =5m  how long each site must do well before the next wave begins (5m)
+  --waves 10,50  waves =5,25  percentage of sites that are upgraded after each wave; a last wave takes the rest (5,25)
+  --observe TIME  seconds =5m  how long each site must run without problems before the next wave begins (5m)
   --again  flag  with resume, after a failure: try the version again
   @admin-key
-demo  lifecycle:demo  Run a small cluster on this machine and show it.
+demo  lifecycle:demo  Run a demo cluster on this machine.
 """
 
 # For each argument, argparse looks for files with translations of the same few words: half of the time of ``build``.
@@ -355,7 +355,7 @@ vars(argparse)["_"] = cache(gettext)
 
 @cache
 def common() -> argparse.ArgumentParser:
-    """Options of every verb; SUPPRESS, so that one given before the verb is not reset by it."""
+    """Options of every command. With SUPPRESS, a command does not reset an option that was given before its name."""
     common = argparse.ArgumentParser(add_help=False, argument_default=argparse.SUPPRESS)
     config = f"the site's settings (default {argument_types.DEFAULT_CONFIG})"
     common.add_argument("--config", type=Path, metavar="FILE", help=config)
@@ -394,14 +394,14 @@ class Parser(argparse.ArgumentParser):
 
 @cache
 def build(*, is_asking: bool = False) -> argparse.ArgumentParser:
-    """The whole command line, made once for all commands that a process runs.
+    """Build the parser of all commands, once per process.
 
     Args:
-        is_asking: commands can ask somebody for what is missing.
+        is_asking: there is a terminal, so options marked ``asked`` may be left out.
     """
     top: argparse.ArgumentParser = Parser(
         prog="atoll", allow_abbrev=False, parents=[common()],
-        description="Make many small sites work as one AI cluster with no centre.",
+        description="Join many small sites into one decentralized AI cluster.",
     )  # fmt: skip
     top.add_argument("--version", action="version", version=f"atoll {__version__}")
     parsers = {"": top}

@@ -47,7 +47,7 @@ def new_passphrase(source: Path | None, of: str = ROOT_KEY) -> str:
         raise UsageError(
             "the passphrase has a control character",
             why="nobody could type it again",
-            mend="write it anew" + (f" into {source}, as plain text" if source else ""),
+            mend="write it again" + (f" into {source}, as plain text" if source else ""),
         )
     return text
 
@@ -56,7 +56,7 @@ def _asked(question: str, of: str) -> str:
     if not sys.stdin.isatty():
         raise UsageError(
             f"{of} needs a passphrase",
-            why="there is no terminal to ask for one on",
+            why="there is no terminal to prompt for it",
             mend="give --passphrase-file FILE",
         )
     text = getpass.getpass(question)

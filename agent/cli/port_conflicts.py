@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from agent.config.address_detection import announced_host
 from agent.config.settings import SiteSettings
 
-MEND = "`ss -lntup` shows who holds a port; other ports and addresses go to [listen]"
+MEND = "`ss -lntup` shows who holds a port; choose other ports or addresses in [listen]"
 
 
 @dataclass(frozen=True, slots=True)

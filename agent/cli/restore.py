@@ -1,7 +1,7 @@
-"""``atoll restore``: makes this machine the site that a backup was made of.
+"""``atoll restore``: restores a site from a backup onto this machine.
 
 Everything is unpacked and checked beside the state folder's own files, then moved to its place, the identity last:
-without it, the site has not begun to be there, and the command can be repeated.
+until it is there, this is not a site yet, and the command can be repeated.
 """
 
 import argparse
@@ -89,7 +89,7 @@ def _use_copy(args: argparse.Namespace, found: SiteSettings | None) -> int:
 
     if found is None or args.file.absolute() != copy_for(found.store_path).absolute():
         raise UsageError(
-            f"{args.file} is no copy for this version of this site's database",
+            f"{args.file} is not a copy of this site's database for this version",
             mend="name a file from `atoll backup`, or the copy that `atoll run` names",
         )
     me, staged = keystore.load(found.identity_dir).site, found.store_path.with_suffix(".former")
@@ -99,7 +99,9 @@ def _use_copy(args: argparse.Namespace, found: SiteSettings | None) -> int:
     if args.json:
         print_json({"file": str(args.file), "database": str(found.store_path)})
     else:
-        print(f"the site goes on with {args.file}; it votes in no training job until it joins anew")
+        print(
+            f"the site continues with {args.file}; it does not vote in training jobs until it joins again"
+        )
     return 0
 
 
@@ -129,7 +131,7 @@ def _write(path: Path, part: IO[bytes]) -> None:
 
 
 async def _prepare(path: Path, keys: SiteKeys, made_at: float) -> None:
-    """Bring the database to this version, and make it safe that it is not the latest one."""
+    """Bring the database to this version, and mark it as possibly out of date."""
     from agent.daemon.startup_state_loading import mark_restored  # noqa: PLC0415 - much of the agent
 
     store = await Store.open(path)
@@ -179,7 +181,9 @@ def _print_result(
         return
     print(f"{clean(about['name'])} ({about['site'][:8]}) is back as of {utc(about['made_at'])}")
     print(f"state      {found.state_dir}")
-    print(f"settings   {config}" + (f" as it was; the backup's are in {beside}" if beside else ""))
+    print(
+        f"settings   {config}" + (f" is unchanged; the backup's are in {beside}" if beside else "")
+    )
     if former is not None:
         print(f"former     the site that was here is in {former}")
     print("first      make sure that the old machine does not run: two sites with one identity")
@@ -189,7 +193,7 @@ def _print_result(
     else:
         print(f"next       atoll run{config_option(args)}   (or: systemctl enable --now atoll)")
     print("then       atoll app token list: tokens revoked since the backup are valid again")
+    print("           atoll token create: unused join tokens are no longer valid")
     print(
-        "           atoll token create: tokens for new sites that were open are not valid any more"
+        "note       the site does not vote in training jobs until it joins again (docs/operate.md)"
     )
-    print("note       the site votes in no training job until it joins anew (docs/operate.md)")

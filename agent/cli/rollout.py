@@ -16,7 +16,7 @@ from agent.wire.catalog_documents import ATTEMPT_BITS, Body, Deployment, Key, Ro
 
 
 def status(args: argparse.Namespace) -> int:
-    """Print each rollout: its waves, what each site tells, and why this site is where it is."""
+    """Print each rollout: its waves, what each site reports, and why this site is where it is."""
     rows = admin_client(args).get("/1/rollouts", model=args.model or "")["rollouts"]
     if args.model and not rows:
         raise _no_rollout(args.model)
@@ -56,7 +56,7 @@ def continue_rollouts(
 
 
 def _established(client: AdminClient, present: Deployment | None) -> str:
-    """The version that has proved itself, as the site at hand knows it."""
+    """The last version that was rolled out completely, as far as this site knows."""
     if present is None or not present.is_active:
         return ""
     if not is_rollout(present):
@@ -97,7 +97,7 @@ def _change(args: argparse.Namespace, *, is_paused: bool) -> int:
     if args.json:
         print_json({"model": body.model, "version": body.version, "is_paused": is_paused})
     else:
-        word = "is paused" if is_paused else "begins anew" if args.again else "goes on"
+        word = "is paused" if is_paused else "starts again" if args.again else "continues"
         print(f"the rollout of {args.model}:{body.version} {word}")
     return 0
 

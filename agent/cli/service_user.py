@@ -1,6 +1,6 @@
 """The user that runs a site's agent, when root gives a command.
 
-Rule: whatever root makes of a site can be read by the agent afterwards. Files in the state folder belong to its
+The agent must be able to read every file that root creates for a site. Files in the state folder belong to its
 owner, and ``atoll run`` as root becomes that user before it opens anything.
 """
 
@@ -49,7 +49,7 @@ def service_user(settings: SiteSettings, config: Path = DEFAULT_CONFIG) -> tuple
 
 
 def adopt(settings: SiteSettings, config: Path = DEFAULT_CONFIG) -> None:
-    """Give what root has made of the site to the user that runs the agent; nothing if not root."""
+    """Give the site's files that root has created to the user that runs the agent; nothing if not root."""
     if os.geteuid() != 0 or (user := service_user(settings, config)) is None:
         return
     for path in _files(settings):
@@ -108,10 +108,10 @@ def _why_not(uid: int, gid: int, groups: list[int], state_dir: Path) -> str:
             stdin=subprocess.DEVNULL, capture_output=True, timeout=TRIAL_TIMEOUT_S, check=False,
         )  # fmt: skip
     except (OSError, subprocess.SubprocessError) as error:
-        return f"it cannot start {sys.executable} ({error})"
+        return f"that user cannot start {sys.executable} ({error})"
     if done.returncode == _NO_WAY:
-        return "it cannot get there: a folder above is closed to it"
-    return f"it cannot run {sys.executable}" if done.returncode else ""
+        return "that user may not enter one of its parent folders"
+    return f"that user cannot run {sys.executable}" if done.returncode else ""
 
 
 def _files(settings: SiteSettings) -> Iterator[Path]:

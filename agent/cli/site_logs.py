@@ -57,7 +57,7 @@ def _read_here(args: argparse.Namespace, since: float, error: AtollError) -> dic
     records, mark = read_recent(settings(args).recent_log, args.lines, since=since)
     if not records:
         raise error
-    print("atoll: the agent does not run; these are its last records", file=sys.stderr)
+    print("atoll: the agent is not running; these are its last records", file=sys.stderr)
     return {"records": records, "after": mark}
 
 

@@ -144,7 +144,7 @@ def _read(path: Path, root: Path, advice: Advice) -> SourceFile:
         )
     if len(name) > TEXT_CHARS_MAX or not name.isprintable() or "\\" in name:
         raise UsageError(
-            f"{name!r} is no name for a file of the code",
+            f"{name!r} is not a valid file name for the code",
             why=f"it may have {TEXT_CHARS_MAX} characters, all printable, and no backslash",
             mend="rename it",
         )

@@ -52,7 +52,7 @@ def finish() -> None:
         raise AtollError(
             "what the command printed could not be written",
             why=error.strerror or str(error),
-            mend="the command itself has run; make room where its output goes, then look again",
+            mend="the command itself has run; free some space where its output goes",
         ) from error
 
 

@@ -32,7 +32,7 @@ def add(args: argparse.Namespace) -> int:
     if known is not None and known.is_active and known.key != public.public_bytes_raw():
         raise UsageError(
             f"{args.name} submits jobs with another key already",
-            mend=f"take that one back first: atoll submitter remove {args.name}; or choose another name",
+            mend=f"remove that key first: atoll submitter remove {args.name}; or choose another name",
         )
     if known is None or not known.is_active:
         submit_bodies(
@@ -41,9 +41,7 @@ def add(args: argparse.Namespace) -> int:
     if args.json:
         print_json({"name": args.name, "key": key_id(public).hex()})
         return 0
-    print(
-        f"{args.name} may submit training jobs, as soon as each site has heard of it, and nothing else"
-    )
+    print(f"{args.name} may submit training jobs and nothing else, as soon as the sites hear of it")
     print("next       where the key is: atoll job submit FILE --admin-key KEY")
     return 0
 
@@ -61,12 +59,12 @@ def remove(args: argparse.Namespace) -> int:
     if args.json:
         print_json({"name": args.name, "jobs": taken_over})
     else:
-        print(f"{args.name} may submit nothing more; its jobs stay: {taken_over}")
+        print(f"{args.name} may no longer submit jobs; jobs that are kept: {taken_over}")
     return 0
 
 
 def _take_over(client: AdminClient, signer: Ed25519PrivateKey, author: bytes) -> int:
-    """Sign the jobs of ``author`` anew: sites refuse them once its key is removed.
+    """Sign the jobs of ``author`` again: sites refuse them once its key is removed.
 
     Each keeps its time, which decides which of several models with one name is the newest.
     """
@@ -99,7 +97,7 @@ def list_all(args: argparse.Namespace) -> int:
             (row["name"], str(row["key"])[:16], "may submit" if row["is_active"] else "removed")
             for row in rows
         ],
-        nothing="Only admins submit jobs; `atoll submitter add NAME PUBLIC` lets somebody else.",
+        nothing="Only admins submit jobs; `atoll submitter add NAME PUBLIC` allows others to.",
     )
     return 0
 

@@ -70,7 +70,7 @@ def bundle(args: argparse.Namespace) -> int:
 
 _MISSING = "not available: "
 _PRIVACY_NOTE = (
-    "It has names and addresses of sites, models and applications. It has no keys, tokens or passphrases,\n"
+    "It contains names and addresses of sites, models and applications. It has no keys, tokens or passphrases,\n"
     "no requests and answers, and no paths of data sets."
 )
 
@@ -146,7 +146,7 @@ PARTS: dict[str, tuple[str, Part]] = {
     "log.txt": ("latest log records, without the errors of requests", _log),
     "settings.json": ("settings, without secrets", lambda _, found: shown_settings(found)),
     "members.json": ("sites of the cluster as this one sees them", _from_agent("/1/members")),
-    "peers.json": ("how it has looked for them", _from_agent("/1/peers")),
+    "peers.json": ("how this site has searched for others", _from_agent("/1/peers")),
     "versions.json": ("versions of Atoll, its packages and the system", _versions),
     "hardware.json": ("this machine, without serial numbers", _hardware),
     "sizes.json": ("size of database, models and other files", _sizes),

@@ -25,7 +25,7 @@ def unreadable(what: object, error: OSError) -> UsageError:
     return UsageError(
         f"{what} cannot be read",
         why=error.strerror or str(error),
-        mend="name a file that is there and that you may read",
+        mend="check that the file exists and that you may read it",
     )
 
 
@@ -46,7 +46,7 @@ def create_private(path: Path) -> BinaryIO:
 def read_text(path: Path, bytes_max: int) -> str:
     """The file's text, however it was saved; ``-`` is standard input.
 
-    There is a bound, as a device may be given by mistake.
+    The size is limited because a device may be given by mistake.
 
     Raises:
         UsageError: it cannot be read, is too long, or holds a character that cannot be read.
@@ -60,7 +60,7 @@ def read_text(path: Path, bytes_max: int) -> str:
     except OSError as error:
         raise unreadable(path, error) from None
     if len(data) > bytes_max:
-        raise UsageError(f"{path} is too long", why=f"the bound is {bytes_max:,} bytes")
+        raise UsageError(f"{path} is too long", why=f"the limit is {bytes_max:,} bytes")
     return decode_text(data, "the input" if str(path) == "-" else path)
 
 
@@ -95,7 +95,7 @@ def first_line_bytes(path: Path, bytes_max: int) -> bytes:
     except OSError as error:
         raise unreadable(path, error) from None
     if len(data) > bytes_max:
-        raise UsageError(f"{path} is too long", why=f"the bound is {bytes_max:,} bytes")
+        raise UsageError(f"{path} is too long", why=f"the limit is {bytes_max:,} bytes")
     return data
 
 

@@ -46,7 +46,9 @@ def make_key(args: argparse.Namespace) -> int:
     print(f"written    {args.out} (keep it secret; --admin-key FILE signs with it)")
     print(f"admin      {who[:16]}")
     print(f"next       where the root key is: atoll admin add {text}")
-    print(f"           or, to submit training jobs only, an admin: atoll submitter add NAME {text}")
+    print(
+        f"           or, for training jobs only, have an admin run: atoll submitter add NAME {text}"
+    )
     return 0
 
 
@@ -71,14 +73,16 @@ def remove(args: argparse.Namespace) -> int:
         raise NotFound(f"there is no admin {args.admin}", mend="`atoll trust` lists them")
     if len(found) > 1:
         which = ", ".join(key.hex()[:16] for key in found)
-        raise UsageError(f"{args.admin} names several admins: {which}", mend="give more of the id")
+        raise UsageError(
+            f"{args.admin} matches several admins: {which}", mend="give more of the id"
+        )
     if len(known.log.admins()) == 1 and not args.yes:
         raise UsageError(
             "it is the last admin: nobody could publish models, submit jobs or revoke sites",
             mend="add another first (atoll admin key, atoll admin add), or repeat it with --yes",
         )
     who = found[0].hex()
-    text = f"admin {who[:8]} may sign nothing more"
+    text = f"admin {who[:8]} may no longer sign"
     return _change(args, RemoveAdmin(found[0]), text, {"admin": who})
 
 
@@ -99,7 +103,7 @@ def set_group(args: argparse.Namespace) -> int:
         if members is None:
             raise UsageError(
                 f"the members of {name} are not known here",
-                why=f"known are {' and '.join(COUNTRIES)}",
+                why=f"only {' and '.join(COUNTRIES)} are built in",
                 mend=f"name them, such as `atoll trust group {name} DE,FR`",
             )
     check_labels(members)
@@ -136,6 +140,6 @@ def public_key(text: str) -> Ed25519PublicKey:
         pass
     raise UsageError(
         f"{text[:80]!r} is not a public key",
-        why="that is 64 hex digits",
-        mend="take it from `atoll admin key --out FILE`, run where the key is to stay",
+        why="a public key has 64 hex digits",
+        mend="run `atoll admin key --out FILE` on the machine that will keep the key, and copy what it prints",
     )

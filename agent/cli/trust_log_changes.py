@@ -50,7 +50,7 @@ def revoke(args: argparse.Namespace) -> int:
         )
     if not args.yes and any(row["self"] and row["id"] == site.hex() for row in known.sites):
         raise UsageError(
-            f"{who} is this very site", mend="add --yes if it is to be shut out of the cluster"
+            f"{who} is this site itself", mend="add --yes to shut it out of the cluster"
         )
 
     def sign(now_known: VerifiedTrustLog) -> bytes:
@@ -72,7 +72,7 @@ def revoke(args: argparse.Namespace) -> int:
 def add_issuer(args: argparse.Namespace) -> int:
     """Certify a member's issuer key with the root key."""
     if (args.site is None) == (args.request is None):
-        raise UsageError("which site?", mend="give its name or id, or --request FILE")
+        raise UsageError("name exactly one site", mend="give its name or id, or --request FILE")
     client = admin_client(args)
     if args.request is not None:
         known = from_file(args.request)
@@ -160,8 +160,8 @@ def mend(args: argparse.Namespace) -> int:
     fields = {"kept": branch.tip.hex(), "branches": len(fork.branches)}
 
     text = (
-        f"the fork at height {fork.height} is mended: branch {args.keep} is the log, and what the"
-        " others revoke stays revoked\n"
+        f"the fork at height {fork.height} is mended: branch {args.keep} is kept, and revocations"
+        " on the others stay in force\n"
         "Find out who signed the other branch: whoever has that key can do it again."
     )
     pending = "the fork is mended when this is imported"
@@ -181,7 +181,7 @@ def import_entries(args: argparse.Namespace) -> int:
         raise Refused(
             "the entry was not accepted",
             why=why,
-            mend="if the log has moved since it was exported: export, sign and import again",
+            mend="if the log has changed since it was exported: export, sign and import again",
         )
     return print_result(args, from_agent(client), "accepted: every site will have it soon", {})
 
@@ -228,7 +228,7 @@ def _issuer(known: VerifiedTrustLog, text: str) -> dict[str, str]:
     ]
     if len(found) > 1:
         which = ", ".join(row["id"][:16] for row in found)
-        raise UsageError(f"{text} names several issuers: {which}", mend="give the issuer's id")
+        raise UsageError(f"{text} matches several issuers: {which}", mend="give the issuer's id")
     if not found:
         raise NotFound(f"there is no issuer {text}", mend="`atoll trust` lists them")
     return dict(found[0])
@@ -240,14 +240,16 @@ def _require_consent(
     troubles = []
     if locked:
         names = abridged([str(one["name"]) for one in locked], NAMES_SHOWN_MAX)
-        troubles.append(f"their certificates are by {name}, so they are locked out: {names}")
+        troubles.append(
+            f"{name} signed the certificates of these sites, so they are locked out: {names}"
+        )
     if len(known.issuers) == 1:
         troubles.append("it is the last issuer: nobody can join or renew afterwards")
     if troubles:
         raise UsageError(
             f"removing issuer {name} shuts others out",
             why="; ".join(troubles),
-            mend="run it again with --yes if that is meant; to spare them, let them renew at another"
+            mend="run it again with --yes if you mean it; to keep them, let them renew at another"
             " issuer first (`atoll issuer add`, then `atoll renew` there)\n" + _readmission(locked),
         )
 
@@ -257,7 +259,7 @@ def _readmission(locked: Sequence[Mapping[str, object]]) -> str:
         return ""
     return (
         "To admit one of them again: `atoll token create --name NAME ...` at another issuer; then,"
-        " there: stop the agent, move its state folder away, `atoll join TOKEN`."
+        " at the site: stop the agent, move its state folder away, `atoll join TOKEN`."
     )
 
 

@@ -7,6 +7,7 @@ one (``atoll trust export``, ``atoll issuer request``), the signed entry goes ba
 
 import base64
 import json
+import re
 import sys
 from argparse import Namespace
 from collections.abc import Sequence
@@ -57,14 +58,14 @@ class VerifiedTrustLog:
             found = found or [row for row in rows if str(row["id"]).startswith(text)]
         if len(found) > 1:
             which = ", ".join(f"{row['name']} {str(row['id'])[:16]}" for row in found)
-            raise UsageError(f"{text} names several sites: {which}", mend="give more of the id")
+            raise UsageError(f"{text} matches several sites: {which}", mend="give more of the id")
         if found:
             return SiteId(bytes.fromhex(str(found[0]["id"]))), str(found[0]["name"])
-        if len(text) == 64:  # noqa: PLR2004 - SHA-256 in hex: somebody knows better than this site
+        if re.fullmatch("[0-9a-f]{64}", text):  # a full id need not be known here
             return SiteId(bytes.fromhex(text)), ""
         raise NotFound(
             f"no site {text} is known here",
-            mend="`atoll members` lists them; a site never met here can be given by its whole id",
+            mend="`atoll members` lists them; for a site that this one has never met, give its full id",
         )
 
 
@@ -152,8 +153,8 @@ def open_root(args: Namespace) -> RootKey:
     if not path.exists():
         raise ConfigError(
             f"there is no root key at {path}",
-            why="only the cluster's root may change its issuers or mend its trust log",
-            mend="bring it and name it with --root-key FILE; or sign where it is: see"
+            why="only the cluster's root key can sign this change",
+            mend="give it with --root-key FILE; or sign where it is: see"
             " `atoll trust export` and `atoll trust import`",
         )
     return keystore.load_root(path, known_passphrase(args.passphrase_file))
@@ -167,14 +168,14 @@ def _verified(entries: Sequence[bytes]) -> TrustLog:
             log = TrustLog(cluster_id(action.root))
             break
     else:
-        raise Malformed("the trust log has no genesis", mend="is this site's agent in order?")
+        raise Malformed("the trust log has no genesis", mend="check this site with `atoll doctor`")
     try:
         log.learn(entries)
     except AtollError as error:
         raise Malformed(
             f"the trust log of cluster {short(log.cluster)} is not valid",
             why=str(error),
-            mend="`atoll doctor` at the site it came from",
+            mend="run `atoll doctor` at the site it came from",
         ) from error
     return log
 
@@ -190,9 +191,14 @@ def _read(path: Path, kind: str) -> Json:
     try:
         value = json.loads(read_text(path, FILE_BYTES_MAX))
     except (ValueError, RecursionError) as error:
-        raise UsageError(f"{path} is not JSON", why=str(error), mend="copy the file anew") from None
+        raise UsageError(
+            f"{path} is not JSON", why=str(error), mend="copy the file again"
+        ) from None
     if not isinstance(value, dict) or value.get("kind") != kind:
-        raise UsageError(f"{path} is not a file of kind {kind!r}", mend="give the other one")
+        raise UsageError(
+            f"{path} is not a file of kind {kind!r}",
+            mend="use an exported log for --log and --request, and signed entries for `atoll trust import`",
+        )
     return value
 
 

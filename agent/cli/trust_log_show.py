@@ -52,15 +52,17 @@ def _issuers(issuers: list[dict[str, Any]]) -> None:
         for row in issuers
     ]
     print_table(
-        ("issuer", "kept at", "ends", "certified"),
+        ("issuer", "kept at", "expires", "certified"),
         rows,
-        nothing="There is no issuer: nobody can join or renew; `atoll issuer add` makes one.",
+        nothing="There is no issuer: nobody can join or renew; `atoll issuer add` adds one.",
     )
 
 
 def _fork(fork: dict[str, Any]) -> None:
-    print(f"FORKED    at height {fork['height']}: nothing is added until the root key has decided.")
-    print("          Revocations of all branches hold meanwhile.")
+    print(
+        f"FORKED    at height {fork['height']}: nothing is added until a branch is chosen with the root key."
+    )
+    print("          Until then, revocations on all branches are in force.")
     for branch in fork["branches"]:
         shown = " (shown meanwhile)" if branch["is_shown"] else ""
         print(f"branch {branch['number']}{shown}, up to height {branch['height']}")

@@ -20,7 +20,7 @@ _PERMISSION = "run the command as root (sudo) or as the user that runs the agent
 _MENDS = {
     errno.EACCES: _PERMISSION,
     errno.EPERM: _PERMISSION,
-    errno.EROFS: "mount that file system for writing, or name a place on another one",
+    errno.EROFS: "remount that file system read-write, or choose a path on another one",
     errno.ENOSPC: "free space there (`df -h` shows how much there is), then run the command again",
     errno.EDQUOT: "this user's quota is used up: free space, then run the command again",
     errno.EMFILE: "allow this user more open files (ulimit -n)",
@@ -50,7 +50,7 @@ def _defect(error: Exception) -> AtollError:
     frame = traceback.extract_tb(error.__traceback__)[-1:]
     place = "".join(f" at {Path(one.filename).name}:{one.lineno}" for one in frame)
     return AtollError(
-        "the command failed because of a defect of Atoll",
+        "the command failed because of a defect in Atoll",
         why=f"{type(error).__name__}{place}: {error}",
         mend=f"run it again with {TRACEBACK}=1 in the environment, and report what it prints",
     )
@@ -77,7 +77,11 @@ def _refused_by_system(error: OSError) -> AtollError:
     what = f"{' and '.join(paths)} cannot be used"
     if not paths:
         is_output = error.errno in {errno.ENOSPC, errno.EROFS, errno.EDQUOT, errno.EIO}
-        what = "the output cannot be written" if is_output else "the system refused what was asked"
+        what = (
+            "the output cannot be written"
+            if is_output
+            else "the operating system refused an operation"
+        )
     return AtollError(
         what,
         why=why,

@@ -27,7 +27,7 @@ from agent.wire.limits import CHUNK_BYTES
 P99_RATIO_MAX = 2.0
 """How much slower requests may be answered than by the version before."""
 BACK_OBSERVE_S = 10.0
-"""The version before has proved itself already."""
+"""The previous version is known to work."""
 
 
 def upgrade(args: argparse.Namespace) -> int:
@@ -38,13 +38,13 @@ def upgrade(args: argparse.Namespace) -> int:
         if others or args.sites:
             raise UsageError(
                 f"`atoll upgrade {first}` takes neither sites nor files",
-                why="it is about the newest upgrade, at all of its sites",
+                why="it applies to the newest upgrade, at all of its sites",
                 mend="leave them out; for one site, install a package there by hand",
             )
         return words[first](args)
     if first.isalpha() and not Path(first).exists():
         raise UsageError(
-            f"{first} is no file", mend=f"name a Debian package, or one of {', '.join(words)}"
+            f"{first} is not a file", mend=f"name a Debian package, or one of {', '.join(words)}"
         )
     return publish(args)
 
@@ -66,7 +66,7 @@ def publish(args: argparse.Namespace) -> int:
     if len(versions) > 1 or len({one.machine for one in builds}) < len(builds):
         raise UsageError(
             "the packages do not belong together",
-            why="they must have one version, and each its own type of machine",
+            why="they must have the same version, and each be for a different type of machine",
         )
     (version,) = versions
     terms = Rollout(
@@ -86,7 +86,7 @@ def publish(args: argparse.Namespace) -> int:
     print(
         f"Atoll {version} ({total}) is signed for {where}; sites send each other what has changed"
     )
-    print("next       atoll upgrade status shows how far it is")
+    print("next       atoll upgrade status shows the progress")
     return 0
 
 
@@ -111,8 +111,8 @@ def _upload(client: AdminClient, path: Path, present: str) -> tuple[str, Build]:
         if is_newer(present, package.version):
             raise UsageError(
                 f"version {package.version} is older than {clean(present)}, which runs here",
-                why="no site installs an older version than it has",
-                mend="`atoll upgrade back` brings the version before back; for sites that are older still, name them with --sites",
+                why="sites never install a version older than their own",
+                mend="`atoll upgrade back` returns to the previous version; to upgrade sites that run an even older one, name them with --sites",
             )
         if sys.stderr.isatty():
             print(f"atoll: compressing {path}, which takes up to a minute", file=sys.stderr)
@@ -130,7 +130,7 @@ def _shown(one: Build) -> dict[str, object]:
 
 
 def status(args: argparse.Namespace) -> int:
-    """Print the waves, what each site tells, and why this site is where it is."""
+    """Print the waves, what each site reports, and why this site is where it is."""
     found = admin_client(args).get("/1/upgrade")
     if args.json:
         print_json(found)
@@ -191,7 +191,7 @@ def resume(args: argparse.Namespace) -> int:
             mend="publish a corrected version, or try this one again with --again",
         )
     code = _submit(
-        args, replace(release, rollout=terms), "begins anew" if args.again else "goes on"
+        args, replace(release, rollout=terms), "starts again" if args.again else "continues"
     )
     if release.is_withdrawn and not args.json:
         print(f"next       to install {release.version} after all: atoll upgrade FILE")
@@ -208,7 +208,7 @@ def back(args: argparse.Namespace) -> int:
 
 
 def _named(release: Release) -> str:
-    way = "the way back from" if release.is_withdrawn else "the upgrade to"
+    way = "the rollback from" if release.is_withdrawn else "the upgrade to"
     return f"{way} {release.version}"
 
 

@@ -43,13 +43,13 @@ def newest_release(args: argparse.Namespace) -> Release:
         raise Refused(
             "nothing was signed: the site returns an upgrade that no admin of this cluster has signed",
             why=str(error),
-            mend="the site may have been taken over; publish a version from another one: atoll upgrade FILE",
+            mend="the site may be compromised; publish a version from another one: atoll upgrade FILE",
         ) from error
     if document.stamp.wall_ms < journal.signed_ms:
         raise Refused(
             f"nothing was signed: the site returns the upgrade to {release.version}, which is not the newest",
             why="a newer one has been carried out on this machine",
-            mend="the site may have been taken over; run this at another one",
+            mend="the site may be compromised; run this at another one",
         )
     return release
 
@@ -65,7 +65,7 @@ def _root_certificate(args: argparse.Namespace) -> bytes:
             return keystore.load_root_certificate(path)
     raise ConfigError(
         "the cluster's root certificate is missing",
-        why=f"neither {places[0]} nor {places[1]} is there, and it shows who may sign upgrades",
+        why=f"neither {places[0]} nor {places[1]} is there, and it is needed to check who signed the upgrade",
         mend=f"copy identity/{ROOT_CERTIFICATE} of the site that founded the cluster to {places[0]}",
     )
 

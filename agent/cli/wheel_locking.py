@@ -49,7 +49,7 @@ LINES_SHOWN = 8
 CACHED_S = 30 * 86_400.0
 """Wheels that were not needed for so long are deleted from the cache."""
 BRING = 'name a folder with wheels: wheels = "FOLDER" in the job file, or atoll model push --wheels FOLDER'
-FOLDER_MEND = "wheels names a folder with files such as einops-0.8.1-py3-none-any.whl"
+FOLDER_MEND = "`wheels` must name a folder with files such as einops-0.8.1-py3-none-any.whl"
 
 
 @dataclass(frozen=True, slots=True)
@@ -298,7 +298,7 @@ def _name_of(file: Path) -> tuple[str, Version]:
         return parse_wheel_filename(file.name)[:2]
     except ValueError as error:
         raise UsageError(
-            f"{file} has no name of a wheel", why=str(error), mend="give it back its name"
+            f"{file} is not named like a wheel", why=str(error), mend="restore its original name"
         ) from None
 
 
@@ -312,7 +312,7 @@ def _requirements_in(file: Path) -> Sequence[str]:
     except OSError as error:
         raise unreadable(file, error) from None
     except (BadZipFile, StopIteration):
-        raise UsageError(f"{file} is no wheel", mend="download it again") from None
+        raise UsageError(f"{file} is not a wheel", mend="download it again") from None
     return headers.get_all("Requires-Dist", [])
 
 

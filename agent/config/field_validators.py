@@ -96,7 +96,7 @@ def server_url(value: object) -> str | None:
         parts = urlsplit(str(value))
         is_server = parts.scheme in ("http", "https") and parts.port != 0
     except ValueError:
-        return f"is no address of a server; write one {example}"
+        return f"is not the address of a server; write one {example}"
     if "@" in parts.netloc:
         return "has a user or password; write the key into a file, and set key_file"
     if not is_server or not is_host(parts.hostname or "") or parts.query or parts.fragment:
@@ -115,7 +115,9 @@ def webhook_url(value: object) -> str | None:
     if not is_server or not is_host(parts.hostname or "") or not _URL.fullmatch(text):
         return wrong
     if "@" in parts.netloc:
-        return "has a user or password, which webhooks do not get; set webhook_secret_file"
+        return (
+            "has a user or password, which is not supported for webhooks; set webhook_secret_file"
+        )
     return None
 
 
@@ -149,7 +151,7 @@ def daily_hours(value: object) -> str | None:
     """A part of each day, as ``read_hours`` reads it; or empty."""
     if not value or read_hours(str(value)) is not None:
         return None
-    return f"is {value!r}; it must be two times of the day, such as 22:00-06:00"
+    return f"is {value!r}; it must be two times of day, such as 22:00-06:00"
 
 
 def application_weight(value: object) -> str | None:

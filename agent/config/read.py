@@ -29,7 +29,7 @@ def load(path: Path = DEFAULT_PATH) -> SiteSettings:
     except FileNotFoundError:
         raise ConfigError(
             f"there is no configuration at {path}",
-            mend="found a cluster with 'atoll init', enter one with 'atoll join TOKEN', or name the"
+            mend="create a cluster with 'atoll init', join one with 'atoll join TOKEN', or name the"
             " file with --config",
         ) from None
     except OSError as error:
@@ -39,7 +39,7 @@ def load(path: Path = DEFAULT_PATH) -> SiteSettings:
             mend="check that it is a file and that this user may read it",
         ) from None
     if len(data) > FILE_BYTES_MAX:
-        raise ConfigError(f"{path} is too long", why=f"the bound is {FILE_BYTES_MAX} bytes")
+        raise ConfigError(f"{path} is too long", why=f"the limit is {FILE_BYTES_MAX} bytes")
     return parse(decode_text(data, path, ConfigError), str(path))
 
 
@@ -65,27 +65,27 @@ def _problems_together(settings: SiteSettings) -> Iterator[Problem]:
     ):
         yield Problem(
             ("listen", "http_port"),
-            f"listen.http_port {listen.http_port} is a port of the mesh too; give each its own",
+            f"listen.http_port {listen.http_port} is also a mesh port; give each its own",
         )
     if (listen.http_certificate is None) != (listen.http_key is None):
         lacking, given = "http_key", "http_certificate"
         if listen.http_key is not None:
             lacking, given = given, lacking
-        yield Problem(("listen", given), f"listen.{given} needs listen.{lacking} beside it")
+        yield Problem(("listen", given), f"listen.{given} needs listen.{lacking} as well")
     taken = {listen.http_port, listen.mesh_port, listen.data_port}
     for key in ("grpc_port", "metrics_port"):
         port = getattr(listen, key)
         if port in taken:
             yield Problem(
                 ("listen", key),
-                f"listen.{key} {port} is another port of this site; give each its own (0: none)",
+                f"listen.{key} {port} is already used by another setting; give each its own (0: none)",
             )
         taken.add(port or -1)
     if listen.mesh_host in {"0.0.0.0", "::"}:  # noqa: S104 - refused here, not bound
         yield Problem(
             ("listen", "mesh_host"),
-            f"listen.mesh_host {listen.mesh_host!r} is no address that can be announced; write the"
-            " one at which other sites reach this one, or 'auto'",
+            f"listen.mesh_host {listen.mesh_host!r} cannot be announced; write the address"
+            " at which other sites reach this one, or 'auto'",
         )
     yield from _problems_of_page(settings)
     yield from _problems_of_alerts(settings.alerts)
@@ -96,7 +96,7 @@ def _problems_together(settings: SiteSettings) -> Iterator[Problem]:
     if socket_bytes > SOCKET_PATH_BYTES_MAX:
         yield Problem(
             ("site", "runtime_dir" if settings.site.runtime_dir else "state_dir"),
-            f"the admin socket {settings.admin_socket} is {socket_bytes} bytes long; Linux takes"
+            f"the admin socket {settings.admin_socket} is {socket_bytes} bytes long; Linux allows"
             f" {SOCKET_PATH_BYTES_MAX}: set a shorter site.runtime_dir",
         )
 
@@ -116,10 +116,10 @@ def _problems_of_alerts(alerts: AlertsPart) -> Iterator[Problem]:
         ("mail_user", "mail_password_file"),
     ):
         if getattr(alerts, key) and not getattr(alerts, needed):
-            yield Problem(("alerts", key), f"alerts.{key} needs alerts.{needed} beside it")
+            yield Problem(("alerts", key), f"alerts.{key} needs alerts.{needed} as well")
     host, _ = split_host_port(alerts.mail_server or "") or ("", 0)
     if alerts.mail_password_file and alerts.mail_security == "none" and not is_loopback(host):
         yield Problem(
             ("alerts", "mail_tls"),
-            "alerts.mail_tls is none, so the password would be sent in clear: use starttls or tls",
+            "alerts.mail_tls is none, so the password would be sent unencrypted: use starttls or tls",
         )

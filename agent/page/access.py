@@ -127,15 +127,15 @@ class PageAuthentication:
         key = self._admins().get(admin)
         if key is None:
             raise Refused(
-                f"the key {short(admin)} is not an admin's",
+                f"the key {short(admin)} is not an admin key",
                 why="the cluster's trust log does not name it, or it was removed",
-                mend="choose the file admin.key, or have the key admitted: atoll admin add PUBLIC",
+                mend="choose the file admin.key, or have this key added: atoll admin add PUBLIC",
             )
         try:
             key.verify(signature, sign_in_text(origin, challenge))
         except InvalidSignature:
             raise Refused(
-                f"the sign-in is not signed by {short(admin)}", mend="load the page anew, then choose the key again"
+                f"the sign-in is not signed by {short(admin)}", mend="reload the page, then choose the key again"
             ) from None  # fmt: skip
         return self._begin(Session(address, now + SESSION_S, admin))
 

@@ -47,7 +47,7 @@ def own_key(request: web.Request, path: Path) -> Ed25519PrivateKey:
     if not request[SESSION].is_local:
         raise Refused(
             "this site's admin key signs only for people who ran `atoll ui`",
-            mend="sign with your own",
+            mend="sign with your own key",
         )
     return keystore.load_admin(path)
 
@@ -99,8 +99,8 @@ def routes(operations: DocumentOperations, admin_key: Path) -> list[web.RouteDef
         for row in results:
             if not row["accepted"]:
                 raise Refused(
-                    f"the site did not take {row['kind']} {row['name']}", why=row["reason"],
-                    mend="somebody may have changed it at the same time: look, then try again",
+                    f"the site did not accept {row['kind']} {row['name']}", why=row["reason"],
+                    mend="somebody may have changed it at the same time: check, then try again",
                 )  # fmt: skip
         return answer({"results": results})
 

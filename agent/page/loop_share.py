@@ -31,7 +31,7 @@ class LoopShare:
         """
         starts_at = max(now, self._free_at)
         if starts_at - now > WAIT_S_MAX:
-            raise Busy("too many requests of pages at once", mend="close some of them")
+            raise Busy("too many requests from open pages", mend="close some of the pages")
         self._free_at = starts_at + REQUEST_S * (1 + PAUSE)
         return starts_at - now
 

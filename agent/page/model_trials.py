@@ -62,7 +62,7 @@ def routes(gateway: Gateway) -> list[web.RouteDef]:
     async def ask(request: web.Request) -> web.StreamResponse:
         nonlocal running
         if running >= TRIALS_MAX:
-            raise Busy("too many models are being tried at once", why=f"the bound is {TRIALS_MAX}")
+            raise Busy("too many models are being tried at once", why=f"the limit is {TRIALS_MAX}")
         running += 1
         try:
             return await _forward(gateway, request)
@@ -77,7 +77,8 @@ def _context(certificate: Path) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    context.load_verify_locations(cadata=plain_pem(certificate.read_bytes()).decode("ascii"))
+    pem = plain_pem(certificate.read_bytes()).decode("ascii", "ignore")  # comments may be any text
+    context.load_verify_locations(cadata=pem)
     return context
 
 
@@ -111,7 +112,7 @@ async def _metadata(gateway: Gateway, session: aiohttp.ClientSession, path: str)
     except (aiohttp.ClientError, TimeoutError, orjson.JSONDecodeError) as error:
         raise _no_answer(error) from None
     if response.status != OK:
-        raise NotFound("no site describes this model now", why=str(found.get("error", "")))
+        raise NotFound("no site can describe this model right now", why=str(found.get("error", "")))
     return found
 
 
@@ -120,7 +121,7 @@ async def _forward(gateway: Gateway, request: web.Request) -> web.StreamResponse
     if size is None:
         raise UsageError("a request to a model needs a Content-Length")
     if size > BODY_BYTES_MAX:
-        raise UsageError("the request is too large", why=f"the bound is {BODY_BYTES_MAX:,} bytes")
+        raise UsageError("the request is too large", why=f"the limit is {BODY_BYTES_MAX:,} bytes")
     headers = {name: request.headers[name] for name in REQUEST_HEADERS if name in request.headers}
     headers |= await _headers(gateway) | {"Content-Length": str(size)}
     path = f"{_path(request)}/{'infer' if HEADER_NAME in headers else 'ask'}"
@@ -146,5 +147,5 @@ async def _forward(gateway: Gateway, request: web.Request) -> web.StreamResponse
 def _no_answer(error: Exception) -> Busy:
     return Busy(
         "this site's gateway does not answer", why=str(error) or type(error).__name__,
-        mend="it is restarted when it has ended; try again",
+        mend="it restarts automatically; try again in a moment",
     )  # fmt: skip

@@ -270,21 +270,21 @@ class PageServer:
         """Refuse what a foreign web page may have sent.
 
         Raises:
-            Refused: it comes from one, or names this machine as a foreign name does.
+            Refused: it comes from one, or its Host header is not a name of this machine.
         """
         host, origin = request.headers.get("Host"), request.headers.get(ORIGIN)
         check_names(host, origin, self._names)
         is_ours = origin == f"{self._scheme}://{host}"
         if request.method != METH_GET and not is_ours:
             raise Refused(
-                "only the page itself may change something",
+                "only the page itself may make changes",
                 why=f"the request comes from {origin or 'no page'!r:.80}",
             )
         fetch_site = request.headers.get("Sec-Fetch-Site", "none")
         if request.path != "/" and fetch_site not in ("same-origin", "none"):
             raise Refused(
                 "the request comes from another web page",
-                why=f"the browser calls it {fetch_site!r:.20}",
+                why=f"Sec-Fetch-Site is {fetch_site!r:.20}",
             )
 
     async def _answer(self, request: web.Request, handler: Handler) -> web.StreamResponse:

@@ -100,7 +100,7 @@ class SharedAnswers:
             Busy: too many browsers listen.
         """
         if len(self._streams) >= STREAMS_MAX:
-            raise Busy("too many open pages", why=f"the bound is {STREAMS_MAX}")
+            raise Busy("too many open pages", why=f"the limit is {STREAMS_MAX}")
         stream = _Stream()
         self._streams.add(stream)
         if self._watching is None:

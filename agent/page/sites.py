@@ -198,7 +198,7 @@ def health(member: Json, report: Mapping[str, Any]) -> tuple[str, str, list[str]
         return (
             "warning",
             "silent",
-            ["it does not answer; if that lasts, it counts as away", *causes],
+            ["it does not answer; if that continues, it is marked as away", *causes],
         )
     if status == "draining":
         return "off", "draining", causes

@@ -20,7 +20,7 @@ from agent.foundation.errors import NotFound, UsageError
 from agent.wire.catalog_documents import ATTEMPT_BITS, BODIES, Release, Rollout
 
 BACK_OBSERVE_S: Final = 10.0
-"""The version before has proved itself already."""
+"""The previous version is known to work."""
 
 
 def changed(release: Release, change: str, site: object, attempt: int) -> Release:
@@ -42,7 +42,7 @@ def changed(release: Release, change: str, site: object, attempt: int) -> Releas
             return replace(release, rollout=back, is_withdrawn=True)
     raise UsageError(
         f"{change!r:.20} would change nothing in the upgrade to {release.version}",
-        why="somebody else may have done it", mend="look at its present state",
+        why="somebody else may have done it", mend="check the upgrade's current state",
     )  # fmt: skip
 
 

@@ -80,7 +80,9 @@ def test_a_sound_log_is_witnessed_and_proves_itself_on_another_machine(
     proven = elsewhere.cli("audit", "verify", str(file), "--cluster", cluster).stdout
     assert "of the audit log of berlin" in proven
     assert "paris (FR) witnessed its end" in proven
-    assert "whose log should it be?" in elsewhere.cli("audit", "verify", str(file), ok=False).stderr
+    assert (
+        "give the id with --cluster" in elsewhere.cli("audit", "verify", str(file), ok=False).stderr
+    )
     other = elsewhere.cli("audit", "verify", str(file), "--cluster", "0" * 64, ok=False)
     assert "of another cluster" in other.stderr
     cut = berlin.folder / "cut.jsonl"

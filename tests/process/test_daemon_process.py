@@ -122,7 +122,7 @@ def test_a_mesh_host_that_nobody_can_connect_to_is_refused() -> None:
         site.configure()
         done = site.cli("run", ok=False)
     assert done.returncode == 1
-    assert "no address that can be announced" in done.stderr
+    assert "cannot be announced" in done.stderr
 
 
 def test_sigterm_ends_everything_in_time(founder: Daemon) -> None:

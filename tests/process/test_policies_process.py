@@ -93,7 +93,7 @@ def test_a_label_can_be_made_a_duty_for_data_but_not_for_questions_about_a_model
     with triton.InferenceServerClient(paris.http) as client:
         assert client.is_model_ready("magika")
     done = berlin.cli("rollback", "policy", "labelled", ok=False)
-    assert "knows no former version of" in done.stderr
+    assert "knows no earlier version of" in done.stderr
     apply(berlin, LABELLED + "is_active = false\n")
     wait_for(lambda: ask(paris) == "paris", 20, "it is taken back", sites)
     assert "has no rule" in apply(berlin, "[policy.empty]\n", ok=False)

@@ -148,7 +148,7 @@ def test_a_good_version_reaches_all_and_no_request_fails(sites: list[Daemon], lo
     berlin = sites[0]
     file = golden(berlin, 2.0)
     told = push(berlin, times_model(berlin.folder, 2), "2", "--everywhere", "--golden", str(file))
-    assert "it comes in waves" in told
+    assert "it is rolled out in waves" in told
     wait_for(
         lambda: stages(sites, "2") == ["trying", "waiting", "waiting"], 20, "one begins", sites
     )

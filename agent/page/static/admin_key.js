@@ -10,15 +10,15 @@ export const fromBase64 = (text) => Uint8Array.from(atob(text), (one) => one.cha
 
 /** Reads a file that `atoll admin key` or `atoll init` has made. */
 export async function readKey(file) {
-  if (!globalThis.crypto?.subtle) throw new Error("This browser signs only on pages with TLS, or of this machine.");
+  if (!globalThis.crypto?.subtle) throw new Error("This browser can sign only on pages that use TLS or come from this machine.");
   const match = /-----BEGIN PRIVATE KEY-----([\sA-Za-z0-9+/=]+)-----END/.exec(file.size < 10_000 ? await file.text() : "");
-  if (!match) throw new Error(`${file.name} is not an admin's key. It is named admin.key, and begins with BEGIN PRIVATE KEY.`);
+  if (!match) throw new Error(`${file.name} is not an admin key. The key file is named admin.key and begins with BEGIN PRIVATE KEY.`);
   const data = fromBase64(match[1].replace(/\s/g, ""));
   let readable;
   try {
     readable = await crypto.subtle.importKey("pkcs8", data, "Ed25519", true, ["sign"]);
   } catch {
-    throw new Error(`${file.name} is no Ed25519 key, or this browser is too old for such keys.`);
+    throw new Error(`${file.name} is not an Ed25519 key, or this browser is too old for such keys.`);
   }
   const { x } = await crypto.subtle.exportKey("jwk", readable);
   const open = fromBase64(x.replaceAll("-", "+").replaceAll("_", "/"));

@@ -7,7 +7,7 @@ import { sankey } from "./sankey.js";
 const PERIODS = [[3600, "Hour"], [86400, "Day"], [604800, "Week"], [0, "All"]];
 const KINDS = { forward: "request", blob: "file", other: "other" };
 const MEASURES = [["bytes", "Bytes"], ["entries", "Transfers"]];
-const GIVEN_UP = "given up: another site was faster, or nobody waited any more";
+const GIVEN_UP = "given up: another site was faster, or the caller stopped waiting";
 const HEIGHT = 56;
 const ROWS_MAX = 1000; // of a table; two hundred sites may have a hundred times as many
 const NAMED_MAX = 5;
@@ -133,7 +133,7 @@ export function mount(root, site) {
 
   function draw() {
     if (!told) return;
-    const from = told.since ? `since ${instant(told.since)}` : "since the log begins";
+    const from = told.since ? `since ${instant(told.since)}` : "since the start of the log";
     const total = told.flows.reduce((sum, one) => sum + one.bytes, 0);
     const wrong = told.flows.filter((one) => one.is_within === false).length;
     setText(forbidden, wrong ? `${wrong} of these flows went where a label forbids it` : "No flow went where a label forbids it");
@@ -154,7 +154,7 @@ export function mount(root, site) {
     if (!details.open || !told) return;
     const first = told.flows.toSorted((a, b) => (b.is_within === false) - (a.is_within === false) || b.bytes - a.bytes);
     flows.update(first.slice(0, ROWS_MAX));
-    setText(cut, first.length > ROWS_MAX ? `The forbidden and the largest ${number(ROWS_MAX)} of ${number(first.length)}; the CSV file has all.` : "");
+    setText(cut, first.length > ROWS_MAX ? `Showing ${number(ROWS_MAX)} of ${number(first.length)}, forbidden and largest first; the CSV file has all.` : "");
   }
 
   follow();
@@ -196,7 +196,7 @@ function overTime(answer) {
 }
 
 function reasons(title, whoTitle) {
-  const empty = element("p", { class: "hint" }, "None in this time.");
+  const empty = element("p", { class: "hint" }, "None in this period.");
   const cut = element("p", { class: "hint" });
   const rows = table({
     caption: title,
@@ -216,7 +216,7 @@ function reasons(title, whoTitle) {
       empty.hidden = given.length > 0;
       rows.element.hidden = !given.length;
       rows.update(given.toSorted((a, b) => b.last_at - a.last_at).slice(0, ROWS_MAX));
-      setText(cut, given.length > ROWS_MAX ? `The latest ${number(ROWS_MAX)} of ${number(given.length)}; the log of each site has all of its own.` : "");
+      setText(cut, given.length > ROWS_MAX ? `The latest ${number(ROWS_MAX)} of ${number(given.length)}; the sites' logs have all.` : "");
     },
   };
 }

@@ -4,12 +4,12 @@ import { element, explanation, number, setText } from "./elements.js";
 import { scaled, tensorOf, PIXELS, imageShape } from "./image_tensor.js";
 import { parsed, problemOf, showAnswer } from "./model_answer.js";
 
-const DEFAULT = "Version that answers by default";
+const DEFAULT = "Default version";
 const ACCEPT = { image: "image/*", audio: "audio/wav,.wav", file: "" };
 
 export function trial(site, name) {
   const version = element("select", { "aria-label": "Version" }, element("option", { value: "" }, DEFAULT));
-  const fields = element("div", { class: "fields" }, element("p", { class: "hint" }, "Reading what the model takes …"));
+  const fields = element("div", { class: "fields" }, element("p", { class: "hint" }, "Loading the model's inputs …"));
   const label = element("input", { type: "text", id: "trial-label", placeholder: "anywhere", size: 12 });
   const send = element("button", { type: "submit", class: "primary", disabled: true }, "Ask");
   const stop = element("button", { type: "button", disabled: true }, "Stop");
@@ -83,7 +83,7 @@ export function trial(site, name) {
       if (!response.ok) throw problemOf(await response.text(), response.status);
       await showAnswer(answer, response, metadata, (more) => setText(told, [who(), more].filter(Boolean).join(", ")));
     } catch (error) {
-      const why = error.name === "AbortError" ? `Stopped after ${took()}` : error instanceof TypeError ? "The site does not answer. Ask again when it does" : explanation(error);
+      const why = error.name === "AbortError" ? `Stopped after ${took()}` : error instanceof TypeError ? "The site does not answer. Try again later" : explanation(error);
       setText(told, "");
       answer.prepend(element("p", { class: "problem" }, why));
     }
@@ -149,16 +149,16 @@ function conversation(task) {
   const json = (content) => ({ body: JSON.stringify(content), headers: { "Content-Type": "application/json" } });
   const lines = (control) => control.value.split("\n").filter((line) => line.trim());
   if (task === "embedding") {
-    const [part, texts] = area("trial-texts", "Texts, one a line", 4);
+    const [part, texts] = area("trial-texts", "Texts, one per line", 4);
     return { parts: [part], read: async () => json({ task, input: lines(texts) }) };
   }
   if (task === "rerank") {
     const [first, question] = area("trial-query", "Query", 1);
-    const [second, documents] = area("trial-documents", "Documents, one a line", 5);
+    const [second, documents] = area("trial-documents", "Documents, one per line", 5);
     return { parts: [first, second], read: async () => json({ task, query: question.value, documents: lines(documents) }) };
   }
   const [part, question] = area("trial-question", "Question", 3);
-  part.append(element("p", { class: "hint" }, "Enter asks, Shift and Enter begin a new line."));
+  part.append(element("p", { class: "hint" }, "Enter sends, Shift+Enter starts a new line."));
   question.addEventListener("keydown", (event) => {
     if (event.key === "Enter" && !event.shiftKey) {
       event.preventDefault();
@@ -171,7 +171,7 @@ function conversation(task) {
 
 function input(spec, kind, isOptional, index) {
   const id = `trial-${index}`;
-  const title = `${spec.name}${isOptional ? " (may be left out)" : ""}`;
+  const title = `${spec.name}${isOptional ? " (optional)" : ""}`;
   if (kind in ACCEPT) {
     const file = element("input", { type: "file", id, accept: ACCEPT[kind] || null, required: !isOptional });
     return { spec, element: field(id, title, file), value: () => file.files[0] ?? null };

@@ -92,7 +92,7 @@ function showAll(place, site) {
     if (nothing.hidden) return;
     if (found) nothing.replaceChildren("No model has this name.");
     else if (models.size) nothing.replaceChildren("No model is in trouble.");
-    else nothing.replaceChildren("There are no models yet. ", element("code", {}, "atoll model push FILE --name NAME --version 1"), " publishes the first.");
+    else nothing.replaceChildren("There are no models yet. ", element("code", {}, "atoll model push FILE --name NAME --version 1"), " publishes one.");
   }
 
   const lines = new Map(); // model -> the element of its rollout
@@ -238,7 +238,7 @@ function showModel(place, site, name) {
     const byKey = new Map(asked.map((one) => [`${one.name} ${one.version}`, one]));
     drawn = inPlace(drawn.filter((key) => byKey.has(key)), [...byKey.keys()], plots).slice(0, LINES);
     const busy = drawn.toSorted(byName).map((key) => byKey.get(key)); // a site keeps its colour when another gets busier
-    setText(some, asked.length > LINES ? `${LINES} of ${asked.length} sites with requests, the busiest; the table has all.` : "");
+    setText(some, asked.length > LINES ? `The ${LINES} busiest of ${asked.length} sites with requests; the table has all.` : "");
     plots.hidden = !busy.length;
     requests.update(busy.map((one) => series(one, "requests_by_sample", (value) => value / answer.sample_s, answer)));
     latency.update(busy.map((one) => series(one, "p99_ms_by_sample", (value) => value, answer)));

@@ -83,7 +83,7 @@ function signInForm(problem, done) {
     told,
     element("label", { for: "key" }, "Your admin key"),
     file,
-    element("p", { class: "hint" }, "The key signs in this browser and is sent nowhere."),
+    element("p", { class: "hint" }, "The key is used only in this browser and is never sent anywhere."),
     element("p", { class: "hint" }, "At the site itself, ", element("code", {}, "atoll ui"), " opens this page without a key."),
   ];
 }
@@ -138,7 +138,7 @@ function signInAgain() {
     dialog.close("done");
     connection.resume();
   };
-  const content = [element("h2", {}, "Your session is over"), ...signInForm(null, done)];
+  const content = [element("h2", {}, "Your session has ended"), ...signInForm(null, done)];
   const dialog = openDialog(content, [["Leave", () => (clearInterval(looking), askForKey())]]);
   // `atoll ui` signs the whole browser in, in another tab.
   const looking = setInterval(() => done().catch(() => null), RETRY_MS);
@@ -151,7 +151,7 @@ function tellConnection(isConnected) {
     state.replaceChildren();
   } else if (!state.firstChild) {
     const time = clock(Date.now() / 1000);
-    state.replaceChildren(element("p", { class: "message warning" }, `${session.name} has not answered since ${time}. You see what it told before; the page goes on when it answers.`));
+    state.replaceChildren(element("p", { class: "message warning" }, `${session.name} has not answered since ${time}. This is its last known state; the page updates when it answers again.`));
   }
 }
 
@@ -291,7 +291,7 @@ function chooseKey() {
         element("label", { for: "signing-key" }, "Your admin key"),
         file,
         told,
-        element("p", { class: "hint" }, "The key signs in this browser and is sent nowhere."),
+        element("p", { class: "hint" }, "The key is used only in this browser and is never sent anywhere."),
       ],
       [["Cancel", () => reject(new Error("Nothing was done: an admin's signature is missing"))]],
     );

@@ -29,7 +29,7 @@ const CHANGES = [
 const ORDER = ["passed", "ended", "trying", "alone", "failed", "stopped", "unable", "waiting"];
 
 function stateOf(rollout) {
-  if (rollout.is_stopped) return ["bad", "failed; the former version serves"];
+  if (rollout.is_stopped) return ["bad", "failed; the previous version serves"];
   if (rollout.established === rollout.version) return ["good", "done"];
   return (rollout.is_paused ?? rollout.terms?.is_paused) ? ["warning", "paused"] : ["off", "under way"];
 }
@@ -152,7 +152,7 @@ const inWords = (wave) => ORDER.filter((stage) => wave[stage]).map((stage) => `$
 function conditions(terms) {
   const told = [`errors at most ${percent(terms.error_rate_max)}`];
   if (terms.p99_ms_max) told.push(`p99 at most ${number(terms.p99_ms_max, "ms")}`);
-  if (terms.p99_ratio_max) told.push(`p99 at most ${number(terms.p99_ratio_max)} times the former version's`);
+  if (terms.p99_ratio_max) told.push(`p99 at most ${number(terms.p99_ratio_max)} times the previous version's`);
   if (terms.accuracy_min) told.push(`accuracy at least ${percent(terms.accuracy_min)} on ${terms.holdout}`);
   if (terms.requests_min) told.push(`${terms.requests_min} requests in each wave`);
   return told.join(", ");
@@ -163,9 +163,9 @@ function act(site, model, change) {
     const draft = await site.post(`/data/rollout/${change}`, { model });
     if (change === "back") {
       const question = `Serve version ${draft.version} of ${model} again?`;
-      if (!(await site.confirm(question, "Go back", `Every site changes at once from version ${draft.former}.`))) return;
+      if (!(await site.confirm(question, "Go back", `All sites switch at once from version ${draft.former}.`))) return;
     }
     await site.sign({ bodies: draft.bodies });
-    site.tell({ pause: "The rollout is paused: no further site begins", resume: "The rollout goes on", again: "The rollout begins anew", back: `Version ${draft.version} serves again` }[change]);
+    site.tell({ pause: "The rollout is paused: no further site switches", resume: "The rollout continues", again: "The rollout starts again", back: `Version ${draft.version} serves again` }[change]);
   });
 }

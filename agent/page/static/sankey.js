@@ -21,7 +21,7 @@ export function sankey(title) {
     if (!width) return;
     if (!links.length) {
       picture.setAttribute("viewBox", `0 0 ${width} 80`);
-      picture.replaceChildren(svg("text", { class: "empty", x: width / 2, y: 44 }, "Nothing was sent in this time"));
+      picture.replaceChildren(svg("text", { class: "empty", x: width / 2, y: 44 }, "Nothing was sent in this period"));
       return;
     }
     const chosen = width < NARROW ? [2, 4] : [0, 1, 2, 3, 4];

@@ -94,7 +94,7 @@ export function legend(sites) {
     Object.entries(WORDS).map(([letter, [, text]]) =>
       element("span", {}, svg("svg", { width: 10, height: 10, "aria-hidden": "true" }, svg("path", { class: `cell-mark ${letter}`, d: SHAPES[letter](0.5, 0.5, 9) })), text),
     ),
-    element("span", { class: "hint" }, `One mark a site, by jurisdiction: ${order}${places.size > 12 ? ", ..." : ""}`),
+    element("span", { class: "hint" }, `One mark per site, by jurisdiction: ${order}${places.size > 12 ? ", ..." : ""}`),
   );
   return [key];
 }

@@ -52,7 +52,7 @@ export function mount(root, site) {
     caption: "Sites that need attention",
     key: (row) => row.site,
     open: (row) => site.show(row.name),
-    empty: "All sites are well.",
+    empty: "All sites are healthy.",
     columns: [{ title: "Needs attention", value: (row) => `${TROUBLE.indexOf(row.kind)} ${reason(row)} ${row.name}`, show: (row) => element("span", {}, badge(row.kind, row.name), element("span", { class: "why" }, reason(row))) }],
   });
   const trouble = element("aside", { class: "panel in-trouble", "aria-label": "Sites that need attention" }, inTrouble.element);
@@ -132,7 +132,7 @@ export function mount(root, site) {
     }
     return {
       ...made,
-      note: `Distance from the middle: round trip from ${site.name}. Direction: sites that are near each other lie together.`,
+      note: `Distance from the centre: round trip from ${site.name}. Direction: sites that are near each other lie together.`,
       update: (rows, isAsked) => made.update(marks(rows, placeByLatency(rows, angles)), isAsked),
       select: (name) => made.select(keyOf(name)),
     };

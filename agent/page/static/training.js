@@ -24,7 +24,7 @@ const OWN_KEYS = new Set(["site", "name", "update", "samples", "round", "region"
 export const mount = (root, site) => mountItems(root, site, showAll, showJob);
 
 function showAll(place, site) {
-  const empty = element("p", { class: "empty", hidden: true }, "There are no training jobs yet. ", element("code", {}, "atoll job submit"), " begins one.");
+  const empty = element("p", { class: "empty", hidden: true }, "There are no training jobs yet. ", element("code", {}, "atoll job submit"), " starts one.");
   const jobs = table({
     caption: "Training jobs",
     key: (row) => row.id,
@@ -102,7 +102,7 @@ function showJob(place, site, id) {
       { class: "panel long" },
       element("h3", {}, "What each site contributed"),
       sites.element,
-      element("p", { class: "hint" }, "One mark a round. Filled: counted. Pale: counted late. Framed: left out. Grey: took no part."),
+      element("p", { class: "hint" }, "One mark per round. Filled: counted. Pale: counted late. Outlined: left out. Grey: did not take part."),
     ),
   );
   let job = null;
@@ -247,7 +247,7 @@ function drawResult(place, job) {
 
 function cancelJob(site, id) {
   return site.attempt(async () => {
-    const why = "Every site stops training for it. The rounds that are done stay; the job cannot go on later.";
+    const why = "Every site stops training for it. Completed rounds are kept, but the job cannot be resumed.";
     if (!(await site.confirm(`Cancel ${id}?`, "Cancel the job", why))) return;
     const draft = await site.post("/data/job/cancel", { job: id });
     await site.sign(draft);

@@ -10,13 +10,13 @@ import { stageBadge } from "./rollouts.js";
 export function upgradeSite(site, name, version, release) {
   const isOffered = release && !release.is_withdrawn && release.version !== version;
   const stage = isOffered && release.waves.flat().find((one) => one.name === name)?.stage;
-  if (stage) return site.explain(`${name} is part of the upgrade to ${release.version}`, stageBadge(stage), "The view Upgrades shows what it waits for, and how to go on.");
+  if (stage) return site.explain(`${name} is part of the upgrade to ${release.version}`, stageBadge(stage), "The Upgrades view shows what it is waiting for, and how to continue.");
   if (isOffered && site.signsHere()) return changeUpgrade(site, "add", `Upgrade ${name} to ${release.version}?`, "Upgrade", { site: name });
   return site.explain(
     `Upgrade ${name}`,
     `${version ? `It runs Atoll ${version}. ` : ""}Run this with the package of a newer version, at a site with an admin key:`,
     element("code", {}, `atoll upgrade FILE.deb --sites ${name}`),
-    "The view Upgrades then shows how far it is.",
+    "The Upgrades view then shows the progress.",
   );
 }
 

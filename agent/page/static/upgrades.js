@@ -6,7 +6,7 @@ import { changeUpgrade } from "./upgrade_changes.js";
 
 const QUESTIONS = {
   pause: (version) => `Pause the upgrade to ${version}?`,
-  resume: (version) => `Go on with the upgrade to ${version}?`,
+  resume: (version) => `Continue the upgrade to ${version}?`,
   again: (version) => `Try ${version} again, from the first wave?`,
   back: (version) => `Return all sites to the version before ${version}?`,
 };
@@ -36,7 +36,7 @@ export function mount(root, site) {
       { title: "Why", value: (row) => row.why },
     ],
   });
-  const none = element("p", { class: "hint", hidden: true }, "There has been no upgrade through Atoll yet. ", element("code", {}, "atoll upgrade FILE --all"), " begins one.");
+  const none = element("p", { class: "hint", hidden: true }, "There has been no upgrade through Atoll yet. ", element("code", {}, "atoll upgrade FILE --all"), " starts one.");
   const panel = element("section", { class: "panel", hidden: true }, element("div", { class: "bar" }, heading, state, site.signsHere() && buttons.element), bars.element, here, terms, !site.signsHere() && commands);
   root.classList.add("stack");
   const all = element("section", { class: "panel", hidden: true }, element("h2", {}, "Sites"), none, rows.element); // until it is known what stands above
@@ -71,7 +71,7 @@ export function mount(root, site) {
       state.replaceChildren(badge(kind, `${text}: ${places.filter(isDone).length} of ${places.length} sites done`));
       bars.update(release.waves);
       setText(here, aboutHere(site, release.here));
-      setText(terms, `Each site must do well for ${duration(release.observe_s)} before the next wave begins.`);
+      setText(terms, `Each site must run without problems for ${duration(release.observe_s)} before the next wave begins.`);
       buttons.allow(changesOf(release));
     }
     draw();
@@ -82,7 +82,7 @@ export function mount(root, site) {
 const order = (row) => ["failed", "alone", "stopped", "trying", "unable", "waiting", "passed", "ended", undefined].indexOf(row.stage);
 
 function stateOf(release, all) {
-  if (release.is_stopped) return ["bad", "stopped, as it failed"];
+  if (release.is_stopped) return ["bad", "stopped after a failure"];
   if (all.every(isDone)) return ["good", "done"];
   return release.is_paused ? ["warning", "paused"] : ["off", "under way"];
 }

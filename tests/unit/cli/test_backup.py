@@ -150,7 +150,7 @@ def test_what_cannot_be_restored_is_named_and_leaves_nothing(
     with monkeypatch.context() as newer:
         newer.setattr(backup_file, "FORMAT", 2)
         assert bare("backup", file, "--config", founded, *secret).code == 0
-    assert "is of a newer Atoll" in refusal()
+    assert "was made by a newer Atoll" in refusal()
     file.unlink()
     assert bare("backup", file, "--config", founded, *secret).code == 0
     (tmp_path / "wrong").write_text("battery stable\n")
@@ -166,7 +166,7 @@ def test_a_backup_does_not_stay_if_an_agent_was_started_meanwhile(
     write(founded, [])
     monkeypatch.setattr(backup, "_check", lambda *_: os.utime(load(founded).store_path, (1, 1)))
     made = bare("backup", tmp_path / "site.backup", "--config", founded, *secret)
-    assert (made.code, "has changed meanwhile" in made.err) == (1, True)
+    assert (made.code, "changed during the backup" in made.err) == (1, True)
     assert not [*tmp_path.glob("*site.backup*")]
 
 
@@ -191,7 +191,7 @@ def test_the_copy_that_a_newer_version_has_made_comes_back(bare: "Atoll", founde
     with closing(sqlite3.connect(store, isolation_level=None)) as database:
         database.execute("PRAGMA user_version=99")
     assert "--replace" in bare("restore", copy, "--config", founded).err
-    assert "no copy" in bare("restore", store, "--config", founded, "--replace").err
+    assert "not a copy" in bare("restore", store, "--config", founded, "--replace").err
     done = bare("restore", copy, "--config", founded, "--replace")
-    assert "votes in no training job" in done.out, done.err
+    assert "does not vote in training jobs" in done.out, done.err
     assert write(founded, []) > former + BOOT_EPOCH_JUMP

@@ -18,7 +18,7 @@ def test_the_base_is_found_beside_the_job_file(tmp_path):
     (tmp_path / "model.safetensors").symlink_to("hub")
     assert find_base(SPEC, tmp_path / "job.toml") == (tmp_path / "hub").resolve()
     assert find_base(replace(SPEC, base=""), tmp_path / "job.toml") is None
-    with pytest.raises(UsageError, match="base and no share"):
+    with pytest.raises(UsageError, match="base but no share"):
         find_base(replace(SPEC, share=()), tmp_path / "job.toml")
 
 

@@ -81,7 +81,7 @@ def test_what_the_gateway_has_not_confirmed_is_said(app: Any, tokens: Tokens) ->
     assert found.out == f"{SECRET}\n"
     assert "has not confirmed it yet" in found.err
     found = app("revoke", "shop")
-    assert found.out.startswith("revoked, for good; but the gateway has not confirmed")
+    assert found.out.startswith("revoked, but the gateway has not confirmed")
 
 
 def test_tokens_are_listed_without_their_secrets(app: Any, tokens: Tokens) -> None:
@@ -186,4 +186,4 @@ def test_a_token_of_the_fleet_is_revoked_everywhere(
 def test_only_tokens_of_the_fleet_have_jurisdictions(app: Any) -> None:
     found = app("create", "shop", "--scope", "read", "--jurisdictions", "DE")
     assert found.code == 1
-    assert "give --fleet too" in found.err
+    assert "add --fleet" in found.err

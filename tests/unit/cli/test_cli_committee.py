@@ -36,5 +36,5 @@ def test_a_change_that_waits_and_a_take_over_are_shown_with_the_job(
 ) -> None:
     canned.job_troubles = {"committee_trouble": "no majority has answered", "recoveries": 1}
     found = atoll("job", "show", ID).out
-    assert "waits: no majority has answered" in found
+    assert "pending: no majority has answered" in found
     assert "TAKEN OVER" in found

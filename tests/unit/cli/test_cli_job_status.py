@@ -186,7 +186,7 @@ def test_the_dates_by_which_a_job_begins_and_ends_are_shown(
 ) -> None:
     canned.job_troubles = {"round": 0, "begin_by": 1.7e9, "end_by": 1.8e9}
     shown = atoll("job", "show", ID).out
-    assert "fails if it has not made a round by 2023-11-14 22:13:20Z" in shown
+    assert "fails if it has not completed a round by 2023-11-14 22:13:20Z" in shown
     assert "fails if it is not over by 2027-01-15 08:00:00Z" in shown
 
 

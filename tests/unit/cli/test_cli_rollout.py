@@ -100,7 +100,7 @@ def test_a_pause_is_the_same_document_with_the_pause_in_it(run: Run, canned: "Ca
 
 def test_resuming_keeps_the_attempt(run: Run, canned: "CannedSite") -> None:
     canned.known[-1] = replace(TRIED, rollout=replace(TERMS, is_paused=True))
-    assert run("rollout", "resume", "m").out == "the rollout of m:2 goes on\n"
+    assert run("rollout", "resume", "m").out == "the rollout of m:2 continues\n"
     assert submitted(canned) == TRIED
 
 
@@ -111,7 +111,7 @@ def test_a_failed_rollout_goes_on_only_if_it_is_to_begin_again(
     refused = run("rollout", "resume", "m")
     assert refused.code == 1
     assert "why: 3 of 30 requests failed" in refused.err
-    assert run("rollout", "resume", "m", "--again").out == "the rollout of m:2 begins anew\n"
+    assert run("rollout", "resume", "m", "--again").out == "the rollout of m:2 starts again\n"
     terms = submitted(canned).rollout
     assert terms is not None
     assert (terms.previous, terms.attempt != 77) == ("1", True)
@@ -169,7 +169,7 @@ def test_a_rollback_signs_nothing_but_the_document_that_it_names(
         return [present, {**present, "body": base64.b64encode(BODIES.pack(release)).decode()}]
 
     monkeypatch.setattr(canned, "history", history)
-    assert "returns another document" in run("rollback", "deployment", "m").err
+    assert "a document other than" in run("rollback", "deployment", "m").err
     assert canned.bodies == []
 
 
@@ -182,7 +182,7 @@ def test_a_push_keeps_the_waves_of_the_deployment_and_carries_its_golden_questio
     words = ("model", "push", model, "--name", "m", "--version", "4")
     found = run(*words, "--golden", golden)
     assert (found.code, found.err) == (0, "")
-    assert "atoll rollout status m shows how far it is" in found.out
+    assert "atoll rollout status m shows the progress" in found.out
     version, deployment = canned.bodies
     assert isinstance(version, ModelVersion)
     assert json.loads(version.golden) == {"inputs": [], "outputs": []}
@@ -190,7 +190,7 @@ def test_a_push_keeps_the_waves_of_the_deployment_and_carries_its_golden_questio
     assert deployment.rollout is not None
     assert (deployment.rollout.previous, deployment.rollout.waves) == ("1", (50.0,))
     golden.write_text('{"inputs": []}')
-    assert "is no golden question" in run(*words, "--golden", golden).err
+    assert "is not a golden question" in run(*words, "--golden", golden).err
 
 
 def test_an_accuracy_without_a_hold_out_is_refused(run: Run, file: Callable[[str], Path]) -> None:

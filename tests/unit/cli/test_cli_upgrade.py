@@ -172,10 +172,10 @@ def test_the_way_back_is_not_called_an_upgrade(
 ) -> None:
     signed.document = sign_document(signed.key, Stamp(1, 0), replace(KNOWN, is_withdrawn=True))
     told = run("upgrade", "resume", "--again").out
-    assert "the way back from 1.1.0 begins anew" in told
+    assert "the rollback from 1.1.0 starts again" in told
     assert "to install 1.1.0 after all: atoll upgrade FILE" in told
     canned.upgrade_row = status(is_stopped=True, is_withdrawn=True)
-    assert "the way back from 1.1.0 has failed" in run("upgrade", "resume").err
+    assert "the rollback from 1.1.0 has failed" in run("upgrade", "resume").err
 
 
 @pytest.mark.parametrize("words", [["pause"], ["resume"], ["resume", "--again"], ["back"]])

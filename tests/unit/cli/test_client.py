@@ -53,7 +53,7 @@ def test_a_read_returns_what_the_agent_says(socket_path: Path) -> None:
 
 
 def test_no_socket_means_that_the_agent_does_not_run(tmp_path: Path) -> None:
-    with pytest.raises(Unreachable, match="does not run") as caught:
+    with pytest.raises(Unreachable, match="is not running") as caught:
         AdminClient(tmp_path / "none.sock").get("/1/status")
     assert "systemctl start atoll" in caught.value.mend
 

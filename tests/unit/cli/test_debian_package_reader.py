@@ -26,7 +26,7 @@ def test_other_files_are_refused(tmp_path: Path) -> None:
     for data in (b"", b"PK", whole[:100], whole[:-50]):
         path = tmp_path / "other.deb"
         path.write_bytes(data)
-        with path.open("rb") as file, pytest.raises(UsageError, match="is no package of Atoll"):
+        with path.open("rb") as file, pytest.raises(UsageError, match="is not a package of Atoll"):
             list(DebianPackage(path, file).files())
 
 
@@ -36,5 +36,5 @@ def test_damaged_files_are_refused(tmp_path: Path, kind: str) -> None:
     path, begin = tmp_path / "damaged.deb", whole.rindex(b"`\n") + 2
     for place in range(begin + 12, len(whole) - 1, 9):
         path.write_bytes(whole[:place] + bytes([whole[place] ^ 0x55]) + whole[place + 1 :])
-        with path.open("rb") as file, pytest.raises(UsageError, match="is no package of Atoll"):
+        with path.open("rb") as file, pytest.raises(UsageError, match="is not a package of Atoll"):
             list(DebianPackage(path, file).files())

@@ -71,6 +71,15 @@ def test_a_missing_library_of_cuda_is_named(monkeypatch: pytest.MonkeyPatch) -> 
     assert "`atoll-gpu`" in found.mend
 
 
+def test_a_driver_that_hangs_does_not_end_the_doctor(monkeypatch: pytest.MonkeyPatch) -> None:
+    def hang(command: list[str], **_: object) -> None:
+        raise subprocess.TimeoutExpired(command, doctor_machine.GPU_S_MAX)
+
+    monkeypatch.setattr(doctor_machine, "_has_gpu", lambda: True)
+    monkeypatch.setattr(subprocess, "run", hang)
+    assert "nvidia-smi" in findings()["gpu"].mend
+
+
 def test_libraries_for_a_gpu_that_is_not_there_are_told(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(doctor_machine, "_has_gpu", lambda: False)
     assert "gpu" not in findings()

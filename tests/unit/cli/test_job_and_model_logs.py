@@ -54,5 +54,5 @@ def test_an_empty_log_of_a_model_says_where_its_code_runs(monkeypatch, atoll):
 
     monkeypatch.setattr(job_and_model_logs, "admin_client", lambda _: Agent())
     assert "at this site. It runs at b; each" in atoll("model", "logs", "reader").out
-    assert "double is no Python code" in atoll("model", "logs", "double").out
+    assert "double is not Python code" in atoll("model", "logs", "double").out
     assert "there is no model 'raeder'" in atoll("model", "logs", "raeder").err

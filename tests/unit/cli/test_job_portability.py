@@ -56,8 +56,8 @@ async def test_names_that_match_no_column_as_they_are_written(tmp_path: Path) ->
         "main.py", (SourceFile("main.py", source),), classes=(Classes("Grapes", ("a", "b")),)
     )
     misspelt, in_a_set = column_problems(await read_columns(LocalData(str(path))), job)
-    assert "'Grapes', which is no column of the data; the columns are: acid, grape" in misspelt
-    assert in_a_set.startswith("main.py:2: the set does not find the column 'Grape'")
+    assert "'Grapes', which is not a column of the data; the columns are: acid, grape" in misspelt
+    assert in_a_set.startswith("main.py:2: the set does not match the column 'Grape'")
 
 
 async def test_code_for_a_time_series_is_told_how_to_keep_its_rows_together(tmp_path: Path) -> None:

@@ -53,7 +53,7 @@ def test_a_defect_is_told_and_its_place_only_on_request(
     monkeypatch.setattr(entry, "verb_of", lambda _: broken)
     found = atoll("status")
     assert found.code == 1
-    assert "a defect of Atoll" in found.err
+    assert "a defect in Atoll" in found.err
     assert "ZeroDivisionError at test_main.py:" in found.err
     assert "Traceback" not in found.err
     monkeypatch.setenv("ATOLL_TRACEBACK", "1")

@@ -56,7 +56,7 @@ def check(found: dict[str, tuple[int, str]]) -> None:
         command: told
         for command, (code, told) in found.items()
         if code not in {0, 1, USAGE, 3, INTERRUPTED}
-        or any(word in told for word in ("Traceback", "Exception ignored", "a defect of Atoll"))
+        or any(word in told for word in ("Traceback", "Exception ignored", "a defect in Atoll"))
         or (code == 1 and told and ("atoll: " not in told or "\n  " not in told))
     }
     assert not wrong

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 def test_a_model_is_loaded_and_unloaded(atoll: "Atoll", canned: "CannedSite") -> None:
     assert "m is ready here" in atoll("model", "load", "m").out
     unloaded = atoll("model", "unload", "m:1").out
-    assert "m:1 is not served here any more; atoll model load m:1 ends that" in unloaded
+    assert "m:1 is not served here any more; atoll model load m:1 serves it again" in unloaded
     assert json.loads(atoll("model", "load", "m:1", "--json").out) == {}
     assert canned.asked == [("load", "m"), ("unload", "m:1"), ("load", "m:1")]
     assert atoll("model", "load", "m:").code == 2

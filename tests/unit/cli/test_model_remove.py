@@ -27,7 +27,7 @@ def test_the_deployment_goes_back_to_the_version_before_as_it_was(remove, canned
     found = remove()
     assert found.code == 0, found.err
     assert canned.bodies == [former, replace(NEW, is_retired=True)]
-    assert "version 1 answers for m" in found.out
+    assert "version 1 now answers for m" in found.out
 
 
 def test_without_a_version_before_the_deployment_is_withdrawn(remove, canned):
@@ -52,7 +52,7 @@ def test_a_version_that_is_only_to_be_replaced_stays(remove, canned):
     canned.known = [OLD, NEW, waves]
     found = remove()
     assert found.code == 1
-    assert "until its successor has proved itself" in found.err
+    assert "until the rollout of its successor is complete" in found.err
 
 
 def test_what_answers_is_said_once_it_does(remove, canned):

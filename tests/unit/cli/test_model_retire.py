@@ -42,7 +42,7 @@ def test_a_version_is_retired_with_an_admins_key(run: Run, canned: "CannedSite")
         (Deployment("m", "1", ()), "atoll: m:1 is deployed\n"),
         (
             Deployment("m", "2", (), rollout=Rollout("1", 7)),
-            "m:1 is deployed until its successor has proved itself",
+            "m:1 is deployed until the rollout of its successor is complete",
         ),
     ],
 )
@@ -71,7 +71,7 @@ def test_a_version_that_a_job_has_made_can_be_retired_if_it_is_not_the_one_that_
     canned.known, canned.bodies = [], [VERSION]  # as ``models`` tells it, without a document
     found = run("model", "retire", "m:1")
     assert found.code == 1
-    assert "m:1 is what answers for m" in found.err
+    assert "m:1 is the default version of m" in found.err
 
 
 def test_a_deployment_of_a_retired_version_is_refused(

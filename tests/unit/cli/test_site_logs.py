@@ -67,4 +67,4 @@ def test_the_log_of_a_stopped_agent_is_read_from_its_file(tmp_path, bare):
     end()
     done = bare("logs", "--config", str(config))
     assert done.out.endswith("control warning: the last word\n")
-    assert "the agent does not run" in done.err
+    assert "the agent is not running" in done.err

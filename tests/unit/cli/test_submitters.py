@@ -60,7 +60,7 @@ def test_jobs_outlive_the_permission_with_their_time(canned, atoll, founded, adm
     canned.known, canned.author = [anna.allowed, *canned.bodies], anna.author
     admin_of(founded)
     found = atoll("submitter", "remove", "anna", "--config", founded)
-    assert "its jobs stay: 1" in found.out
+    assert "jobs that are kept: 1" in found.out
     first, again, removed = canned.bodies
     assert again == first
     assert canned.stamps[1] == Stamp(1, 1), "just after the one that it replaces"

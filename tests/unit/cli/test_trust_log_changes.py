@@ -48,12 +48,16 @@ def test_a_site_is_revoked_by_the_beginning_of_its_id_or_all_of_it(
     assert "no site lima" in trust_atoll("site", "revoke", "lima").err
 
 
+def test_an_unknown_name_as_long_as_an_id_is_not_taken_for_one(trust_atoll: Run) -> None:
+    assert "is known here" in trust_atoll("site", "revoke", "x" * 64).err
+
+
 def test_ones_own_site_is_revoked_only_if_that_is_meant(
     trust_atoll: Run, fake_trust: FakeTrust
 ) -> None:
     done = trust_atoll("site", "revoke", "berlin")
     assert done.code == 1
-    assert "this very site" in done.err
+    assert "this site itself" in done.err
     done = trust_atoll("site", "revoke", "berlin", "--yes")
     assert fake_trust.log.revoked() == {fake_trust.berlin}
     assert "atoll issuer remove" in done.out, "its issuer key still works"
@@ -162,7 +166,7 @@ def test_a_wrong_passphrase_and_a_missing_root_key_are_told(
     missing = trust_atoll("issuer", "add", "paris", "--root-key", tmp_path / "none.key", *root_pass)
     assert "there is no root key" in missing.err
     assert "atoll trust export" in missing.err
-    assert "which site?" in trust_atoll("issuer", "add", *root_pass).err
+    assert "name exactly one site" in trust_atoll("issuer", "add", *root_pass).err
 
 
 def test_a_site_that_tells_nonsense_is_not_signed_for(

@@ -81,9 +81,9 @@ def test_all_problems_are_told_at_once_each_with_its_line() -> None:
         ("[listen]\nhttp_key = '/k.pem'", "http_key needs listen.http_certificate"),
         ("[listen]\nhttp_certificate = '/c.pem'", "http_certificate needs listen.http_key"),
         ("[listen]\nhttp_host = '127.0.0'", "IP address"),
-        ("[listen]\nmesh_host = '0.0.0.0'", "no address that can be announced"),
+        ("[listen]\nmesh_host = '0.0.0.0'", "cannot be announced"),
         ("[listen]\ndata_port = 7411", "give each its own"),
-        ("[listen]\nhttp_port = 7412", "a port of the mesh"),
+        ("[listen]\nhttp_port = 7412", "a mesh port"),
         ("[serving]\nqueue_max_s = nan", "must be from 0 to 60"),
         ("[membership]\nlink = 'moon'", "'lan' or 'wan'"),
         ("[datasets.mnist]\njobs = []", "has no path"),
@@ -169,7 +169,7 @@ def test_what_a_word_processor_makes_of_quotes_is_named() -> None:
                 'mail_to = ["a@b.c"]\nmail_server = "b.c:25"\nmail_tls = "none"\nmail_user = "a"\n'
                 'mail_password_file = "/x"'
             ),
-            "sent in clear",
+            "sent unencrypted",
         ),
     ],
 )

@@ -78,7 +78,7 @@ def test_a_signature_counts_once_soon_and_for_one_page(access) -> None:
         sign_in("", origin="https://foreign.example.org")
     with pytest.raises(Refused, match="is not signed by"):
         sign_in("another challenge")
-    with pytest.raises(Refused, match="is not an admin's"):
+    with pytest.raises(Refused, match="is not an admin key"):
         sign_in("", admin=b"x" * 32)
     with pytest.raises(Refused, match="took too long"):
         sign_in("", at=CHALLENGE_S)

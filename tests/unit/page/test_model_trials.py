@@ -1,6 +1,7 @@
 """Trying a model on the page: the request goes to the gateway with the page's token, and its answer comes back in pieces."""
 
 from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import Any
 
 import aiohttp
@@ -11,6 +12,7 @@ from agent.admin_api.error_responses import failure
 from agent.foundation.errors import AtollError
 from agent.page import model_trials
 from agent.page.model_trials import Gateway
+from tests.process.certificates import certificate
 
 HOST = "127.0.0.1"
 BINARY = "Inference-Header-Content-Length"
@@ -102,11 +104,20 @@ async def test_a_model_is_described_or_the_gateways_reason_told(page: Any) -> No
         assert (await response.json())["error"]["why"] == "unknown model"
 
 
-async def test_a_gateway_that_is_gone_is_named(unused_tcp_port: int) -> None:
+@pytest.mark.parametrize("comment", [None, "subject=O = Müller"])
+async def test_a_gateway_that_is_gone_is_named(
+    unused_tcp_port: int, tmp_path: Path, comment: str | None
+) -> None:
+    """Also with a certificate whose file has a comment that is not ASCII, as OpenSSL writes them."""
+    chain = None
+    if comment:
+        chain, _ = certificate(tmp_path)
+        chain.write_bytes(f"{comment}\n".encode() + chain.read_bytes())
+
     async def token() -> str:
         return ""
 
-    gateway = Gateway(f"http://{HOST}:{unused_tcp_port}", None, token)
+    gateway = Gateway(f"http://{HOST}:{unused_tcp_port}", chain, token)
     runner, address = await opened(model_trials.routes(gateway), errors)
     async with (
         aiohttp.ClientSession(address) as browser,
