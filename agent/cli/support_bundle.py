@@ -100,14 +100,13 @@ def _log(_: argparse.Namespace, found: SiteSettings) -> str:
 
 
 def _versions(_: argparse.Namespace, __: SiteSettings) -> dict[str, Any]:
+    packages = (one.metadata for one in distributions())  # each access reads the file again
     return {
         "atoll": __version__,
         "python": platform.python_version(),
         "system": platform.freedesktop_os_release().get("PRETTY_NAME", ""),
         "kernel": platform.release(),
-        "packages": {
-            one.name: one.version for one in sorted(distributions(), key=lambda one: one.name)
-        },
+        "packages": dict(sorted((one["Name"], one["Version"]) for one in packages)),
     }
 
 

@@ -1,4 +1,4 @@
-"""Runs every command of ``atoll`` in one circumstance, each in a process of its own; prints one JSON object.
+"""Runs every command of ``atoll`` in one circumstance; prints one JSON object.
 
 Usage: every_command.py [CIRCUMSTANCE --config=FILE [OPTION=VALUE ...]]; the options are given to each command.
 Without arguments it reads them from stdin, a JSON list a line, and loads the program only once for all lines.
@@ -7,13 +7,16 @@ No site is ever started: ``run`` is only tried where it cannot, and ``init`` mak
 """
 
 import argparse
+import ctypes
 import gc
 import importlib
 import json
 import os
 import signal
+import subprocess
 import sys
 import tempfile
+import traceback
 import zlib
 from importlib.abc import MetaPathFinder
 from pathlib import Path
@@ -38,6 +41,9 @@ STARTS_SITES = {"run": {"stranger", "missing packages"}, "demo": {"missing packa
 """Commands that start sites, and the circumstances in which they must fail at once."""
 DEADLINE_S = 60
 INTERRUPT_AFTER_S = 3
+FORKED = {"closed streams", "interrupt"}
+"""Circumstances in which each command gets a process of its own. A fork costs more than most commands."""
+CLONE_NEWNS = 0x20000
 OURS = ("agent", *sys.stdlib_module_names)
 
 
@@ -85,13 +91,9 @@ def load_everything():
         importlib.import_module(name)
 
 
-def child(words, circumstance, err):
-    os.setsid()
-    signal.signal(signal.SIGINT, signal.default_int_handler)
+def replace_streams(circumstance, err):
     os.dup2(err, 2)
-    if circumstance == "closed output":
-        os.close(1)
-    elif circumstance == "closed streams":
+    if circumstance == "closed streams":
         os.closerange(0, 2)
     else:
         target = "/dev/full" if circumstance == "full output" else os.devnull
@@ -100,8 +102,9 @@ def child(words, circumstance, err):
             os.close(reader)
         else:
             out = os.open(target, os.O_WRONLY)
-        os.dup2(out, 1)
-        os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+        for number, opened in enumerate((os.open(os.devnull, os.O_RDONLY), out)):
+            os.dup2(opened, number)
+            os.close(opened)
     encoding = "ascii" if circumstance == "ASCII" else "utf-8"
     for number, name in ((0, "stdin"), (1, "stdout"), (2, "stderr")):
         try:
@@ -110,44 +113,61 @@ def child(words, circumstance, err):
         except OSError:
             stream = None
         setattr(sys, name, stream)
+
+
+def run_one(words, circumstance, err):
+    """Run a command with new standard streams, as the interpreter would; returns its exit code."""
+    if circumstance == "interrupt":
+        signal.signal(signal.SIGALRM, signal.default_int_handler)
+    signal.alarm(INTERRUPT_AFTER_S if circumstance == "interrupt" else DEADLINE_S)
+    replace_streams(circumstance, err)
     code = 99
     try:
         code = entry.main(words)
     except SystemExit as ended:
         code = ended.code
     except BaseException:  # noqa: BLE001 - as the interpreter does
-        import traceback  # noqa: PLC0415
-
         traceback.print_exc()
     for stream in (sys.stdout, sys.stderr):
         try:
             stream.flush()
         except Exception:  # noqa: BLE001 - the interpreter says that too, at its end
             os.write(err, b"Exception ignored while flushing")
-    os._exit(code or 0)
+    signal.alarm(0)
+    return code or 0
 
 
-def prepare(circumstance):
+def make_read_only(folder):
+    """Mount the folder read-only, in a mount namespace of this process alone."""
+    assert ctypes.CDLL(None).unshare(CLONE_NEWNS) == 0
+    for words in (
+        ["--make-rprivate", "/"],
+        ["--bind", folder, folder],
+        ["-o", "remount,ro,bind", folder],
+    ):
+        subprocess.run(["mount", *words], check=True)
+
+
+def prepare(circumstance, config):
+    os.setsid()  # no terminal
     if circumstance == "missing packages":
         sys.meta_path.insert(0, NothingInstalled())
         for name in [one for one in sys.modules if one.partition(".")[0] not in OURS]:
             del sys.modules[name]
-    else:
-        load_everything()  # once, not in each process; and this Python itself may be closed to strangers
-    if circumstance == "stranger":
+    elif circumstance == "read-only":
+        make_read_only(config.parent)
+    elif circumstance == "stranger":
         os.setgroups([])
         os.setgid(65534)
         os.setuid(65534)
-    gc.freeze()  # so that a child need not copy what it only looks at
 
 
-def typed(words, options):
+def typed(words, options, config):
     """The command with the options; a site that it makes is beside the settings file."""
     if words[0] in {"demo", "nonsense"} or words[0].startswith("-"):
         return words
     if words[0] != "init":
         return [*words, *options]
-    config = Path(options[options.index("--config") + 1])
     new = ["--config", f"{config}.new", "--state-dir", str(config.parent / "new")]
     return [*words, *options, *new, "--passphrase-file", str(config.parent / "pass")]
 
@@ -160,36 +180,40 @@ def is_tried(words, circumstance):
 
 def run_all(circumstance, *given):
     options = [word for pair in given for word in pair.split("=", 1)]
-    prepare(circumstance)
-    started = []
+    config = Path(options[options.index("--config") + 1])
+    report = os.fdopen(os.dup(1), "w")
+    prepare(circumstance, config)
+    errors, codes, children = {}, {}, {}
     for words in [*commands(parser.build()), *MORE]:
         if circumstance not in STARTS_SITES.get(words[0], {circumstance}):
             continue
         if not is_tried(words, circumstance):
             continue
-        err = tempfile.TemporaryFile()  # noqa: SIM115 - read below
-        pid = os.fork()
-        if not pid:
-            if circumstance == "interrupt":
-                signal.signal(signal.SIGALRM, signal.default_int_handler)
-            signal.alarm(INTERRUPT_AFTER_S if circumstance == "interrupt" else DEADLINE_S)
-            child(typed(words, options), circumstance, err.fileno())
-        started.append((words, pid, err))
-        if circumstance != "interrupt":
-            os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+        name = " ".join(words)
+        errors[name] = tempfile.TemporaryFile()  # noqa: SIM115 - read below
+        given = typed(words, options, config), circumstance, errors[name].fileno()
+        if circumstance not in FORKED:
+            codes[name] = run_one(*given)
+        elif pid := os.fork():
+            children[name] = pid
+            if circumstance != "interrupt":
+                os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+        else:
+            os._exit(run_one(*given))
+    for name, pid in children.items():
+        codes[name] = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
     found = {}
-    for words, pid, err in started:
-        code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    for name, err in errors.items():
         err.seek(0)
-        found[" ".join(words)] = [code, err.read().decode("utf-8", "replace")]
-    json.dump(found, sys.stdout)
-    sys.stdout.write("\n")
-    sys.stdout.flush()
+        found[name] = [codes[name], err.read().decode("utf-8", "replace")]
+    print(json.dumps(found), file=report, flush=True)
 
 
 def serve():
     """Run the commands in a copy of this process for each line of stdin."""
-    load_everything()
+    load_everything()  # also because strangers may not be allowed to read this Python
+    parser.build()
+    gc.freeze()  # so that a child need not copy what it only looks at
     for line in sys.stdin:
         if not (pid := os.fork()):
             run_all(*json.loads(line))
