@@ -4,7 +4,9 @@ import asyncio
 import base64
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -510,6 +512,22 @@ def socket_path(canned: CannedSite, loop_thread: LoopThread, tmp_path: Path) -> 
     server = loop_thread.run(AdminServer.start(canned, path, more))
     yield path
     loop_thread.run(server.close())
+
+
+@pytest.fixture
+def serve_http() -> Iterator[Callable[[type[BaseHTTPRequestHandler]], int]]:
+    """Starts an HTTP server on loopback with a handler, and returns its port."""
+
+    def serve(handler: type[BaseHTTPRequestHandler]) -> int:
+        server = stack.enter_context(HTTPServer(("127.0.0.1", 0), handler))
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+        thread.start()
+        stack.callback(thread.join)
+        stack.callback(server.shutdown)
+        return server.server_port
+
+    with ExitStack() as stack:
+        yield serve
 
 
 @pytest.fixture

@@ -2,9 +2,7 @@
 
 import io
 import json
-import threading
-from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from http.server import BaseHTTPRequestHandler
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -41,17 +39,11 @@ class Gateway(BaseHTTPRequestHandler):
 
 
 @pytest.fixture
-def gateway(canned: "CannedSite") -> Iterator[type[Gateway]]:
+def gateway(canned: "CannedSite", serve_http) -> type[Gateway]:
     answers = [event("Bonjour\x1b") + event(None) + event(" !") + DONE]
     kind = type("Fresh", (Gateway,), {"seen": [], "answers": answers})
-    server = HTTPServer(("127.0.0.1", 0), kind)
-    canned.http = f"127.0.0.1:{server.server_port}"
-    thread = threading.Thread(target=server.serve_forever, args=(0.01,))
-    thread.start()
-    yield kind
-    server.shutdown()
-    thread.join()
-    server.server_close()
+    canned.http = f"127.0.0.1:{serve_http(kind)}"
+    return kind
 
 
 @pytest.fixture

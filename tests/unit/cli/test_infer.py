@@ -1,9 +1,7 @@
 """``agent.cli.infer`` against a real HTTP server."""
 
 import json
-import threading
-from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -46,16 +44,10 @@ class Gateway(BaseHTTPRequestHandler):
 
 
 @pytest.fixture
-def gateway(canned: "CannedSite") -> Iterator[type[Gateway]]:
+def gateway(canned: "CannedSite", serve_http) -> type[Gateway]:
     kind = type("Fresh", (Gateway,), {"seen": []})
-    server = HTTPServer(("127.0.0.1", 0), kind)
-    canned.http = f"0.0.0.0:{server.server_port}"
-    thread = threading.Thread(target=server.serve_forever, args=(0.01,))
-    thread.start()
-    yield kind
-    server.shutdown()
-    thread.join()
-    server.server_close()
+    canned.http = f"0.0.0.0:{serve_http(kind)}"
+    return kind
 
 
 @pytest.fixture

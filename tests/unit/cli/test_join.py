@@ -15,7 +15,7 @@ import pytest
 
 from agent.cli import join as joining
 from agent.config.read import load
-from agent.drivers import keystore, tls
+from agent.drivers import keystore, mdns, tls
 from agent.drivers.keystore import SiteKeys
 from agent.drivers.mesh import MeshServer
 from agent.drivers.store import Store
@@ -37,6 +37,16 @@ if TYPE_CHECKING:
     from conftest import Atoll, LoopThread
 
 NOW = datetime.now(UTC)
+
+
+@pytest.fixture(autouse=True)
+def _empty_network(monkeypatch: pytest.MonkeyPatch) -> None:
+    """When no seed answers, ``join`` must not ask this machine's real network by multicast."""
+
+    async def browse_once(*_: object) -> tuple[()]:
+        return ()
+
+    monkeypatch.setattr(mdns, "browse_once", browse_once)
 
 
 def free_port() -> int:
