@@ -13,6 +13,7 @@ from aiohttp import web
 
 from agent.admin_api.json_bodies import Json, answer, read_object
 from agent.config.settings import ListenPart
+from agent.daemon.admin_reachability import Check
 from agent.daemon.listen_checks import host_port
 from agent.drivers.clock import wall_s
 from agent.drivers.sqlite_utils_light_import import Database
@@ -165,8 +166,8 @@ class AdminApplications:
         """Warnings about access to this site."""
         return [evidence for _, ok, evidence, _ in self.checks() if not ok]
 
-    def checks(self) -> list[tuple[str, bool, str, str]]:
-        """For ``atoll doctor``: name of the check, whether it passed, evidence, remedy."""
+    def checks(self) -> list[Check]:
+        """For ``atoll doctor``."""
         listen, valid = self._listen, len(self.valid()) - len(self._of_page)
         where = host_port(listen.http_host, listen.http_port)
         count = f"{valid} valid {'token' if valid == 1 else 'tokens'}"

@@ -1,8 +1,9 @@
-"""Lists, checks and removes blobs for the operator."""
+"""Stores, lists, checks and removes blobs for the operator."""
 
 import asyncio
 import math
 import shutil
+from collections.abc import AsyncIterator
 from contextlib import suppress
 
 from aiohttp import web
@@ -13,14 +14,19 @@ from agent.daemon.state_machine_driver import Driver
 from agent.distribution.retention import BlobUse
 from agent.drivers.blobs import BlobStore
 from agent.drivers.clock import monotonic_s
-from agent.foundation.errors import AtollError, Corruption
+from agent.foundation.errors import AtollError, Busy, Corruption, Malformed, Refused, UsageError
 from agent.foundation.ids import Digest
 from agent.foundation.state_machine_interface import NEVER
-from agent.site.site_events_and_effects import BlobDamaged, BlobsFull, CollectRequested
+from agent.site.site_events_and_effects import BlobDamaged, BlobsFull, BlobStored, CollectRequested
+from agent.wire.limits import BLOB_BYTES_MAX
+
+UPLOADS_MAX = 4
+"""More at once would only share one disk."""
+READ_BYTES = 256 << 10
 
 
 class AdminBlobs:
-    """Lists, checks and removes the blobs of one site."""
+    """Stores, lists, checks and removes the blobs of one site."""
 
     def __init__(self, driver: Driver, effect_runner: EffectRunner, blobs: BlobStore) -> None:
         self._driver, self._effect_runner, self._blobs = driver, effect_runner, blobs
@@ -64,6 +70,16 @@ class AdminBlobs:
             "free_bytes": free_bytes, "reserve_bytes": room.reserve_bytes,
         }  # fmt: skip
 
+    async def store_blob(self, stream: AsyncIterator[bytes]) -> Json:
+        """Keep a blob under its digest. Keys: digest (hex of its manifest), bytes.
+
+        Raises:
+            Refused: larger than BLOB_BYTES_MAX. StoreFault: the disk is full.
+        """
+        digest = await self._blobs.put_stream(stream)
+        self._driver.feed(BlobStored(digest))
+        return {"digest": digest.hex(), "bytes": self._blobs.size(digest)}
+
     async def collect(self) -> list[str]:
         """Remove blobs that nothing refers to, and partial ones that are not wanted; returns digests in hex."""
         token, removed = self._effect_runner.expect()
@@ -92,9 +108,21 @@ class AdminBlobs:
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""
+        uploads = asyncio.Semaphore(UPLOADS_MAX)
 
         async def show(_: web.Request) -> web.Response:
             return answer(await self.blobs())
+
+        async def upload(request: web.Request) -> web.Response:
+            size = request.content_length
+            if size is None:
+                raise UsageError("an upload needs a Content-Length")
+            if size > BLOB_BYTES_MAX:
+                raise Refused(f"a blob of {size:,} bytes", why=f"the bound is {BLOB_BYTES_MAX:,}")
+            if uploads.locked():
+                raise Busy("too many uploads at once", why=f"the bound is {UPLOADS_MAX}")
+            async with uploads:
+                return answer(await self.store_blob(_body(request, size)))
 
         async def collect(_: web.Request) -> web.Response:
             return answer({"removed": await self.collect()})
@@ -105,6 +133,20 @@ class AdminBlobs:
 
         return [
             web.get("/1/blobs", show),
+            web.post("/1/blobs", upload),
             web.post("/1/blobs/collect", collect),
             web.post("/1/blobs/verify", verify),
         ]
+
+
+async def _body(request: web.Request, size: int) -> AsyncIterator[bytes]:
+    """Yield the body; a connection that breaks is an error and never a shorter blob."""
+    received = 0
+    try:
+        async for chunk in request.content.iter_chunked(READ_BYTES):
+            received += len(chunk)
+            yield chunk
+    except (web.RequestPayloadError, ConnectionError) as error:
+        raise Malformed("the upload broke off", why=f"{received:,} of {size:,} bytes") from error
+    if received != size:
+        raise Malformed("the upload broke off", why=f"{received:,} of {size:,} bytes")

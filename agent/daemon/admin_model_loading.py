@@ -1,17 +1,24 @@
-"""Shows, loads and unloads the models of this site, for the operator and for applications."""
+"""Shows, loads and unloads the models of this site and explains their routing, for the operator and for applications."""
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from functools import partial
 
-from agent.admin_api.json_bodies import Json
-from agent.daemon.admin_reachability import obstacles
+from aiohttp import web
+
+from agent.admin_api.json_bodies import Json, answer, read_object
+from agent.daemon.admin_reachability import Check, obstacles
 from agent.daemon.effect_runner import EffectRunner
 from agent.daemon.serving_supervisor import GatewayProcess
 from agent.daemon.state_machine_driver import Driver
 from agent.drivers.clock import monotonic_s
 from agent.foundation.errors import Busy, NotFound, UsageError
 from agent.foundation.ids import SiteId
-from agent.site.gateway_view import known_models
+from agent.foundation.valid_name_patterns import JURISDICTION, MODEL
+from agent.routing.explain import explain
+from agent.serving.fair_queue import is_application_name
+from agent.serving.token_authentication import LOCAL
+from agent.site.gateway_view import known_models, view_of
 from agent.site.model_lifecycle import ModelState
 from agent.site.model_load_overrides import ALL
 from agent.site.site_events_and_effects import ModelOverridden, ModelReleased
@@ -22,6 +29,8 @@ LOAD_WAIT_S = 50.0
 """Clients of the protocol give up after 60 s; a repeated request waits for the same load."""
 LOADS_MAX = 64
 """Load requests that may wait at once; each holds a task and a connection."""
+OPERATOR = "the operator"
+"""Named as the one who loads or unloads a model over the admin socket."""
 
 
 class AdminModels:
@@ -36,7 +45,7 @@ class AdminModels:
 
     # --- reading ---------------------------------------------------------------------------------
     def status(self) -> list[Json]:
-        """``models`` in ``AdminOperations.status``: the models to serve here, and unloaded ones."""
+        """``models`` in ``AdminStatus.status``: the models to serve here, and unloaded ones."""
         site = self._driver.site
         rows = [
             {
@@ -57,7 +66,15 @@ class AdminModels:
         ]  # fmt: skip
 
     def models(self, name: str = "") -> list[Json]:
-        """See ``AdminOperations.models``; ``name``: only the versions of this model."""
+        """Every model version of the catalog; with ``name``, only those of this model.
+
+        Keys of each: name, version, digest, bytes, residency [str], source,
+        deployed (bool: this version answers requests that name none),
+        sites [{name, state, reason, service_us}] for every member that is to serve it or does;
+        state: ``waiting`` | ``fetching`` | ``loading`` | ``ready`` | ``refused`` | ``unloaded``
+        (by a decision at this site).
+        """
+        self._inference.push_changes()
         site = self._driver.site
         default = {known.key: known.is_default for known in known_models(site)}
         closed = obstacles(site, self._inference.traffic, monotonic_s())
@@ -75,6 +92,39 @@ class AdminModels:
             for known, version in every
             if name in ("", version.name)
         ]  # fmt: skip
+
+    def explain(self, model: str, residency: Sequence[str], application: str) -> Json:
+        """Where a request for ``model`` would go now, and why.
+
+        Args:
+            model: ``name`` or ``name:version``.
+            residency: jurisdictions in which it may be answered; empty = anywhere.
+            application: who asks, by the name of its token.
+
+        Returns:
+            Keys: model, version, model_residency [str], request_residency [str], policies [str]
+            (the names of those that narrow where it may be answered), chosen (site
+            name; empty if none may), candidates (allowed, best first), removed. Keys of each site:
+            site, name, is_local, jurisdiction; of a candidate also predicted_ms (the score),
+            rtt_ms, queue_ms, service_ms, penalty_ms, known_tokens (of the prompt, read there before);
+            of a removed one removed_by (the reason). For a language model, prompt_tokens and
+            answer_tokens are the lengths assumed, those of its last request here; otherwise None.
+
+        Raises:
+            NotFound: the catalog has no such model.
+        """
+        name, _, version = model.partition(":")
+        traffic = self._inference.traffic
+        found = explain(
+            view_of(self._driver.site), name, version=version or None, residency=residency,
+            is_worker_up=self._inference.workers.is_any_up,
+            local_wait_ms=traffic.wait_us / 1000 if traffic is not None else 0.0,
+            peers=traffic.peers if traffic is not None else (),
+            pairs=traffic.pairs if traffic is not None else (),
+            own_queues=traffic.own_queues if traffic is not None else (),
+            texts=traffic.texts if traffic is not None else (), application=application,
+        )  # fmt: skip
+        return found.as_dict()
 
     def _holders(self, version: ModelVersion, closed: Mapping[SiteId, str]) -> list[Json]:
         site, key = self._driver.site, model_key(version.name, version.version)
@@ -122,7 +172,7 @@ class AdminModels:
             or (item.stage == "refused" and not (item.unable or item.is_forbidden))
         }
 
-    def check(self) -> tuple[str, bool, str, str]:
+    def check(self) -> Check:
         """For ``atoll doctor``: whether this site can serve all its models."""
         items = self._driver.site.site_models.items.values()
         troubles = [f"{name}: {reason}" for name, reason in self.troubles().items()]
@@ -140,7 +190,17 @@ class AdminModels:
 
     # --- changing --------------------------------------------------------------------------------
     def release(self, model: str) -> Json:
-        """See ``AdminOperations.release_model``."""
+        """Try a model version again that this site refused or quarantined; its crashes are forgotten.
+
+        Args:
+            model: ``name:version``.
+
+        Returns:
+            Keys: name, version, state (as in ``models``), reason: as they were before.
+
+        Raises:
+            NotFound: this site is not to serve such a model.
+        """
         name, _, version = model.partition(":")
         key = model_key(name, version)
         item = self._driver.site.site_models.items.get(key)
@@ -156,7 +216,10 @@ class AdminModels:
         return before
 
     async def control(self, model: str, who: str, *, is_load: bool) -> None:
-        """Load or unload ``name`` or ``name:version`` here; ``who`` asked for it, for display only."""
+        """Load or unload ``name`` or ``name:version`` here, durably and whatever the catalog says.
+
+        ``who`` asked for it, for display only. A load fails as ``_load`` says.
+        """
         name, _, version = model.partition(":")
         if is_load:
             await self._load(name, version or ALL, who)
@@ -224,6 +287,48 @@ class AdminModels:
         token, decided = self._effect_runner.expect()
         self._driver.feed(ModelOverridden(token, name, version, is_served, who))
         await decided
+
+    def routes(self) -> list[web.RouteDef]:
+        """Routes of the admin API, for ``AdminServer.start``."""
+
+        async def models(_: web.Request) -> web.Response:
+            return answer({"models": self.models()})
+
+        async def route(request: web.Request) -> web.Response:
+            model = _checked_name(request.query.get("model", ""))
+            residency = [label for label in request.query.get("residency", "").split(",") if label]
+            for label in residency:
+                if not JURISDICTION.fullmatch(label):
+                    raise UsageError(f"{label!r} is not a jurisdiction")
+            application = request.query.get("application", LOCAL)
+            if not is_application_name(application):
+                raise UsageError(f"{application[:80]!r} is not an application's name")
+            return answer(self.explain(model, residency, application))
+
+        async def release(request: web.Request) -> web.Response:
+            model = (await read_object(request)).get("model")
+            if not isinstance(model, str):
+                raise UsageError("model: expected name:version")
+            return answer(self.release(model))
+
+        async def control(request: web.Request, *, is_load: bool) -> web.Response:
+            model = _checked_name((await read_object(request)).get("model"))
+            await self.control(model, OPERATOR, is_load=is_load)
+            return answer({})
+
+        return [
+            web.get("/1/models", models),
+            web.get("/1/route/explain", route),
+            web.post("/1/models/release", release),
+            web.post("/1/models/load", partial(control, is_load=True)),
+            web.post("/1/models/unload", partial(control, is_load=False)),
+        ]
+
+
+def _checked_name(model: object) -> str:
+    if not isinstance(model, str) or not all(map(MODEL.fullmatch, model.split(":", 1))):
+        raise UsageError(f"{model!r:.80} names no model", mend="give NAME or NAME:VERSION")
+    return model
 
 
 def _named(item: ModelState) -> str:

@@ -12,7 +12,7 @@ from aiohttp import web
 
 from agent.admin_api.json_bodies import Json, answer
 from agent.config.settings import SiteSettings
-from agent.daemon.admin_status_and_commands import AdminOperations
+from agent.daemon.admin_commands import AdminCommands
 from agent.daemon.site_questions import SiteQuestions
 from agent.drivers.clock import wall_s
 from agent.drivers.gateway_certificate import ServedCertificate
@@ -39,31 +39,29 @@ class AdminPage:
     """The page of one site: on this machine by ``atoll ui``, and for admins elsewhere if ``[page] host`` is not loopback."""
 
     def __init__(
-        self, settings: SiteSettings, site: Site, questions: SiteQuestions, store: Store
+        self,
+        settings: SiteSettings,
+        site: Site,
+        questions: SiteQuestions,
+        store: Store,
+        *,
+        commands: AdminCommands,
+        members: Callable[[], list[Json]],
+        admin_routes: Sequence[web.RouteDef],
+        views: Callable[[], Sequence[web.RouteDef]],
     ) -> None:
-        """``questions``: asks other sites how they are."""
+        """``questions``: asks other sites how they are. ``members``: see ``AdminMembers.members``.
+
+        ``views`` returns the routes of single views; it is called in a thread when the page is first used.
+        """
         self._settings, self._site, self._questions = settings, site, questions
-        self._store = store
-        self._admin_routes: Sequence[web.RouteDef] = ()
-        self._operations: AdminOperations
-        self._views: Callable[[], Sequence[web.RouteDef]] = tuple
+        self._store, self._commands, self._members = store, commands, members
+        self._admin_routes, self._views = admin_routes, views
         self._access: PageAuthentication | None = None
         self._local: PageServer | None = None
         self._servers: list[PageServer] = []
         self._reports: SiteReports | None = None
         self._opening = asyncio.Lock()
-
-    def attach(
-        self,
-        operations: AdminOperations,
-        admin_routes: Sequence[web.RouteDef],
-        views: Callable[[], Sequence[web.RouteDef]],
-    ) -> None:
-        """Set what the page reads and changes; the admin API, which opens the page, starts before.
-
-        ``views`` returns the routes of single views; it is called in a thread when the page is first used.
-        """
-        self._operations, self._admin_routes, self._views = operations, admin_routes, views
 
     async def link(self) -> str:
         """A link that opens the page once.
@@ -174,7 +172,7 @@ class AdminPage:
             access, host, port,
             [
                 *page_routes(self._admin_routes), *self._site_routes(), *views,
-                *document_signing.routes(self._operations, admin_key),
+                *document_signing.routes(self._commands, admin_key),
                 *questions.routes(self._questions, admin_key),
             ],
             about=about, names=self._settings.listen.http_names,
@@ -190,7 +188,7 @@ class AdminPage:
         if self._reports is None:
             self._reports = sites.SiteReports(lambda name: self._questions.ask(name, "report"))
         views = sites.SiteViews(
-            self._operations.members, self._coordinates, self._reports,
+            self._members, self._coordinates, self._reports,
             self._settings.page.places_by_name,
         )  # fmt: skip
         return [*sites.routes(views), *upgrade_drafts.routes(self._site.upgrade.newest)]

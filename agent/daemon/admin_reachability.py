@@ -11,8 +11,8 @@ from agent.site.site import Site
 from agent.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.gateway_control_messages import Traffic
 
-Checks = list[tuple[str, bool, str, str]]
-"""Name of the check, whether it passed, evidence, remedy."""
+Check = tuple[str, bool, str, str]
+"""A check of ``atoll doctor``: its name, whether it passed, evidence, remedy."""
 NAMED_MAX = 5
 
 
@@ -50,7 +50,7 @@ def own_reasons(site: Site) -> list[str]:
     return found
 
 
-def checks(site: Site, found: dict[SiteId, str]) -> Checks:
+def checks(site: Site, found: dict[SiteId, str]) -> list[Check]:
     """For ``atoll doctor``."""
     where = site.swim.record.endpoint
     reason = closed_reason(site.inbound.closed, where)
@@ -79,7 +79,7 @@ def checks(site: Site, found: dict[SiteId, str]) -> Checks:
     ]
 
 
-def udp_check(site: Site, now: float) -> tuple[str, bool, str, str]:
+def udp_check(site: Site, now: float) -> Check:
     """For ``atoll doctor``: whether UDP packets of most members come back."""
     living = [one for one in site.swim.members().values() if one.state in ("alive", "suspect")]
     blocked = [

@@ -1,7 +1,6 @@
 """Shows and changes the trust log, for the operator."""
 
 import base64
-import binascii
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -9,6 +8,8 @@ from aiohttp import web
 
 from agent.admin_api.json_bodies import Json, answer, read_object
 from agent.admin_api.trust_log_report import day, report
+from agent.daemon.admin_http_server import read_base64_list
+from agent.daemon.admin_reachability import Check
 from agent.daemon.effect_runner import EffectRunner
 from agent.daemon.issuer_promotion import IssuerSetup
 from agent.daemon.state_machine_driver import Driver
@@ -130,8 +131,8 @@ class AdminTrust:
             found.append(f"the trust log is forked at height {log.fork.height} and frozen")
         return found
 
-    def checks(self) -> list[tuple[str, bool, str, str]]:
-        """For ``atoll doctor``: name of the check, whether it passed, evidence, remedy."""
+    def checks(self) -> list[Check]:
+        """For ``atoll doctor``."""
         log = self.trust_log
         found = [
             (
@@ -176,14 +177,10 @@ class AdminTrust:
             return answer({"entries": [base64.b64encode(entry).decode() for entry in found]})
 
         async def submit(request: web.Request) -> web.Response:
-            given = (await read_object(request)).get("entries")
-            if not isinstance(given, list) or not 0 < len(given) <= ENTRIES_PER_REQUEST_MAX:
-                raise UsageError(f"entries: expected a list of 1 to {ENTRIES_PER_REQUEST_MAX}")
-            try:
-                decoded = [base64.b64decode(text, validate=True) for text in given]
-            except (binascii.Error, TypeError, ValueError):
-                raise UsageError("entries: expected base64 text") from None
-            reasons = await self.submit_trust(decoded)
+            body = await read_object(request)
+            reasons = await self.submit_trust(
+                read_base64_list(body, "entries", ENTRIES_PER_REQUEST_MAX)
+            )
             return answer({"results": [{"accepted": not why, "reason": why} for why in reasons]})
 
         async def issuer_request(request: web.Request) -> web.Response:

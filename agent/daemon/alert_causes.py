@@ -12,7 +12,8 @@ from typing import Any, Final
 from cryptography import x509
 
 from agent.config.settings import SiteSettings
-from agent.daemon.admin_status_and_commands import AdminContext, AdminOperations
+from agent.daemon.admin_context import AdminContext
+from agent.daemon.admin_doctor import AdminDoctor
 from agent.daemon.site_names import name_of
 from agent.drivers.clock import monotonic_s, wall, wall_s
 from agent.drivers.gateway_certificate import SERVED_DAYS_MIN
@@ -56,11 +57,8 @@ GPUS_KEY: Final = "gpus"
 class Causes:
     """What is wrong, as one site sees it."""
 
-    def __init__(
-        self, settings: SiteSettings, parts: AdminContext, operations: AdminOperations
-    ) -> None:
-        """``operations``: for the findings of the doctor."""
-        self._settings, self._parts, self._operations = settings, parts, operations
+    def __init__(self, settings: SiteSettings, parts: AdminContext, doctor: AdminDoctor) -> None:
+        self._settings, self._parts, self._doctor = settings, parts, doctor
         self._gpus: KnownGpus | None = None
         self._gpu_problem, self._gpus_at = "", float("-inf")
         self._dipped_at = float("-inf")
@@ -68,7 +66,7 @@ class Causes:
     async def find(self) -> list[Cause]:
         """Everything that is wrong now."""
         parts = self._parts
-        found = from_checks(await self._operations.doctor())
+        found = from_checks(await self._doctor.doctor())
         failed = parts.site.site_blobs.rollouts.rollback_reasons((Stage.FAILED, Stage.ALONE))
         troubles = parts.models.troubles().items()
         found += refused_models(

@@ -20,6 +20,7 @@ from aiohttp import web
 
 from agent.admin_api.json_bodies import Json, answer
 from agent.config.settings import AlertsPart
+from agent.daemon.admin_reachability import Check
 from agent.daemon.site_names import name_of
 from agent.daemon.site_questions import SiteQuestions
 from agent.drivers.clock import monotonic_s, wall_s
@@ -284,8 +285,8 @@ class Alerting:
             for channel, outcome in zip(self._channels, outcomes, strict=True)
         ]
 
-    def check(self) -> tuple[str, bool, str, str]:
-        """For ``atoll doctor``: name of the check, whether it passed, evidence, remedy."""
+    def check(self) -> Check:
+        """For ``atoll doctor``."""
         problems = self._outbox.problems()
         to = ", ".join(receiver(self._settings, one) for one in self._channels)
         if not self._is_sender:

@@ -11,7 +11,10 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any, assert_never
 
-from agent.admin_api.json_bodies import Json
+from aiohttp import web
+
+from agent.admin_api.json_bodies import Json, answer
+from agent.daemon.admin_reachability import Check
 from agent.daemon.join_server import JoinServer
 from agent.drivers import keystore
 from agent.drivers.certificate_renewal_client import RenewalCalls
@@ -288,7 +291,7 @@ class CertificateRenewal:
         ]
 
     # --- for the operator ------------------------------------------------------------------------
-    async def renew_now(self) -> Json:
+    async def renew(self) -> Json:
         """Try every candidate once, now.
 
         Raises:
@@ -355,8 +358,8 @@ class CertificateRenewal:
             )
         return [one for one in found if one]
 
-    def checks(self) -> list[tuple[str, bool, str, str]]:
-        """For ``atoll doctor``: name of the check, whether it passed, evidence, remedy."""
+    def checks(self) -> list[Check]:
+        """For ``atoll doctor``."""
         identity, problem = self.keys.identity, self.problem()
         text = f"until {identity.not_after:%Y-%m-%d %H:%M} UTC"
         found = [(
@@ -375,6 +378,14 @@ class CertificateRenewal:
                 "certify an issuer key again with the root key (atoll issuer add)",
             ))  # fmt: skip
         return found
+
+    def routes(self) -> list[web.RouteDef]:
+        """Routes of the admin API, for ``AdminServer.start``."""
+
+        async def renew_now(_: web.Request) -> web.Response:
+            return answer(await self.renew())
+
+        return [web.post("/1/renew", renew_now)]
 
 
 def _book(book: Sequence[Introduction], root: bytes) -> tuple[tuple[Identity, Endpoint], ...]:

@@ -249,7 +249,7 @@ class CodeWorkers:
         return await asyncio.to_thread(self._plan.logs.read, model)
 
     def rows(self) -> list[dict[str, Any]]:
-        """Each process, as ``processes`` in ``AdminOperations.status``."""
+        """Each process, as ``processes`` in ``AdminStatus.status``."""
         return [
             {
                 "name": one.child.name, "pid": one.child.pid, "state": one.child.state,

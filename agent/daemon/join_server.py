@@ -10,16 +10,21 @@ A site that joins under the name of existing identities replaces them; its certi
 import asyncio
 import logging
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import Any
 
+from aiohttp import web
+
+from agent.admin_api.json_bodies import answer, read_object
 from agent.drivers.clock import wall
 from agent.drivers.keystore import SiteKeys
 from agent.drivers.store import Store
 from agent.foundation.database_write_requests import Delete, Put, Scalar
-from agent.foundation.errors import AtollError, Refused
+from agent.foundation.errors import AtollError, Refused, UsageError
 from agent.foundation.ids import short
 from agent.identity.certificates import Identity, IssuerKey, key_id, read_passport
+from agent.identity.claims import LIFE_S_MAX, check_place
 from agent.identity.join_tokens import (
     IssuerProof,
     JoinReply,
@@ -40,6 +45,7 @@ from agent.wire.messagepack_codec import pack, unpack
 TOKENS_MAX = 1000
 """Open tokens of one issuer; enough to install a thousand sites in one hour."""
 REQUEST_BYTES_MAX = 4096
+TOKEN_TTL_S = (60.0, 604_800.0)
 
 _log = logging.getLogger("atoll.joining")
 
@@ -189,6 +195,51 @@ class JoinServer:
                 f"{TOKENS_MAX} tokens are open", mend="wait until some have expired (atoll doctor)"
             )
         await self._store.commit(old)
+
+    def routes(self) -> list[web.RouteDef]:
+        """Routes of the admin API, for ``AdminServer.start``."""
+
+        async def create(request: web.Request) -> web.Response:
+            wanted = _token_request(await read_object(request))
+            return answer({"token": await self.create_token(wanted)})
+
+        return [web.post("/1/tokens", create)]
+
+
+def _token_request(body: Mapping[str, Any]) -> TokenRequest:
+    known = ("name", "region", "tier", "jurisdiction", "roles", "ttl_s", "life_s")
+    if unknown := [key for key in body if key not in known]:
+        raise UsageError(f"unknown key {unknown[0]!r}", why="known: " + ", ".join(known))
+    for key in ("name", "region", "tier", "jurisdiction"):
+        if not isinstance(body.get(key), str):
+            raise UsageError(f"{key}: expected text, not {body.get(key)!r}")
+    roles = body.get("roles", [])
+    if not isinstance(roles, list) or not all(isinstance(role, str) for role in roles):
+        raise UsageError(f"roles: {roles!r} is not a list of names")
+    roles = tuple(dict.fromkeys(roles))
+    check_place(body["name"], body["region"], body["tier"], body["jurisdiction"], roles)
+    ttl_s = body.get("ttl_s", 3600.0)
+    low, high = TOKEN_TTL_S
+    if type(ttl_s) not in (int, float) or not low <= ttl_s <= high:
+        raise UsageError(
+            f"a join token cannot be valid for {ttl_s!r:.40} seconds",
+            why=f"{low / 60:g} minute is the least and {high / 86_400:g} days are the most",
+        )
+    life_s = body.get("life_s", 0)
+    if type(life_s) is not int or not 0 <= life_s <= LIFE_S_MAX:
+        raise UsageError(
+            f"a site's certificates cannot live for {life_s!r:.40} seconds",
+            why=f"{LIFE_S_MAX / 86_400:g} days are the most",
+        )
+    return TokenRequest(
+        name=body["name"],
+        region=body["region"],
+        tier=body["tier"],
+        jurisdiction=body["jurisdiction"],
+        roles=roles,
+        ttl_s=float(ttl_s),
+        life_s=life_s,
+    )
 
 
 def _identities(book: Sequence[Introduction], root: bytes) -> tuple[Identity, ...]:

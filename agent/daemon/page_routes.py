@@ -5,9 +5,10 @@ from pathlib import Path
 from aiohttp import web
 
 from agent.daemon.admin_catalog_listing import AdminCatalog
+from agent.daemon.admin_context import AdminContext
 from agent.daemon.admin_egress_audit import AdminEgressAudit
+from agent.daemon.admin_jobs import AdminJobs
 from agent.daemon.admin_rollout_status import AdminRollouts
-from agent.daemon.admin_status_and_commands import AdminContext, AdminOperations
 from agent.daemon.cluster_request_stats import ClusterModelRequests
 from agent.daemon.page_models import PageModels
 
@@ -16,7 +17,7 @@ _LOCAL = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}  # noqa: S104 - compared, not
 
 
 def view_routes(
-    operations: AdminOperations,
+    jobs: AdminJobs,
     parts: AdminContext,
     audit: AdminEgressAudit,
     requests: ClusterModelRequests,
@@ -36,6 +37,6 @@ def view_routes(
     return [
         *models.routes(PageModels(site, parts.models, AdminRollouts(site), catalog, requests)),
         *model_trials.routes(gateway),
-        *training.routes(operations.job, site.catalog, parts.results),
+        *training.routes(jobs.job, site.catalog, parts.results),
         *flows.routes(audit, site.identity.claims.cluster, site.identity.claims.name),
     ]

@@ -9,7 +9,8 @@ from typing import Any
 from agent.admin_api.json_bodies import Json
 from agent.config.settings import SiteSettings
 from agent.config.shown_settings import shown_settings
-from agent.daemon.admin_status_and_commands import AdminOperations
+from agent.daemon.admin_doctor import AdminDoctor
+from agent.daemon.admin_status import AdminStatus
 from agent.daemon.site_questions import SiteQuestions
 from agent.daemon.state_machine_driver import Driver
 from agent.drivers.recent_log import READ_MAX, read_recent
@@ -28,26 +29,27 @@ _log = logging.getLogger("atoll.questions")
 class AdminQuestions:
     """Reads and changes this site for an admin."""
 
-    def __init__(self, settings: SiteSettings, driver: Driver, operations: AdminOperations) -> None:
-        """``operations``: those of this site's own operator."""
-        self._settings, self._driver, self._operations = settings, driver, operations
+    def __init__(
+        self, settings: SiteSettings, driver: Driver, status: AdminStatus, doctor: AdminDoctor
+    ) -> None:
+        self._settings, self._driver, self._status, self._doctor = settings, driver, status, doctor
 
     def register(self, questions: SiteQuestions) -> None:
         """Answer the questions of this module."""
-        questions.register("status", self._status)
-        questions.register("doctor", self._doctor)
-        questions.register("log", self._recent)
-        questions.register("settings", self._shown)
+        questions.register("status", self._show_status)
+        questions.register("doctor", self._run_checks)
+        questions.register("log", self._read_log)
+        questions.register("settings", self._show_settings)
         questions.register("drain", partial(self._drain, is_draining=True))
         questions.register("undrain", partial(self._drain, is_draining=False))
 
-    async def _status(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
-        return self._operations.status()
+    async def _show_status(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
+        return self._status.status()
 
-    async def _doctor(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
-        return {"checks": await self._operations.doctor()}
+    async def _run_checks(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
+        return {"checks": await self._doctor.doctor()}
 
-    async def _recent(self, arguments: Mapping[str, Any], _: str) -> Json:
+    async def _read_log(self, arguments: Mapping[str, Any], _: str) -> Json:
         """``lines``, ``since`` (Unix seconds) and ``after`` -> ``records``, and ``after`` for newer ones."""
         lines = arguments.get("lines", LINES)
         since, after = arguments.get("since", 0.0), arguments.get("after", "")
@@ -61,7 +63,7 @@ class AdminQuestions:
         )  # fmt: skip
         return {"records": records, "after": mark}
 
-    async def _shown(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
+    async def _show_settings(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
         return {"settings": shown_settings(self._settings)}
 
     async def _drain(self, _: Mapping[str, Any], by: str, *, is_draining: bool) -> Json:

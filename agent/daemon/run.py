@@ -32,18 +32,23 @@ from agent.daemon.admin_application_tokens import AdminApplications
 from agent.daemon.admin_blob_maintenance import AdminBlobs
 from agent.daemon.admin_catalog_listing import AdminCatalog
 from agent.daemon.admin_code_approval import AdminCode
+from agent.daemon.admin_commands import AdminCommands
 from agent.daemon.admin_committees import AdminCommittees
+from agent.daemon.admin_context import AdminContext
 from agent.daemon.admin_database_copy import AdminDatabase
+from agent.daemon.admin_doctor import AdminDoctor
 from agent.daemon.admin_egress_audit import AdminEgressAudit, described
 from agent.daemon.admin_http_server import AdminServer
 from agent.daemon.admin_inclusion_audit import AdminInclusionAudit
 from agent.daemon.admin_job_output import AdminJobLog
 from agent.daemon.admin_job_results import AdminJobResults
+from agent.daemon.admin_jobs import AdminJobs
+from agent.daemon.admin_members import AdminMembers
 from agent.daemon.admin_model_loading import AdminModels
 from agent.daemon.admin_page import AdminPage
 from agent.daemon.admin_publish_preflight import AdminPublishing
 from agent.daemon.admin_rollout_status import AdminRollouts
-from agent.daemon.admin_status_and_commands import AdminContext, AdminOperations
+from agent.daemon.admin_status import AdminStatus
 from agent.daemon.admin_trust import AdminTrust
 from agent.daemon.admin_upgrade_status import AdminUpgrade
 from agent.daemon.alert_causes import Causes
@@ -348,58 +353,53 @@ class _Daemon:
     ) -> None:
         """Open the admin API, start what runs in the background, and become ready."""
         settings, site, driver = self._settings, parts.site, parts.driver
-        effect_runner, store, blobs, mesh = (
-            parts.effect_runner,
-            parts.store,
-            parts.blobs,
-            parts.mesh,
-        )
-        audit, witnessing, renewing = parts.audit, parts.witnessing, parts.renewing
-        inference, trainers = parts.inference, parts.trainers
-        admin_trust, tokens = parts.admin_trust, parts.applications
-        operations = AdminOperations(parts)
-        report = SiteReport(operations.status, lambda: site.swim.record.load, settings.state_dir)
+        effect_runner, store, blobs = parts.effect_runner, parts.store, parts.blobs
+        audit, witnessing, inference = parts.audit, parts.witnessing, parts.inference
+        commands, doctor = AdminCommands(parts), AdminDoctor(parts)
+        jobs, members = AdminJobs(parts), AdminMembers(parts)
+        status = AdminStatus(parts, jobs, commands)
+        report = SiteReport(status.status, lambda: site.swim.record.load, settings.state_dir)
         questions.register("report", report.answer, is_for_members=True)
-        AdminQuestions(settings, driver, operations).register(questions)
-        egress = AdminEgressAudit(site, audit, witnessing, lambda: renewing.keys)
+        AdminQuestions(settings, driver, status, doctor).register(questions)
+        egress = AdminEgressAudit(site, audit, witnessing, lambda: parts.renewing.keys)
         questions.register("data-flows", egress.answer)
         questions.register("accept-audit-log", witnessing.accept)
-        causes = Causes(settings, parts, operations)
+        causes = Causes(settings, parts, doctor)
         alerting = await Alerting.open(settings.alerts, site, store, questions, causes.find)
-        operations.more_checks.append(alerting.check)
-        page = self._close_later(AdminPage(settings, site, questions, store), "stop")
-        serving = AdminServer.start(
-            operations, settings.admin_socket,
-            (
-                *alerting.routes(), *page.routes(), *questions_api.routes(questions),
-                *admin_trust.routes(), *tokens.routes(),
-                *AdminCatalog(site.catalog, store).routes(),
-                *audit_api.routes(egress),
-                *AdminRollouts(site).routes(),
-                *AdminUpgrade(site).routes(),
-                *AdminCode(driver, effect_runner, blobs).routes(),
-                *AdminBlobs(driver, effect_runner, blobs).routes(),
-                *AdminCommittees(driver, audit).routes(),
-                *AdminDatabase(store, audit, settings.store_path).routes(),
-                *AdminInclusionAudit(site, store, blobs).routes(),
-                *job_results_api.routes(parts.results),
-                *AdminJobLog(driver, trainers.logs).routes(),
-                *inference.code_workers.routes(),
-                *AdminPublishing(site, blobs, mesh, inference.workers.plan, inference.code_workers).routes(),
-            ),
+        doctor.more_checks.append(alerting.check)
+        with_routes = (
+            status, members, jobs, commands, doctor, alerting, inference.code_workers,
+            parts.models, parts.joining, parts.renewing, parts.admin_trust, parts.applications,
+            AdminCatalog(site.catalog, store),
+            AdminRollouts(site),
+            AdminUpgrade(site),
+            AdminCode(driver, effect_runner, blobs),
+            AdminBlobs(driver, effect_runner, blobs),
+            AdminCommittees(driver, audit),
+            AdminDatabase(store, audit, settings.store_path),
+            AdminInclusionAudit(site, store, blobs),
+            AdminJobLog(driver, parts.trainers.logs),
+            AdminPublishing(site, blobs, parts.mesh, inference.workers.plan, inference.code_workers),
         )  # fmt: skip
-        admin_api = await self._opened(serving, "close")
+        routes = [
+            *(route for part in with_routes for route in part.routes()),
+            *questions_api.routes(questions),
+            *audit_api.routes(egress),
+            *job_results_api.routes(parts.results),
+        ]
         model_requests = ClusterModelRequests(site, questions, inference.model_requests)
-        page.attach(
-            operations,
-            admin_api.routes,
-            partial(view_routes, operations, parts, egress, model_requests),
-        )
+        page = AdminPage(
+            settings, site, questions, store, commands=commands, members=members.members,
+            admin_routes=routes, views=partial(view_routes, jobs, parts, egress, model_requests),
+        )  # fmt: skip
+        self._close_later(page, "stop")
+        serving = AdminServer.start(settings.admin_socket, [*routes, *page.routes()])
+        await self._opened(serving, "close")
         await page.start(driver.spawn)
         for work in (
             self._follow_clocks(driver), InstallerLink(settings.runtime_dir, blobs, site.trust).run(effect_runner, driver.feed), self._watchdog(), witnessing.tell(),
             alerting.run(),
-            RelayWaiting(site, mesh, listen_checks.own_host(binds[-1])).run(),
+            RelayWaiting(site, parts.mesh, listen_checks.own_host(binds[-1])).run(),
             follow_power(settings.hardware.power_supply_w, driver.feed, gpus_w=parts.sensors.gpus.power_w),
             parts.sensors.run(), *([parts.sensors.gpus.run()] if parts.hardware.gpus else ()),
             parts.traffic.keep(parts.store),

@@ -20,14 +20,14 @@ STATUS_KEYS = (
     "certificate", "clock_ahead_s", "temperature_c", "power_w", "throttling",
     "traffic",
 )  # fmt: skip
-"""Taken from ``AdminOperations.status`` as they are."""
+"""Taken from ``AdminStatus.status`` as they are."""
 
 
 class SiteReport:
     """Collects the report from the parts of the agent."""
 
     def __init__(self, status: Callable[[], Json], load: Callable[[], float], disk: Path) -> None:
-        """``status``: see ``AdminOperations.status``; ``disk``: a folder on the disk of the site's state."""
+        """``status``: see ``AdminStatus.status``; ``disk``: a folder on the disk of the site's state."""
         self._status, self._load, self._disk = status, load, disk
         self._parts: list[Callable[[], Json]] = []
         self._latest: Json = {}

@@ -43,7 +43,7 @@ class ModelViews(Protocol):
     async def model(self, name: str) -> Json:
         """One model.
 
-        Keys: window_s, sample_s, versions (as in ``AdminOperations.models``; each of their sites also has figures {requests,
+        Keys: window_s, sample_s, versions (as in ``AdminModels.models``; each of their sites also has figures {requests,
         errors, p99_ms, requests_by_sample, p99_ms_by_sample} or None, and is_silent), rollout (as in ``/1/rollouts``, or
         None).
 

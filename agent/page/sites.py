@@ -118,7 +118,7 @@ class SiteViews:
         reports: SiteReports,
         places: Mapping[str, tuple[float, float]],
     ) -> None:
-        """See ``sites`` for ``coordinates`` and ``places``; ``members`` is that of ``AdminOperations``."""
+        """See ``sites`` for ``coordinates`` and ``places``; ``members`` is that of ``AdminMembers``."""
         self._members, self._coordinates, self._reports = members, coordinates, reports
         self._places = places
 

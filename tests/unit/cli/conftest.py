@@ -17,7 +17,6 @@ from agent.admin_api import job_results
 from agent.admin_api.job_spec import JobSpec
 from agent.admin_api.json_bodies import Json
 from agent.cli.main import main
-from agent.daemon.admin_blob_maintenance import AdminBlobs
 from agent.daemon.admin_catalog_listing import AdminCatalog
 from agent.daemon.admin_code_approval import AdminCode
 from agent.daemon.admin_committees import AdminCommittees
@@ -49,6 +48,7 @@ from agent.wire.catalog_documents import (
 )
 from agent.wire.limits import CHUNK_BYTES
 from agent.wire.messagepack_codec import unpack
+from tests.unit.daemon.fake_admin_routes import basic_routes
 
 T = TypeVar("T")
 SITE = "ab" * 32
@@ -438,13 +438,13 @@ class CannedSite:
             raise self.error
         return {"expires_at": 2e9, "renewed_by": "rome"}
 
-    async def release_model(self, model: str) -> Json:
+    def release(self, model: str) -> Json:
         self.asked.append(("release", model))
         name, _, version = model.partition(":")
         state = "refused" if name == "bad" else "ready"
         return {"name": name, "version": version, "state": state, "reason": "it crashed"}
 
-    async def control_model(self, model: str, *, is_load: bool) -> None:
+    async def control(self, model: str, _who: str, *, is_load: bool) -> None:
         self.asked.append(("load" if is_load else "unload", model))
 
     async def set_draining(self, draining: bool) -> None:  # noqa: FBT001
@@ -505,11 +505,11 @@ def canned() -> CannedSite:
 def socket_path(canned: CannedSite, loop_thread: LoopThread, tmp_path: Path) -> Iterator[Path]:
     path = tmp_path / "agent.sock"
     more = (
-        *AdminCatalog.routes(canned), *AdminRollouts.routes(canned), *AdminUpgrade.routes(canned), *AdminBlobs.routes(canned),
+        *AdminCatalog.routes(canned), *AdminRollouts.routes(canned), *AdminUpgrade.routes(canned), *basic_routes(canned),
         *AdminCommittees.routes(canned), *AdminInclusionAudit.routes(canned),
         *AdminPublishing.routes(canned), *Alerting.routes(canned), *AdminCode.routes(canned), *job_results.routes(canned),
     )  # fmt: skip
-    server = loop_thread.run(AdminServer.start(canned, path, more))
+    server = loop_thread.run(AdminServer.start(path, more))
     yield path
     loop_thread.run(server.close())
 
@@ -593,7 +593,8 @@ def trust_atoll(
 ) -> Iterator[Atoll]:  # fmt: skip
     """The command line, asking a site with this trust log; settings and keys are berlin's."""
     path = tmp_path / "fake_trust.sock"
-    server = loop_thread.run(AdminServer.start(canned, path, AdminTrust.routes(fake_trust)))
+    routes = [*basic_routes(canned), *AdminTrust.routes(fake_trust)]
+    server = loop_thread.run(AdminServer.start(path, routes))
     yield lambda *words: bare("--socket", path, "--config", founded, *words)
     loop_thread.run(server.close())
 

@@ -4,7 +4,7 @@ import json
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -17,6 +17,7 @@ from agent.foundation.errors import NotFound, UsageError
 from agent.serving.cluster_wide_application_tokens import valid_here
 from agent.serving.token_authentication import TokenAuthenticator
 from agent.wire.catalog_documents import Scope
+from tests.unit.daemon.fake_admin_routes import basic_routes
 
 if TYPE_CHECKING:
     from conftest import Atoll, CannedSite
@@ -61,7 +62,7 @@ def app(
 ) -> Iterator[Callable[..., Any]]:
     path = tmp_path / "app.sock"
     server = loop_thread.run(
-        AdminServer.start(cast("Any", canned), path, AdminApplications.routes(tokens))
+        AdminServer.start(path, [*basic_routes(canned), *AdminApplications.routes(tokens)])
     )
     yield lambda *words: bare("--socket", path, "app", "token", *words)
     loop_thread.run(server.close())

@@ -22,6 +22,7 @@ from agent.drivers import keystore
 from agent.identity.document_signing import sign_document
 from agent.wire.catalog_documents import Build, Document, Release, Rollout, Stamp
 from agent.wire.installer_messages import Journal
+from tests.unit.daemon.fake_admin_routes import basic_routes
 
 if TYPE_CHECKING:
     from conftest import Atoll, CannedSite, LoopThread, Outcome
@@ -81,7 +82,7 @@ def run(
         *AdminCatalog.routes(signed), *AdminTrust.routes(fake_trust), *AdminUpgrade.routes(canned),
     )  # fmt: skip
     path = tmp_path / "site.sock"
-    server = loop_thread.run(AdminServer.start(canned, path, more))
+    server = loop_thread.run(AdminServer.start(path, [*basic_routes(canned), *more]))
     yield lambda *words: bare("--socket", path, *words, "--config", founded)
     loop_thread.run(server.close())
 

@@ -25,10 +25,11 @@ import pytest
 from agent import __version__
 from agent.cli import doctor_machine, doctor_site_offline
 from agent.config.settings import ListenPart
-from agent.daemon import admin_status_and_commands
+from agent.daemon import admin_doctor
 from agent.daemon.admin_application_tokens import AdminApplications
+from agent.daemon.admin_doctor import AdminDoctor
 from agent.daemon.admin_model_loading import AdminModels
-from agent.daemon.admin_status_and_commands import AdminOperations
+from agent.daemon.admin_reachability import obstacles
 from agent.daemon.admin_trust import AdminTrust
 from agent.identity.trust_log_signing import sign_revocation
 from agent.membership.events import SendGossip
@@ -84,13 +85,13 @@ class Bench:
         for other in others:
             world.meet(self.node, other)
         world.run(60)
-        self.patch.setattr(admin_status_and_commands, "monotonic_s", lambda: world.now)
+        self.patch.setattr(admin_doctor, "monotonic_s", lambda: world.now)
         operations = operations_of(self.node, ListenPart(**self.listen))
         self.canned.doctor = operations.doctor  # type: ignore[method-assign]
         return self.node
 
 
-def operations_of(node: Node, listen: ListenPart) -> AdminOperations:
+def operations_of(node: Node, listen: ListenPart) -> AdminDoctor:
     """The agent's operations, with its processes as they should be."""
     site, driver = node.site, SimpleNamespace(site=node.site, fault="")
     inference: Any = SimpleNamespace(
@@ -100,8 +101,8 @@ def operations_of(node: Node, listen: ListenPart) -> AdminOperations:
         code_workers=SimpleNamespace(troubles=lambda _: [], waiting=list, fallbacks=[]),
     )
     parts: Any = SimpleNamespace(
-        site=site, driver=driver, inference=inference, mesh=None,
-        store=SimpleNamespace(findings=()), hardware=SimpleNamespace(findings=()),
+        site=site, driver=driver, inference=inference, store_troubles=list,
+        obstacles=lambda: obstacles(site, None, admin_doctor.monotonic_s()), hardware=SimpleNamespace(findings=()),
         sensors=SimpleNamespace(reasons=list), witnessing=SimpleNamespace(reasons=list),
         trainers=SimpleNamespace(memory=SimpleNamespace(reports=list)),
         renewing=SimpleNamespace(checks=list), audit=SimpleNamespace(head=SimpleNamespace(sequence=0)),
@@ -109,7 +110,7 @@ def operations_of(node: Node, listen: ListenPart) -> AdminOperations:
         applications=AdminApplications(None, TokenStore([]), listen, site),  # type: ignore[arg-type]
         admin_trust=AdminTrust(site.trust, driver, None, None, SimpleNamespace(trouble="")),  # type: ignore[arg-type]
     )  # fmt: skip
-    return AdminOperations(parts)
+    return AdminDoctor(parts)
 
 
 @pytest.fixture

@@ -15,6 +15,7 @@ from agent.drivers.clock import wall
 from agent.drivers.store import Store
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Busy, StoreFault
+from tests.unit.daemon.fake_admin_routes import basic_routes
 
 
 def names_in(folder: Path) -> list[str]:
@@ -41,7 +42,7 @@ async def test_a_running_site_gives_its_database_to_the_backup(
 
     database = AdminDatabase(store, SimpleNamespace(flush=flush), state / "atoll.db")
     server = await AdminServer.start(
-        SimpleNamespace(status=dict), state / "run/agent.sock", database.routes()
+        state / "run/agent.sock", [*basic_routes(SimpleNamespace(status=dict)), *database.routes()]
     )
     words = (
         str(tmp_path / "site.backup"),

@@ -21,6 +21,7 @@ from aiohttp import web
 from agent.admin_api.job_spec import JobSpec
 from agent.admin_api.json_bodies import Json
 from agent.daemon import admin_http_server as http_server
+from agent.daemon.admin_blob_maintenance import UPLOADS_MAX
 from agent.daemon.admin_http_server import AdminServer
 from agent.daemon.join_server import TokenRequest
 from agent.foundation.errors import (
@@ -36,6 +37,7 @@ from agent.foundation.errors import (
 )
 from agent.foundation.ids import JobId, SiteId
 from agent.wire.catalog_documents import BODIES, Job, Stamp
+from tests.unit.daemon.fake_admin_routes import basic_routes
 
 JOB = {"name": "digits", "recipe": "mnist-2nn", "dataset": "mnist"}
 TOKEN = {
@@ -125,11 +127,11 @@ class Site:
         self._note("renew")
         return {"expires_at": 2e9}
 
-    async def release_model(self, model: str) -> Json:
+    def release(self, model: str) -> Json:
         self._note("release", model)
         return {"name": "m", "version": "1", "state": "refused", "reason": "it crashed"}
 
-    async def control_model(self, model: str, *, is_load: bool) -> None:
+    async def control(self, model: str, _who: str, *, is_load: bool) -> None:
         self._note("control", model, is_load)
 
     async def set_draining(self, draining: bool) -> None:  # noqa: FBT001
@@ -154,7 +156,7 @@ class Site:
 
 @asynccontextmanager
 async def served(site: Site, path: Path) -> AsyncIterator[aiohttp.ClientSession]:
-    server = await AdminServer.start(site, path)
+    server = await AdminServer.start(path, basic_routes(site))
     try:
         connector = aiohttp.UnixConnector(path=str(path))
         async with aiohttp.ClientSession("http://localhost", connector=connector) as client:
@@ -352,7 +354,7 @@ async def test_too_many_uploads_at_once_are_told_to_wait(
     site.gate = asyncio.Event()
     running = [
         asyncio.create_task(asked(client, "POST", "/1/blobs", data=b"x"))
-        for _ in range(http_server.UPLOADS_MAX + 1)
+        for _ in range(UPLOADS_MAX + 1)
     ]
     done, rest = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
     assert [task.result()[0] for task in done] == [503]
@@ -465,7 +467,7 @@ async def test_a_reader_that_vanishes_is_no_error(
 
 async def test_closing_ends_open_streams_and_removes_the_socket(site: Site, tmp_path: Path) -> None:
     path = tmp_path / "agent.sock"
-    server = await AdminServer.start(site, path)
+    server = await AdminServer.start(path, basic_routes(site))
     connector = aiohttp.UnixConnector(path=str(path))
     async with (
         aiohttp.ClientSession("http://localhost", connector=connector) as client,
@@ -483,16 +485,16 @@ async def test_a_second_server_on_one_socket_is_refused(site: Site, tmp_path: Pa
     path = tmp_path / "agent.sock"
     async with served(site, path) as client:
         with pytest.raises(ConfigError, match="another Atoll agent"):
-            await AdminServer.start(site, path)
+            await AdminServer.start(path, basic_routes(site))
         assert (await asked(client, "GET", "/1/status"))[0] == 200
 
 
 async def test_another_user_is_refused_even_with_the_socket_in_hand(
     site: Site, tmp_path: Path
 ) -> None:
-    server = http_server._Api(site, frozenset({os.geteuid() + 1}))
+    application = http_server._application(basic_routes(site), frozenset({os.geteuid() + 1}))
     path = tmp_path / "agent.sock"
-    runner = web.AppRunner(server.application())
+    runner = web.AppRunner(application)
     await runner.setup()
     await web.UnixSite(runner, str(path)).start()
     try:

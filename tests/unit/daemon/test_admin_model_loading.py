@@ -60,6 +60,9 @@ class Rig:
         self.watchers.add(told)
         return lambda: self.watchers.discard(told)
 
+    def push_changes(self) -> None:
+        pass
+
     async def show(self) -> None:
         self.shown.append(self.node.stage())
 

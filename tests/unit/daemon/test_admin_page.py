@@ -46,9 +46,16 @@ def made(folder, store: Store, *, port: int, is_local: bool = True) -> AdminPage
         upgrade=SimpleNamespace(newest=lambda: None),
         swim=SimpleNamespace(members=dict),
     )
-    page = AdminPage(settings, site, SimpleNamespace(), store)
-    page.attach(SimpleNamespace(members=list), (), tuple)
-    return page
+    return AdminPage(
+        settings,
+        site,
+        SimpleNamespace(),
+        store,
+        commands=None,
+        members=list,
+        admin_routes=(),
+        views=tuple,
+    )
 
 
 def nothing_to_follow(_: object) -> None:

@@ -106,7 +106,7 @@ async def test_an_issuer_renews_its_own_ended_certificate_and_shows_it_everywher
     assert one.renewing.problem() == ""  # it has not started
     one.start(monkeypatch)
     assert "certificate ended" in one.renewing.problem()
-    answer = await one.renewing.renew_now()
+    answer = await one.renewing.renew()
     assert answer["renewed_by"] == "this site itself"
     assert answer["problem"] == ""
     assert one.asked == []
@@ -130,7 +130,7 @@ async def test_a_site_with_an_ended_certificate_asks_the_issuer_of_its_peer_book
     ready = unpack(RenewalReply, await issuer.renewing.answer(pack(request)))
     one.reply = lambda _: ready
     one.start(monkeypatch, (other,))
-    answer = await one.renewing.renew_now()
+    answer = await one.renewing.renew()
     assert one.asked == [HUB_AT]  # the issuer first, and nobody else
     assert answer["expires_at"] > datetime.now(UTC).timestamp()
     assert keystore.load(edge.directory).identity.not_after > datetime.now(UTC)
@@ -146,7 +146,7 @@ async def test_when_nobody_renews_each_is_named_with_its_reason(
     with pytest.raises(
         Unreachable, match=r"10\.0\.0\.1:7411: it does not answer; connection refused"
     ):
-        await one.renewing.renew_now()
+        await one.renewing.renew()
     assert len(one.asked) == 2
     assert one.shown == []
     await one.renewing.stop()
@@ -161,7 +161,7 @@ async def test_a_certificate_that_is_not_proven_is_not_stored(
     one.reply = lambda _: RenewalReply(hub.chain)
     one.start(monkeypatch)
     with pytest.raises(Unreachable, match="another key than asked for"):
-        await one.renewing.renew_now()
+        await one.renewing.renew()
     assert keystore.load(edge.directory).chain == edge.chain
     await one.renewing.stop()
 

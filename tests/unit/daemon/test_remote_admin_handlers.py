@@ -21,7 +21,7 @@ def site(tmp_path):
     operations = SimpleNamespace(
         status=lambda: {"state": "ready"}, doctor=AsyncMock(return_value=[])
     )
-    AdminQuestions(settings, SimpleNamespace(feed=feed), operations).register(
+    AdminQuestions(settings, SimpleNamespace(feed=feed), operations, operations).register(
         SimpleNamespace(register=answers.__setitem__)
     )
     return SimpleNamespace(answers=answers, feed=feed)

@@ -1,4 +1,4 @@
-"""``agent.daemon.admin_status_and_commands``: what a person who watches a job is told, and when."""
+"""``agent.daemon.admin_jobs``: what a person who watches a job is told, and when."""
 
 import asyncio
 from collections.abc import Callable
@@ -7,9 +7,8 @@ from typing import Any
 
 import pytest
 
-from agent.daemon import admin_status_and_commands
-from agent.daemon.admin_status_and_commands import AdminOperations
-from agent.foundation.ids import SiteId
+from agent.daemon import admin_jobs
+from agent.daemon.admin_jobs import AdminJobs
 
 
 class Driver:
@@ -25,12 +24,12 @@ class Driver:
 def test_a_watcher_is_told_of_each_round_and_of_a_wait_that_lasts(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(admin_status_and_commands, "SETTLE_S", 0.2)
-    monkeypatch.setattr(admin_status_and_commands, "underway", lambda *_: {"trained": None})
+    monkeypatch.setattr(admin_jobs, "SETTLE_S", 0.2)
+    monkeypatch.setattr(admin_jobs, "underway", lambda *_: {"trained": None})
     driver, now = Driver(), {"round": 0, "reason": "", "activity": ""}
-    parts = SimpleNamespace(driver=driver, site=driver.site, mesh=None)
-    operations = AdminOperations(parts)  # type: ignore[arg-type]
-    monkeypatch.setattr(operations, "_news", lambda _: dict(now))
+    parts = SimpleNamespace(driver=driver, site=driver.site, mesh=None, obstacles=dict)
+    operations = AdminJobs(parts)  # type: ignore[arg-type]
+    monkeypatch.setattr(operations, "_watched_state", lambda _: dict(now))
 
     async def run() -> list[Any]:
         changes = operations.watch_job("job")
@@ -53,16 +52,3 @@ def test_a_watcher_is_told_of_each_round_and_of_a_wait_that_lasts(
         (1, "1 more"),
         (2, "1 more"),
     ]
-
-
-def test_a_site_that_nobody_hears_says_why_others_refuse_it() -> None:
-    site = SimpleNamespace(
-        identity=SimpleNamespace(site=SiteId(b"\1" * 32)),
-        identities=SimpleNamespace(known=lambda _: None),
-        swim=SimpleNamespace(members=lambda: {SiteId(b"\2" * 32): None}),
-    )
-    renewing = SimpleNamespace(reasons=lambda _: ["1 of 1 members refuse this site: revoked"])
-    parts: Any = SimpleNamespace(site=site, mesh=None, renewing=renewing)
-    assert AdminOperations(parts)._heard(isolated=True) == (
-        "none of 1 other sites is heard: 02020202; 1 of 1 members refuse this site: revoked"
-    )

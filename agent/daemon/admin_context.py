@@ -1,0 +1,72 @@
+"""The parts of a running site that the admin API reads and changes."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from agent.daemon.admin_application_tokens import AdminApplications
+from agent.daemon.admin_job_results import AdminJobResults
+from agent.daemon.admin_model_loading import AdminModels
+from agent.daemon.admin_reachability import obstacles
+from agent.daemon.admin_trust import AdminTrust
+from agent.daemon.audit_witnessing import AuditWitnessing
+from agent.daemon.certificate_renewal import CertificateRenewal
+from agent.daemon.effect_runner import EffectRunner
+from agent.daemon.join_server import JoinServer
+from agent.daemon.machine_sensors import MachineSensors
+from agent.daemon.monthly_traffic import MonthlyTraffic
+from agent.daemon.serving_supervisor import GatewayProcess
+from agent.daemon.state_machine_driver import Driver
+from agent.drivers.audit_log import AuditLog
+from agent.drivers.blobs import BlobStore
+from agent.drivers.clock import monotonic_s
+from agent.drivers.mdns import Mdns
+from agent.drivers.mesh import MeshClient
+from agent.drivers.store import Store
+from agent.drivers.training_processes import Trainers
+from agent.foundation.ids import SiteId
+from agent.hardware.runtime_settings import Hardware
+from agent.identity.trust_log import TrustLog
+from agent.site.site import Site
+
+
+@dataclass(slots=True)
+class AdminContext:
+    """Built once at the start; its parts live as long as the admin socket."""
+
+    site: Site
+    driver: Driver
+    effect_runner: EffectRunner
+    store: Store
+    blobs: BlobStore
+    inference: GatewayProcess
+    audit: AuditLog
+    witnessing: AuditWitnessing
+    trainers: Trainers
+    trust: TrustLog
+    joining: JoinServer
+    renewing: CertificateRenewal
+    admin_trust: AdminTrust
+    models: AdminModels
+    applications: AdminApplications
+    hardware: Hardware
+    mdns: Mdns | None
+    sensors: MachineSensors
+    traffic: MonthlyTraffic
+    mesh: MeshClient
+    results: AdminJobResults
+    http: str
+    stop: Callable[[], None]
+    started_at: float
+    why_not_ready: Callable[[], str]
+    """Why the site is not ready yet; empty once it is."""
+
+    def obstacles(self) -> dict[SiteId, str]:
+        """Why living members cannot be called from here, by site."""
+        return obstacles(self.site, self.inference.traffic, monotonic_s())
+
+    def store_troubles(self) -> list[str]:
+        """What is wrong with the database or its disk."""
+        found = [str(finding) for finding in self.store.findings]
+        if self.driver.fault:
+            found.append(f"the disk refuses writes: {self.driver.fault}")
+        return found

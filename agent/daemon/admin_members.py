@@ -1,0 +1,117 @@
+"""The answers to ``atoll members`` and ``atoll peers``."""
+
+from collections.abc import Iterable, Mapping
+
+from aiohttp import web
+
+from agent.admin_api.json_bodies import Json, answer
+from agent.daemon.admin_context import AdminContext
+from agent.daemon.admin_peer_listing import peer_rows
+from agent.daemon.listen_checks import host_port
+from agent.drivers.clock import monotonic_s, wall, wall_s
+from agent.foundation.countries import folded
+from agent.foundation.ids import short
+from agent.identity.certificates import Identity
+from agent.identity.expired_certificate_instructions import expiry_note
+from agent.membership.member import Member
+from agent.membership.roster import LOST
+from agent.site.gateway_view import view_of
+from agent.site.inbound_reachability import closed_reason
+from agent.wire.membership_records import Endpoint, Served
+
+
+class AdminMembers:
+    """Lists the other sites as this one sees them."""
+
+    def __init__(self, parts: AdminContext) -> None:
+        self._parts = parts
+
+    def members(self) -> list[Json]:
+        """Every member, this site included.
+
+        Keys of each: site, name, tier, region, jurisdiction, status (``alive`` | ``suspect`` |
+        ``dead`` | ``left`` | ``draining``), rtt_ms (float or None),
+        rtt_is_estimated (by coordinates, not measured), estimated_rtt_ms (by coordinates in any
+        case; float or None), load, endpoint "host:port",
+        serving [str "model:version"], incarnation, self (bool), unreachable (why no request of
+        this site gets there, of itself why others cannot call it; empty if all is well).
+        """
+        site = self._parts.site
+        claims, record = site.identity.claims, site.swim.record
+        models = {one.key: f"{one.name}:{one.version}" for one in view_of(site).known}
+        me = {
+            "site": site.me.hex(), "name": claims.name, "tier": claims.tier,
+            "region": claims.region, "jurisdiction": folded(claims.jurisdiction),
+            "status": "draining" if site.is_draining else "alive", "rtt_ms": 0.0,
+            "unreachable": closed_reason(record.closed, record.endpoint),
+            "rtt_is_estimated": False, "estimated_rtt_ms": 0.0,
+            "load": record.load, "endpoint": host_port(record.endpoint.host, record.endpoint.mesh_port),
+            "serving": _serving(site.swim.serving, models), "incarnation": record.incarnation,
+            "self": True,
+        }  # fmt: skip
+        closed = self._parts.obstacles()
+        others = [
+            {**self._member(member, models), "unreachable": closed.get(member.site, "")}
+            for member in site.swim.members().values()
+        ]
+        others += [self._away(*one) for one in self._parts.renewing.away()]
+        return sorted([me, *others], key=lambda row: str(row["name"]))
+
+    def _away(self, identity: Identity, endpoint: Endpoint) -> Json:
+        """A former member whose certificate had expired when this site started."""
+        claims = identity.claims
+        return {
+            "site": identity.site.hex(), "name": claims.name, "tier": claims.tier,
+            "region": claims.region, "jurisdiction": claims.jurisdiction, "status": "dead",
+            "rtt_ms": None, "rtt_is_estimated": False, "estimated_rtt_ms": None, "load": 0.0,
+            "endpoint": host_port(endpoint.host, endpoint.mesh_port), "serving": [], "incarnation": 0,
+            "self": False, "relayed": False, "unreachable": "", "away": expiry_note(identity, wall()),
+        }  # fmt: skip
+
+    def _member(self, member: Member, models: Mapping[bytes, str]) -> Json:
+        identity = self._parts.site.identities.get(member.site)
+        claims = identity.claims if identity is not None else None
+        record = member.record
+        is_draining = member.state == "alive" and record.status == "draining"
+        swim = self._parts.site.swim
+        rtt_s, placed_s = swim.distance_s(member.site), swim.estimated_s(member.site)
+        return {
+            "site": member.site.hex(), "name": claims.name if claims else short(member.site),
+            "tier": claims.tier if claims else "", "region": claims.region if claims else "",
+            "jurisdiction": folded(claims.jurisdiction) if claims else "",
+            "status": "draining" if is_draining else member.state,
+            "rtt_ms": None if rtt_s is None else round(rtt_s * 1000, 3),
+            "rtt_is_estimated": rtt_s is not None and rtt_s != member.rtt_s,
+            "estimated_rtt_ms": None if placed_s is None else round(placed_s * 1000, 3),
+            "load": record.load, "endpoint": host_port(record.endpoint.host, record.endpoint.mesh_port),
+            "serving": _serving(member.serving, models), "incarnation": record.incarnation,
+            "self": False, "relayed": member.is_relayed,
+            "away": expiry_note(identity, wall()) if identity and member.state in LOST else "",
+        }  # fmt: skip
+
+    def peers(self) -> list[Json]:
+        """Every attempt to find other sites, with its last outcome.
+
+        Keys of each: source (``mdns`` | ``seed`` | ``token`` | ``peer-book``), target "host:port"
+        or interface, site (hex or None), name (or None), outcome (``connected`` | ``failed`` |
+        ``waiting``), reason (str, why the last attempt ended as it did), mend (str, may be empty),
+        last_at (Unix seconds or None), next_at (Unix seconds or None), attempts (int).
+        """
+        parts, now = self._parts, monotonic_s()
+        return peer_rows(parts.site, parts.mdns, now, wall_s() - now)
+
+    def routes(self) -> list[web.RouteDef]:
+        """Routes of the admin API, for ``AdminServer.start``."""
+
+        async def members(_: web.Request) -> web.Response:
+            return answer({"members": self.members()})
+
+        async def peers(_: web.Request) -> web.Response:
+            return answer({"peers": self.peers()})
+
+        return [web.get("/1/members", members), web.get("/1/peers", peers)]
+
+
+def _serving(served: Iterable[Served], models: Mapping[bytes, str]) -> list[str]:
+    """The models that a site serves; ``models`` has the ``name:version`` of each key."""
+    return [models.get(one.key, one.key.hex()) for one in served if not one.is_refused]
