@@ -8,13 +8,10 @@ import contextlib
 import ctypes
 import functools
 import io
-import os
 import re
 import sys
 from pathlib import Path
 from typing import Final
-
-os.environ["ORT_DISABLE_TELEMETRY"] = "1"  # see ``inference_session``
 
 import onnxruntime as ort
 

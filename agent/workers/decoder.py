@@ -14,7 +14,6 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-os.environ["ORT_DISABLE_TELEMETRY"] = "1"
 # ONNX Runtime's other attention takes twice as long for a single query. It would need less memory for many at once, which
 # ``generation_schedule.PIECE_MAX`` limits.
 os.environ["ORT_GQA_DISABLE_FLASH_ATTENTION"] = "1"

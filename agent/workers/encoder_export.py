@@ -5,13 +5,10 @@ get a second file for their parameters.
 """
 
 import logging
-import os
 import sys
 import warnings
 from pathlib import Path
 from typing import Any
-
-os.environ["ORT_DISABLE_TELEMETRY"] = "1"
 
 import onnxruntime
 import torch

@@ -10,8 +10,6 @@ from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from functools import partial
-from queue import Empty, SimpleQueue
 from typing import Any, NoReturn
 
 from agent.foundation.errors import AtollError, UsageError
@@ -30,10 +28,10 @@ from agent.workers.encoder import Encoder, EncoderSettings, Floats, Tokens
 from agent.workers.encoder_schedule import RUN_TOKENS_MAX, TextSchedule
 from agent.workers.encoder_tokenizer import EncoderTokenizer
 from agent.workers.inference_exceptions import Terminated
-from agent.workers.inference_request_state import GatewayConnection, Work, run_stats
+from agent.workers.inference_request_state import GatewayConnection, Work
 from agent.workers.inference_session import run_options
-from agent.workers.inference_tensors import Array, write_answer
-from agent.workers.language_request_json import SILENCE_S, element, read_content, receive_requests
+from agent.workers.inference_tensors import Array, send_answer
+from agent.workers.language_request_json import RequestInbox, element, read_content
 
 CHECK_EVERY_S = 0.1
 TRIAL_TOKENS = 32
@@ -50,16 +48,12 @@ class _Question:
     """One request and what is known of its answer."""
 
     work: Work
-    wanted: InferRequest
-    asked: EmbeddingRequest | RerankRequest
+    request: InferRequest
+    parsed: EmbeddingRequest | RerankRequest
     texts: list[Tokens]
     found: dict[int, Floats] = field(default_factory=dict)
     """Vector or score of each text that the model has read."""
     error: AtollError | MemoryError | None = None
-    sent_at: float = 0.0
-    """When the gateway was last told that the model is at work, or the request began."""
-    is_paused: bool = False
-    """The gateway has not taken the last sign of life yet, so nothing may be sent."""
 
 
 class EncoderRequests:
@@ -77,9 +71,8 @@ class EncoderRequests:
         self._encoder, self._tokenizer, self._settings = encoder, tokenizer, settings
         self.signature, self._site = signature, site
         self.trial, self.trial_cost = TRIALS[settings.task], TRIAL_TOKENS
-        """As those of ``LanguageRequests``."""
-        self._news: SimpleQueue[_Question | None] = SimpleQueue()
-        """New requests, bounded by the slots of the gateways; None: a gateway has gone, or has taken a sign of life."""
+        """See ``LanguageRequests``."""
+        self._inbox = RequestInbox(signature, self._read)
         self._questions: list[_Question] = []
         is_sensitive = encoder.differs_together(*tokenizer.texts([SHORT, LONG]))
         self._schedule = TextSchedule[_Question](0 if is_sensitive else RUN_TOKENS_MAX)
@@ -87,36 +80,28 @@ class EncoderRequests:
     # --- golden question and first run -------------------------------------------------------------
     def run_plain(self, feeds: dict[str, Array]) -> list[Array]:
         """Return the answer to one request, without a gateway."""
-        asked, texts = self._understood(read_content(feeds[REQUEST].item()))
+        parsed, texts = self._tokenize(read_content(feeds[REQUEST].item()))
         return [
-            element(self._response(asked, texts, [self._encoder.run([one])[0] for one in texts]))
+            element(self._response(parsed, texts, [self._encoder.run([one])[0] for one in texts]))
         ]
 
     # --- threads of the connections ------------------------------------------------------------------
     def listen(self, link: GatewayConnection) -> None:
         """Read requests until the gateway closes its end."""
-        link.on_more = partial(self._taken, link)
-        receive_requests(link, self.signature, self._read, self._news.put)
-
-    def _taken(self, link: GatewayConnection, number: int, deadline: float) -> None:
-        for one in [*self._questions]:
-            if one.work.link is link and one.work.ring.number == number:
-                one.work.deadline = max(one.work.deadline, deadline)
-                one.is_paused = False
-        self._news.put(None)
+        self._inbox.listen(link)
 
     def _read(self, work: Work, request: InferRequest, content: Any) -> _Question:
-        asked, texts = self._understood(content)
+        parsed, texts = self._tokenize(content)
         if not texts:  # the golden question has none either
             raise UsageError("the request has an empty list of texts")
-        return _Question(work, request, asked, texts)
+        return _Question(work, request, parsed, texts)
 
-    def _understood(self, content: Any) -> tuple[EmbeddingRequest | RerankRequest, list[Tokens]]:
+    def _tokenize(self, content: Any) -> tuple[EmbeddingRequest | RerankRequest, list[Tokens]]:
         check_task(content, self._settings.task)
         if self._settings.task == EMBED:
-            asked = read_embedding_request(content)
-            self._encoder.check_dimensions(asked.dimensions)
-            return asked, self._tokenizer.texts(asked.texts)
+            parsed = read_embedding_request(content)
+            self._encoder.check_dimensions(parsed.dimensions)
+            return parsed, self._tokenizer.texts(parsed.texts)
         ranked = read_rerank_request(content)
         return ranked, self._tokenizer.pairs(ranked.query, ranked.documents)
 
@@ -124,31 +109,19 @@ class EncoderRequests:
     def run(self) -> NoReturn:
         """Answer requests for ever."""
         while True:
-            self._hear()
+            for one in self._inbox.take(is_waiting=not self._schedule):
+                self._begin(one)
             for one in [*self._questions]:
-                if not one.work.ended_at and _is_over(one):
+                if not one.work.ended_at and one.work.is_over:
                     self._end(one, Terminated("the request is over"))
             if self._schedule:
                 self._step()
             for one in [*self._questions]:
-                if not one.is_paused or one.work.link.is_over:
+                if not one.work.is_paused or one.work.link.is_over:
                     self._send(one)
 
-    def _hear(self) -> None:
-        """Take new requests; wait for news if there is nothing to do."""
-        is_waiting = not self._schedule
-        try:
-            while True:
-                question = self._news.get(block=is_waiting)
-                is_waiting = False
-                if question is not None:
-                    self._begin(question)
-        except Empty:
-            pass
-
     def _begin(self, one: _Question) -> None:
-        one.work.run_at = one.sent_at = time.monotonic()
-        one.work.link.slots.note_running(one.work.ring.slot, one.work.ring.key)
+        one.work.begin_run()
         self._questions.append(one)
         self._schedule.add(one, [len(text.ids) for text in one.texts])
 
@@ -177,37 +150,31 @@ class EncoderRequests:
         one.work.ended_at, one.error = time.monotonic(), error
 
     def _send(self, one: _Question) -> None:
-        """Answer a request that has ended; otherwise say that the model is at work, if that was not said for long."""
+        """Answer a request that has ended; otherwise send a keepalive if one is due."""
         work, error = one.work, one.error
         if not work.ended_at:
-            if work.ring.takes_several and time.monotonic() > one.sent_at + SILENCE_S:
-                one.is_paused, one.sent_at = True, time.monotonic()
-                work.answer(200, None, 0, run_stats(work), is_last=False)
+            if work.ring.takes_several and work.needs_keepalive:
+                work.send_keepalive()
             return
         self._questions.remove(one)
-        work.link.slots.note_running(work.ring.slot, None)
+        work.mark_running(False)
         if isinstance(error, Terminated) and not work.is_cancelled:
             error = DeadlineExceeded(
                 f"the deadline passed after {len(one.found)} of {len(one.texts)} texts",
                 mend="send fewer texts at once",
             )
-        if error is None:
-            vectors = [one.found[index] for index in range(len(one.texts))]
-            try:
-                answer = write_answer(
-                    work.link.slots.slot(work.ring.slot), one.wanted,
-                    [element(self._response(one.asked, one.texts, vectors))],
-                    model=self.signature.name, version=self.signature.version, served_by=self._site,
-                )  # fmt: skip
-            except AtollError as too_large:
-                error = too_large
-            else:
-                ran = run_stats(work)
-                tokens = sum(len(text.ids) for text in one.texts)
-                ran = replace(ran, prompt_tokens=tokens, prompt_us=ran.run_us)
-                work.answer(200, answer.json_bytes, answer.body_bytes, ran)
-                return
-        work.fail(error, run_stats(work))
+        if error is not None:
+            work.fail(error)
+            return
+        vectors = [one.found[index] for index in range(len(one.texts))]
+        output = element(self._response(one.parsed, one.texts, vectors))
+        ran = work.stats()
+        tokens = sum(len(text.ids) for text in one.texts)
+        ran = replace(ran, prompt_tokens=tokens, prompt_us=ran.run_us)
+        try:
+            send_answer(work, one.request, [output], self.signature, self._site, ran)
+        except AtollError as too_large:
+            work.fail(too_large)
 
     @contextmanager
     def _stoppable(self, one: _Question) -> Iterator[Any]:
@@ -216,9 +183,9 @@ class EncoderRequests:
 
         def watch() -> None:
             while not has_ended.wait(CHECK_EVERY_S):
-                options.terminate = _is_over(one)
+                options.terminate = one.work.is_over
                 for each in self._questions:
-                    if not (each.is_paused or each.work.ended_at):
+                    if not (each.work.is_paused or each.work.ended_at):
                         self._send(each)
 
         watching = threading.Thread(target=watch, name="watch", daemon=True)
@@ -231,40 +198,35 @@ class EncoderRequests:
 
     # --- answers -----------------------------------------------------------------------------------------
     def _response(
-        self, asked: EmbeddingRequest | RerankRequest, texts: list[Tokens], found: list[Floats]
+        self, parsed: EmbeddingRequest | RerankRequest, texts: list[Tokens], found: list[Floats]
     ) -> dict[str, Any]:
         tokens = sum(len(one.ids) for one in texts)
         usage = {"prompt_tokens": tokens, "total_tokens": tokens}
-        if isinstance(asked, RerankRequest):
-            return {"results": _results(asked, found), "usage": usage}
+        if isinstance(parsed, RerankRequest):
+            return {"results": _results(parsed, found), "usage": usage}
         data = [
             {
                 "object": "embedding",
                 "index": index,
-                "embedding": _vector(asked, self._encoder.finished(one, asked.dimensions)),
+                "embedding": _vector(parsed, self._encoder.finished(one, parsed.dimensions)),
             }
             for index, one in enumerate(found)
         ]
         return {"data": data, "usage": usage}
 
 
-def _is_over(one: _Question) -> bool:
-    """Whether nobody waits for the answer any more."""
-    return one.work.is_cancelled or time.monotonic() >= one.work.deadline
+def _vector(parsed: EmbeddingRequest, values: Floats) -> Floats | str:
+    return b64encode(values.astype("<f4").tobytes()).decode() if parsed.is_base64 else values
 
 
-def _vector(asked: EmbeddingRequest, values: Floats) -> Floats | str:
-    return b64encode(values.astype("<f4").tobytes()).decode() if asked.is_base64 else values
-
-
-def _results(asked: RerankRequest, found: list[Floats]) -> list[dict[str, Any]]:
+def _results(parsed: RerankRequest, found: list[Floats]) -> list[dict[str, Any]]:
     """Return the best documents, the most relevant first."""
     scores = [one.item() for one in found]
     order = sorted(range(len(scores)), key=lambda index: -scores[index])
     return [
         {
             "index": index, "relevance_score": scores[index],
-            **({"document": {"text": asked.documents[index]}} if asked.has_documents else {}),
+            **({"document": {"text": parsed.documents[index]}} if parsed.has_documents else {}),
         }
-        for index in order[: asked.top_n]
+        for index in order[: parsed.top_n]
     ]  # fmt: skip

@@ -7,9 +7,8 @@ It uses the maintained exporter (``torch.export``, dynamo=True): 6 s and 130 MiB
 TorchScript one, once per job, in its own process.
 """
 
-import io
 import logging
-import os
+import math
 import warnings
 from collections.abc import Iterable, Mapping
 from typing import Any, TypeAlias
@@ -71,8 +70,8 @@ def _exported(model: nn.Module, inputs: Inputs, output: str) -> bytes:
     assert program is not None, "the exporter returns a program when it is given no file"
     proto = program.model_proto
     _strip(proto, (proto.graph, *proto.functions))
-    file = io.BytesIO(proto.SerializeToString(deterministic=True))
-    return file.getvalue()
+    content: bytes = proto.SerializeToString(deterministic=True)
+    return content
 
 
 def _strip(proto: Any, graphs: Iterable[Any]) -> None:
@@ -88,8 +87,7 @@ def _strip(proto: Any, graphs: Iterable[Any]) -> None:
 
 
 def _difference(model: nn.Module, inputs: Inputs, output: str, content: bytes) -> float:
-    os.environ["ORT_DISABLE_TELEMETRY"] = "1"
-    import onnxruntime  # noqa: PLC0415 - only after the variable is set, and only for exports
+    import onnxruntime  # noqa: PLC0415 - only exports need it
 
     options = onnxruntime.SessionOptions()
     options.intra_op_num_threads = options.inter_op_num_threads = 1
@@ -104,7 +102,7 @@ def _difference(model: nn.Module, inputs: Inputs, output: str, content: bytes) -
             wanted = model(*batch.values())
         (given,) = session.run([output], {name: one.numpy() for name, one in batch.items()})
         error = float((torch.from_numpy(given) - wanted).abs().max())
-        error_max = max(error_max, error if error == error else float("inf"))  # noqa: PLR0124 - NaN
+        error_max = max(error_max, math.inf if math.isnan(error) else error)
     return error_max
 
 

@@ -12,15 +12,17 @@ import os
 import queue
 import threading
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
+from typing import Self
 
 from agent.foundation.errors import AtollError, Busy, Malformed
 from agent.serving.batch_selection import ROWS_MAX, BatchSizes
 from agent.serving.onnx_map_and_sequence_rewriting import with_tensors_only
 from agent.serving.onnx_operator_fusion import with_fused_operators
+from agent.wire.worker_messages import LoadModel
 from agent.workers.batch_safety import why_not_batched
 from agent.workers.engine_cache import engine_options
 from agent.workers.inference_golden import check_golden
@@ -71,6 +73,15 @@ class Source:
     """See ``inference_golden``; empty if it has none."""
     weights: Weights | None = None
     """None: the weights are in the model's own file."""
+
+    @classmethod
+    def from_message(cls, message: LoadModel, descriptors: Sequence[int]) -> Self:
+        """Take over the first descriptor, and the second one if the model has a file of weights."""
+        digest = message.weights_sha256
+        return cls(
+            descriptors[0], message.sha256, message.name, message.version, message.site,
+            message.providers, message.golden, Weights(descriptors[1], digest) if digest else None,
+        )  # fmt: skip
 
     @property
     def id(self) -> str:
@@ -291,7 +302,7 @@ class ModelLoader:
         with self._lock:
             waiting_now = tuple(known.waiting)
         for work in waiting_now:  # so that they are blamed if the process crashes
-            work.link.slots.note_running(work.ring.slot, key)
+            work.mark_running(True)
         try:
             opened = self._open(known.source)
             known.cost_bytes = opened.cost_bytes
@@ -304,7 +315,7 @@ class ModelLoader:
         except MemoryError as short:
             error = short
         for work in waiting_now:
-            work.link.slots.note_running(work.ring.slot, None)
+            work.mark_running(False)
         with self._lock:
             waiting, known.waiting = known.waiting, []
         if error is None:

@@ -2,17 +2,19 @@
 
 import contextlib
 import math
+import os
 import select
 import socket
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, Self
 
 from agent.drivers.shared_memory import SharedSlots
 from agent.foundation.errors import AtollError, Malformed
 from agent.serving.error_responses import DeadlineExceeded, error_body, status_of
+from agent.serving.request import InferRequest, RequestParser
 from agent.serving.shared_memory_doorbell import (
     NOT_RUN,
     RING_BYTES_MAX,
@@ -27,6 +29,16 @@ from agent.workers.inference_exceptions import Terminated
 
 STATUS_CANCELLED = 499
 """Status of a cancelled request; nobody reads it (nginx's "client closed request")."""
+SILENCE_S = 20.0
+"""After this time without a piece of the answer, an empty one is sent, so that neither the gateway nor a client gives up."""
+
+
+def open_connection(descriptors: Sequence[int]) -> tuple[socket.socket, SharedSlots]:
+    """Open the doorbell and the shared memory of ``AttachGateway``, and close further descriptors."""
+    doorbell, memory, *unused = descriptors
+    for one in unused:  # only Python models call other models
+        os.close(one)
+    return socket.socket(fileno=doorbell), SharedSlots(memory)
 
 
 @dataclass(slots=True, eq=False)
@@ -37,14 +49,20 @@ class GatewayConnection:
     slots: SharedSlots
     listeners: int = 0
     """Threads that serve this gateway."""
-    pending: set[int] = field(default_factory=set)
-    """Numbers of unanswered requests."""
+    pending: dict[int, "Work"] = field(default_factory=dict)
+    """Unanswered requests by their numbers."""
     is_over: bool = False
     """True when the gateway has closed its end."""
     closing: threading.Lock = field(default_factory=threading.Lock)
-    on_more: Callable[[int, float], None] = lambda *_: None
-    """Called by ``receive`` with a request's number and new deadline (see ``MoreRing``) when the gateway has taken an answer
-    that was not the last one."""
+    on_more: Callable[[float], None] = lambda _: None
+    """Called with a request's new deadline (see ``MoreRing``) when the gateway has taken a piece of its answer."""
+
+    @classmethod
+    def for_one_request(cls, descriptors: Sequence[int]) -> Self:
+        """Open a connection that one thread serves, and that brings one request at a time."""
+        doorbell, slots = open_connection(descriptors)
+        slots.runners = 1
+        return cls(doorbell, slots, listeners=1)
 
     def receive(self, *, is_waiting: bool = True) -> "Work | None":
         """Return the next request; None if the gateway has closed, or none is there and ``is_waiting`` is False.
@@ -58,20 +76,26 @@ class GatewayConnection:
         try:
             ring = self._next(flags)
             while isinstance(ring, MoreRing):
-                self.on_more(ring.number, ring.deadline)
+                self._resume(ring)
                 ring = self._next(flags)
         except BlockingIOError:
             return None
         if ring is None:
             return None
         if not isinstance(ring, InferRing):
-            raise Malformed("a gateway rang an answer")
+            raise Malformed("the gateway sent an answer instead of a request")
         if ring.slot >= self.slots.slots or ring.offset + ring.body_bytes > self.slots.slot_bytes:
-            raise Malformed("a gateway rang for memory that is not there")
-        self.pending.add(ring.number)
-        return Work(self, ring, ring.deadline)
+            raise Malformed("the gateway named shared memory that is not there")
+        work = self.pending[ring.number] = Work(self, ring, ring.deadline)
+        return work
 
-    def has_rung(self, seconds: float) -> bool:
+    def _resume(self, ring: MoreRing) -> None:
+        if (work := self.pending.get(ring.number)) is not None:
+            work.deadline = max(work.deadline, ring.deadline)
+            work.is_paused = False
+        self.on_more(ring.deadline)
+
+    def has_message(self, seconds: float) -> bool:
         """Wait for a message for some time; return whether there is one, or the gateway has closed."""
         watch = select.poll()
         watch.register(self.doorbell, select.POLLIN)
@@ -96,9 +120,9 @@ class GatewayConnection:
         """
         while (ring := self._next()) is not None:
             if not isinstance(ring, MoreRing):
-                raise Malformed("a gateway rang for a request while another one runs")
+                raise Malformed("the gateway sent a request while another one runs")
             if ring.number == number:
-                self.on_more(number, ring.deadline)
+                self._resume(ring)
                 return
 
     def check_closed(self) -> None:
@@ -145,12 +169,70 @@ class Work:
     is_answered: bool = False
     run_us: int = 0
     """Its share of the run time; 0 if it did not run."""
+    is_paused: bool = False
+    """The gateway has not taken the last piece of the answer yet, so nothing may be written into the slot."""
+    sent_at: float = 0.0
+    """When the last piece of the answer was sent, or the run began."""
+
+    @property
+    def slot(self) -> memoryview:
+        """The shared memory that holds the request, and later the answer."""
+        return self.link.slots.slot(self.ring.slot)
 
     @property
     def is_cancelled(self) -> bool:
         """Whether the client no longer waits."""
         ring, link = self.ring, self.link
         return link.is_over or link.slots.is_cancelled(ring.slot, ring.number)
+
+    @property
+    def is_over(self) -> bool:
+        """Whether it was cancelled or its deadline has passed."""
+        return self.is_cancelled or time.monotonic() >= self.deadline
+
+    @property
+    def needs_keepalive(self) -> bool:
+        """Whether the gateway has heard nothing of it for ``SILENCE_S``."""
+        return time.monotonic() > self.sent_at + SILENCE_S
+
+    def parse(self, parser: RequestParser) -> tuple[InferRequest, memoryview]:
+        """Return the request and its body, and apply the request's own time-out to the deadline.
+
+        Raises:
+            UsageError: the request is invalid.
+        """
+        ring = self.ring
+        body = self.slot[ring.offset : ring.offset + ring.body_bytes]
+        request = parser.parse(body, ring.header_bytes)
+        if request.timeout_us is not None:
+            self.deadline = min(self.deadline, ring.received_at + request.timeout_us / 1e6)
+        return request, body
+
+    def begin_run(self) -> None:
+        """Record that the model begins to work on it."""
+        self.run_at = self.sent_at = time.monotonic()
+        self.mark_running(True)
+
+    def mark_running(self, is_running: bool) -> None:  # noqa: FBT001 - the only argument
+        """Note in shared memory whether its model runs, so that a crash is blamed on the right model."""
+        self.link.slots.note_running(self.ring.slot, self.ring.key if is_running else None)
+
+    def stats(self) -> RunStats:
+        """Return how long it has run, also if it failed."""
+        if not self.run_at:
+            return NOT_RUN
+        ended_at = self.ended_at or time.monotonic()
+        return RunStats(run_us=max(1, round((ended_at - self.run_at) * 1e6)))
+
+    def wait_until_taken(self) -> None:
+        """Wait until the gateway has taken the last piece of the answer, or has closed."""
+        if self.is_paused:
+            self.link.wait_for_more(self.ring.number)
+            self.is_paused = False
+
+    def send_keepalive(self) -> None:
+        """Send an empty piece of the answer, which says that the model is still at work."""
+        self.answer(200, None, 0, self.stats(), is_last=False)
 
     def answer(
         self,
@@ -174,15 +256,17 @@ class Work:
         )
         if is_last:
             self.is_answered = True
-            link.pending.discard(ring.number)
+            link.pending.pop(ring.number, None)
+        else:
+            self.is_paused, self.sent_at = True, now
         link.answer(
             AnswerRing(ring.number, ring.slot, status, json_bytes, body_bytes, ran, is_last)
         )
         if is_last:
             link.close_if_idle()
 
-    def fail(self, error: AtollError | MemoryError, ran: RunStats) -> None:
-        """Answer with an error."""
+    def fail(self, error: AtollError | MemoryError, ran: RunStats | None = None) -> None:
+        """Answer with an error; ``ran`` defaults to ``stats``."""
         if isinstance(error, Terminated):
             error = DeadlineExceeded("the deadline passed before the answer was there")
             status = STATUS_CANCELLED if self.is_cancelled else status_of(error)
@@ -192,15 +276,8 @@ class Work:
         else:
             status = status_of(error)
         body = error_body(str(error), getattr(error, "code", ""))
-        self.link.slots.slot(self.ring.slot)[: len(body)] = body
-        self.answer(status, None, len(body), ran)
-
-
-def run_stats(work: Work) -> RunStats:
-    """Return how long a request has run, also if it failed."""
-    if not work.run_at:
-        return NOT_RUN
-    return RunStats(run_us=max(1, round(((work.ended_at or time.monotonic()) - work.run_at) * 1e6)))
+        self.slot[: len(body)] = body
+        self.answer(status, None, len(body), ran or self.stats())
 
 
 @dataclass(slots=True, eq=False)

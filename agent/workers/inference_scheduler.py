@@ -35,7 +35,7 @@ from agent.workers.inference_exceptions import RunFailed, Terminated
 from agent.workers.inference_queue import WorkQueue
 from agent.workers.inference_request_state import GatewayConnection, Run, Work
 from agent.workers.inference_session import ModelSession, run_options
-from agent.workers.inference_tensors import Array, array_of, write_answer
+from agent.workers.inference_tensors import Array, array_of, send_answer
 
 EXIT_STUCK = 70
 """Exit status when native code did not stop (``EX_SOFTWARE``)."""
@@ -145,15 +145,15 @@ class Runner:
 
     def _run_works(self, works: list[Work]) -> None:
         with self._permits:
-            self._process(works)
+            self._run_batches(works)
 
-    def _process(self, works: list[Work]) -> None:
+    def _run_batches(self, works: list[Work]) -> None:
         loaded = self.models.get(works[0].ring.key)
         if loaded is None and self.on_evicted(works):
             return
         if loaded is not None:
             loaded.used_at = time.monotonic()
-        ready = self._prepared(works, loaded)
+        ready = self._prepare_all(works, loaded)
         if loaded is None:
             return  # all were refused
         if len(ready) == 1:
@@ -166,13 +166,13 @@ class Runner:
                     if not one.work.is_answered:
                         self._run_alone(loaded, one)
 
-    def _prepared(self, works: list[Work], loaded: ScheduledModel | None) -> list[_Prepared]:
+    def _prepare_all(self, works: list[Work], loaded: ScheduledModel | None) -> list[_Prepared]:
         """Return the requests that can run; the others are answered with an error."""
         ready: list[_Prepared] = []
         for work in works:
             begun = time.monotonic()
             try:
-                if work.is_cancelled or begun >= work.deadline:
+                if work.is_over:
                     raise Terminated("too late to begin")
                 ready.append(self._prepare(work, loaded))
                 work.input_us = round((time.monotonic() - begun) * 1e6)
@@ -184,14 +184,9 @@ class Runner:
         """Parse a request; its arrays are views of its slot."""
         if loaded is None:
             raise Busy("the model is not loaded", why="it has just been withdrawn")
-        ring = work.ring
-        slot = work.link.slots.slot(ring.slot)
-        body = slot[ring.offset : ring.offset + ring.body_bytes]
-        request = loaded.parser.parse(body, ring.header_bytes)
+        request, body = work.parse(loaded.parser)
         if loaded.session.signature.takes_batches:
             work.rows = max(1, rows_of(request))
-        if request.timeout_us is not None:
-            work.deadline = min(work.deadline, ring.received_at + request.timeout_us / 1e6)
         return _Prepared(work, request, [array_of(tensor, body) for tensor in request.inputs])
 
     def _run_alone(self, loaded: ScheduledModel, one: _Prepared) -> None:
@@ -247,11 +242,11 @@ class Runner:
         works = [one.work for one in members]
         current = Run(works, run_options(is_shrinking=is_large and not session.keeps_memory))
         for work in works:
-            work.link.slots.note_running(work.ring.slot, work.ring.key)
+            work.mark_running(True)
         self._watch(current)
         try:
             begun = time.monotonic()
-            if all(work.is_cancelled or begun >= work.deadline for work in works):
+            if all(work.is_over for work in works):
                 raise Terminated("too late to begin")
             for work in works:
                 work.run_at = begun
@@ -264,7 +259,7 @@ class Runner:
             self._unwatch(current)
             for work in works:
                 if not work.is_answered:  # else another request may run in its slot
-                    work.link.slots.note_running(work.ring.slot, None)
+                    work.mark_running(False)
             if is_large:
                 with self._changed:
                     self._grown[session] = time.monotonic()
@@ -274,29 +269,21 @@ class Runner:
     def _answer(
         self, loaded: ScheduledModel, one: _Prepared, outputs: Sequence[Array], ran: RunStats
     ) -> None:
-        slot = one.work.link.slots.slot(one.work.ring.slot)
         session = loaded.session
         try:
             given = [
                 session.classified(output, wanted) if wanted.classes else output
                 for wanted, output in zip(one.request.outputs, outputs, strict=True)
             ]
-            answer = write_answer(
-                slot, one.request, given,
-                model=session.name, version=session.version, served_by=loaded.site,
-            )  # fmt: skip
+            send_answer(one.work, one.request, given, session.signature, loaded.site, ran)
         except (AtollError, MemoryError) as error:
-            self.fail(one.work, error, ran)
-            return
-        finally:
-            del slot
+            one.work.fail(error, ran)
         self._trim_after(one.work)
-        one.work.answer(200, answer.json_bytes, answer.body_bytes, ran)
 
-    def fail(self, work: Work, error: AtollError | MemoryError, ran: RunStats = NOT_RUN) -> None:
+    def fail(self, work: Work, error: AtollError | MemoryError) -> None:
         """Answer a request with an error."""
         self._trim_after(work)
-        work.fail(error, ran)
+        work.fail(error, NOT_RUN)
 
     def _trim_after(self, work: Work) -> None:
         if work.ring.body_bytes > LARGE_BYTES:
@@ -314,18 +301,14 @@ class Runner:
         with self._changed:
             self._runs.discard(run)
 
-    def _review(self, run: Run, now: float) -> None:
+    def _check_run(self, run: Run, now: float) -> None:
         """Answer overdue requests of a batch; stop the run if none is left."""
         # An answered request stays over, although its slot may hold another one, with its own cancellation.
-        over = [
-            work
-            for work in run.works
-            if work.is_answered or work.is_cancelled or now >= work.deadline
-        ]
+        over = [work for work in run.works if work.is_answered or work.is_over]
         if len(run.works) > 1:
             for work in over:
                 if not work.is_answered and now < run.stopped_at:
-                    work.link.slots.note_running(work.ring.slot, None)
+                    work.mark_running(False)
                     self.fail(work, Terminated("over time"))
         if len(over) == len(run.works):
             run.stop(now)
@@ -364,7 +347,7 @@ class Runner:
         for link in {work.link for run in self._runs for work in run.works}:
             link.check_closed()
         for run in self._runs:
-            self._review(run, now)
+            self._check_run(run, now)
             if now >= run.stopped_at + STUCK_AFTER_S and (
                 run.cpu_s_since_stop() >= STUCK_AFTER_S or now >= run.stopped_at + BLOCKED_AFTER_S
             ):

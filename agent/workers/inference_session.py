@@ -1,8 +1,5 @@
 """One loaded model: an ONNX Runtime session and its signature.
 
-``ORT_DISABLE_TELEMETRY`` is set here before onnxruntime is imported: since 1.29 the official wheels otherwise
-look up a collector and write a device id.
-
 The providers in use are those of ``session.get_providers()``, not those that the build lists: onnxruntime-gpu
 lists CUDA on machines without a GPU.
 """
@@ -12,7 +9,6 @@ import ctypes
 import io
 import math
 import mmap
-import os
 import re
 import threading
 import time
@@ -20,8 +16,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from types import MappingProxyType
 from typing import Any
-
-os.environ["ORT_DISABLE_TELEMETRY"] = "1"
 
 import numpy as np
 import onnxruntime as ort

@@ -17,7 +17,10 @@ from agent.foundation.errors import AtollError, UsageError
 from agent.serving.datatypes import Datatype
 from agent.serving.json_tensor_validation import flat_values
 from agent.serving.json_with_nan import read_exactly
+from agent.serving.model_signature import Signature
 from agent.serving.request import InferRequest, InputTensor, WantedOutput
+from agent.serving.shared_memory_doorbell import RunStats
+from agent.workers.inference_request_state import Work
 
 Array = npt.NDArray[Any]
 
@@ -146,6 +149,27 @@ def elements_of(content: memoryview, tensor: InputTensor) -> list[memoryview]:
             why=f"shape {list(tensor.shape)} takes {expected}, given {len(elements)}",
         )
     return elements
+
+
+def send_answer(
+    work: Work,
+    request: InferRequest,
+    outputs: Sequence[Array],
+    signature: Signature,
+    site: str,
+    ran: RunStats,
+    *,
+    is_last: bool = True,
+) -> None:
+    """Write an answer, or a piece of it, into the request's slot and tell the gateway.
+
+    Raises:
+        UsageError, AnswerTooLarge: as ``write_answer``; nothing was sent.
+    """
+    length = write_answer(
+        work.slot, request, outputs, model=signature.name, version=signature.version, served_by=site
+    )
+    work.answer(200, length.json_bytes, length.body_bytes, ran, is_last=is_last)
 
 
 def write_answer(

@@ -4,7 +4,7 @@ As for other models (``inference_providers``), a wrong driver or kernel must not
 why a GPU is not used.
 """
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 import numpy as np
@@ -23,57 +23,34 @@ DIFFERENCE_MAX = 0.2
 differ by 0.07, and a text of which one token is missing by 0.4."""
 TOKENS = 40
 ENCODER_TOKENS = 9
-"""Every encoder takes as many."""
+"""Every encoder takes at least this many tokens."""
 REASON_CHARS_MAX = 600
 
 Model = TypeVar("Model")
 Scores = npt.NDArray[np.float32]
 
 
-def open_decoder(
-    build: Callable[[GpuMemory | None], Decoder],
-    wanted: Sequence[str],
-    gpu: GpuMemory,
-    *,
-    available: Collection[str] | None = None,
-) -> tuple[Decoder, tuple[str, ...]]:
-    """Load a model that generates text; return it, and why it does not run on the GPU although it should.
-
-    Args:
-        build: loads it on a GPU, or on the CPU.
-        wanted: execution providers in order of preference.
-        gpu: the one to use.
-        available: providers of this build of ONNX Runtime.
-
-    Raises:
-        LoadRefused: the model does not load on the CPU either.
-    """
-    return _open(build, _decoders_differ, wanted, gpu, available)
-
-
-def open_encoder(
-    build: Callable[[GpuMemory | None], Encoder],
-    wanted: Sequence[str],
-    gpu: GpuMemory,
-    *,
-    available: Collection[str] | None = None,
-) -> tuple[Encoder, tuple[str, ...]]:
-    """Load a model for embeddings or relevance; see ``open_decoder``."""
-    return _open(build, _encoders_differ, wanted, gpu, available)
-
-
-def _open(
+def open_model(
     build: Callable[[GpuMemory | None], Model],
     differ: Callable[[Model, Model], str],
     wanted: Sequence[str],
     gpu: GpuMemory,
-    available: Collection[str] | None,
 ) -> tuple[Model, tuple[str, ...]]:
-    """``differ``: says how the answers on the GPU differ too much from the CPU's; empty: they do not."""
+    """Load a decoder or an encoder; return it, and why it does not run on the GPU although it should.
+
+    Args:
+        build: loads it on a GPU, or on the CPU.
+        differ: ``decoders_differ`` or ``encoders_differ``.
+        wanted: execution providers in order of preference.
+        gpu: the one to use.
+
+    Raises:
+        LoadRefused: the model does not load on the CPU either.
+    """
     on_cpu = build(None)
     if gpu.provider not in wanted:
         return on_cpu, ()
-    if gpu.provider not in (ort.get_available_providers() if available is None else available):
+    if gpu.provider not in ort.get_available_providers():
         return on_cpu, (f"{gpu.provider}: this build of ONNX Runtime has none",)
     try:
         on_gpu = build(gpu)
@@ -86,7 +63,8 @@ def _open(
     return on_cpu, (f"{gpu.provider}: {why[:REASON_CHARS_MAX]}",)
 
 
-def _encoders_differ(on_gpu: Encoder, on_cpu: Encoder) -> str:
+def encoders_differ(on_gpu: Encoder, on_cpu: Encoder) -> str:
+    """Describe how the answers on the GPU differ from those on the CPU; empty if they agree."""
     # Every vocabulary has these tokens.
     texts = [Tokens(range(1, length), (0,) * (length - 1)) for length in (4, ENCODER_TOKENS)]
     found, expected = on_gpu.run(texts), on_cpu.run(texts)
@@ -96,7 +74,8 @@ def _encoders_differ(on_gpu: Encoder, on_cpu: Encoder) -> str:
     return f"its answers differ from the CPU's by {difference:.2g} of the largest number"
 
 
-def _decoders_differ(on_gpu: Decoder, on_cpu: Decoder) -> str:
+def decoders_differ(on_gpu: Decoder, on_cpu: Decoder) -> str:
+    """Describe how the scores on the GPU differ from those on the CPU; empty if they agree."""
     rows = min(on_gpu.rows, on_cpu.rows, 2)
     difference = _difference(_scores(on_gpu, rows), _scores(on_cpu, rows))
     if difference <= DIFFERENCE_MAX:
@@ -105,7 +84,7 @@ def _decoders_differ(on_gpu: Decoder, on_cpu: Decoder) -> str:
 
 
 def _scores(model: Decoder, rows: int) -> Scores:
-    """Return scores after all that happens to texts: one is read in pieces and put aside, and goes on beside another."""
+    """Return scores that depend on every cache operation: a text is read in pieces, put aside, and continued beside another."""
     text, other = np.random.default_rng(21).integers(0, model.vocabulary, (2, 1, TOKENS))
     half, cache = TOKENS // 2, model.cache
     found = [model.run(text[:, :half], 0, [0]).copy()]

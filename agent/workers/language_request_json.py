@@ -2,8 +2,9 @@
 
 import time
 import traceback
-from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from collections.abc import Callable, Iterator
+from queue import SimpleQueue
+from typing import Any, Generic, TypeVar
 
 import numpy as np
 import orjson
@@ -12,23 +13,20 @@ from agent.foundation.errors import AtollError, UsageError
 from agent.serving.json_with_nan import read_json
 from agent.serving.language_model_interface import REQUEST
 from agent.serving.model_signature import Signature
-from agent.serving.request import InferRequest, parse_request
+from agent.serving.request import InferRequest, RequestParser
 from agent.serving.shared_memory_doorbell import NOT_RUN
 from agent.workers.inference_exceptions import RunFailed
 from agent.workers.inference_request_state import GatewayConnection, Work
 from agent.workers.inference_tensors import Array, array_of
 
-SILENCE_S: Final = 20.0
-"""After this time without a piece of the answer, one without text is sent, so that neither the gateway nor a client gives up."""
-
-Question = TypeVar("Question")
+Parsed = TypeVar("Parsed")
 
 
 def read_content(text: str) -> Any:
     """Parse the JSON of a request.
 
     Raises:
-        UsageError: it is none.
+        UsageError: it is not JSON.
     """
     try:
         return read_json(text.encode())
@@ -44,7 +42,7 @@ def element(response: Any) -> Array:
 
 
 def failure(error: Exception, model: str) -> AtollError | MemoryError:
-    """Return what the client is told of an error; one of a library is printed, and described by its type."""
+    """Return the error for the client. An exception of a library is logged, and the client gets only its type."""
     if isinstance(error, AtollError | MemoryError):
         return error
     traceback.print_exception(error)
@@ -52,29 +50,54 @@ def failure(error: Exception, model: str) -> AtollError | MemoryError:
 
 
 def receive_requests(
-    link: GatewayConnection,
-    signature: Signature,
-    read: Callable[[Work, InferRequest, Any], Question],
-    put: Callable[[Question | None], None],
+    link: GatewayConnection, signature: Signature, handle: Callable[[Work, InferRequest, Any], None]
 ) -> None:
-    """Call ``put`` with what ``read`` makes of each request, and with None when the gateway has closed its end.
+    """Call ``handle`` with each request and its parsed JSON, until the gateway closes its end.
 
-    ``read`` gets the content of the JSON text.
+    If it raises, the request is answered with the error.
     """
+    parser = RequestParser(signature)
     while (work := link.receive()) is not None:
         try:
             begun = time.monotonic()
-            ring = work.ring
-            slot = work.link.slots.slot(ring.slot)
-            body = slot[ring.offset : ring.offset + ring.body_bytes]
-            request = parse_request(body, ring.header_bytes, signature)
-            if request.timeout_us is not None:
-                work.deadline = min(work.deadline, ring.received_at + request.timeout_us / 1e6)
+            request, body = work.parse(parser)
             content = read_content(array_of(request.inputs[0], body).item())
-            question = read(work, request, content)
             work.input_us = round((time.monotonic() - begun) * 1e6)
-            put(question)
+            handle(work, request, content)
         except Exception as error:  # noqa: BLE001 - others have requests here, too
             work.fail(failure(error, signature.name), NOT_RUN)
-    put(None)
     link.leave()
+
+
+class RequestInbox(Generic[Parsed]):
+    """Hands requests from the threads of the connections to the thread that runs the model."""
+
+    def __init__(
+        self, signature: Signature, read: Callable[[Work, InferRequest, Any], Parsed]
+    ) -> None:
+        """``read`` checks and tokenizes a request, in the thread of its connection."""
+        self._signature, self._read = signature, read
+        self._queue: SimpleQueue[Parsed | None] = SimpleQueue()
+        """Bounded by the slots of the gateways. None only wakes ``take``."""
+
+    def listen(self, link: GatewayConnection) -> None:
+        """Read requests until the gateway closes its end."""
+        link.on_more = lambda _: self._queue.put(None)
+        receive_requests(link, self._signature, self._add)
+        self._queue.put(None)
+
+    def _add(self, work: Work, request: InferRequest, content: Any) -> None:
+        begun = time.monotonic()
+        parsed = self._read(work, request, content)
+        work.input_us += round((time.monotonic() - begun) * 1e6)
+        self._queue.put(parsed)
+
+    def take(self, *, is_waiting: bool) -> Iterator[Parsed]:
+        """Yield the new requests.
+
+        With ``is_waiting``, first wait until one comes, or a gateway takes a piece of an answer or closes.
+        """
+        while is_waiting or not self._queue.empty():
+            is_waiting = False
+            if (parsed := self._queue.get()) is not None:
+                yield parsed

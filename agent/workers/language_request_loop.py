@@ -8,7 +8,6 @@ import time
 from collections import deque
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from queue import Empty, SimpleQueue
 from threading import Lock
 from typing import Any, NoReturn
 
@@ -23,46 +22,41 @@ from agent.serving.token_cost import ANSWER_TOKEN_COST, PROMPT_TOKENS
 from agent.workers.completion_state import Completion
 from agent.workers.generation_schedule import TokenSequence
 from agent.workers.inference_exceptions import Terminated
-from agent.workers.inference_request_state import GatewayConnection, Work, run_stats
-from agent.workers.inference_tensors import Array, write_answer
+from agent.workers.inference_request_state import GatewayConnection, Work
+from agent.workers.inference_tensors import Array, send_answer
 from agent.workers.language_request_json import (
-    SILENCE_S,
+    RequestInbox,
     element,
     failure,
     read_content,
-    receive_requests,
 )
 from agent.workers.several_completions import SeveralCompletions
 from agent.workers.text_generation import StepFailed, TextGeneration
 from agent.workers.tokenizer_and_chat_template import Language
 
-REFUSED_S = 1.0
-"""A request for which there was no room is refused so long before its deadline: the site that forwarded it hears that in time."""
-STEP_FORGOTTEN = 0.9
+REFUSAL_MARGIN_S = 1.0
+"""A request that found no room is refused this long before its deadline, so that the forwarding site hears of it in time."""
+STEP_DECAY = 0.9
 """The remembered duration of the longest run of the model is multiplied by this after each shorter run."""
 
 
 @dataclass(slots=True, eq=False)
 class _Answer:
     work: Work
-    wanted: InferRequest
+    request: InferRequest
     completion: Completion | SeveralCompletions
     sequences: list[TokenSequence] = field(default_factory=list)
-    """Those that the model works on: none before the request begins and after it has ended, several for several answers."""
+    """One for each answer that the model is writing; empty before the request begins and after it has ended."""
     error: AtollError | MemoryError | None = None
     has_waited: bool = False
     """There was no room for it when it came."""
-    is_paused: bool = False
-    """The gateway has not taken the last piece yet, so nothing may be written."""
-    sent_at: float = 0.0
-    """When the last piece was sent, or the request got its row."""
     first_at: float = 0.0
     """When the prompt was read and the first token chosen."""
 
     def stats(self) -> RunStats:
         """Return how long it has taken for how many tokens."""
-        ran, completion = run_stats(self.work), self.completion
-        # A sign of life may come before the first token.
+        ran, completion = self.work.stats(), self.completion
+        # A keepalive may come before the first token.
         prompt_s = max(0.0, self.first_at - self.work.run_at)
         return replace(
             ran,
@@ -99,19 +93,16 @@ class LanguageRequests:
         """
         self._language, self._generation, self.signature = language, generation, signature
         self._site, self._context = site, context
-        self._news: SimpleQueue[_Answer | tuple[GatewayConnection, int, float] | None] = (
-            SimpleQueue()
-        )
-        """New requests; pieces that a gateway has taken, with the deadline of the next; None: a gateway has gone."""
+        self._inbox = RequestInbox(signature, self._read)
         self._waiting: deque[_Answer] = deque()
         """Bounded by the slots of the gateways."""
         self._answers: list[_Answer] = []
-        """Those that have begun."""
+        """The requests that have begun."""
         self._links: list[GatewayConnection] = []
         self._has_room = True
         """Whether another request could begin, as the gateways were told."""
-        self._telling = Lock()
-        """Held while gateways are told, so that a new one hears the latest."""
+        self._room_lock = Lock()
+        """Held while ``_has_room`` is published, so that a new gateway gets the latest value."""
         self._step_s = 0.0
         """Duration of the longest of the last runs of the model."""
 
@@ -131,12 +122,11 @@ class LanguageRequests:
     # --- threads of the connections ------------------------------------------------------------------
     def listen(self, link: GatewayConnection) -> None:
         """Read requests until the gateway closes its end."""
-        link.on_more = lambda number, deadline: self._news.put((link, number, deadline))
-        with self._telling:
+        with self._room_lock:
             self._links.append(link)
             link.slots.runners = int(self._has_room)
         try:
-            receive_requests(link, self.signature, self._read, self._news.put)
+            self._inbox.listen(link)
         finally:
             self._links.remove(link)
 
@@ -162,7 +152,7 @@ class LanguageRequests:
         """Answer requests for ever."""
         while True:
             is_idle = not self._waiting and not any(one.sequences for one in self._answers)
-            self._hear(is_waiting=is_idle)
+            self._waiting += self._inbox.take(is_waiting=is_idle)
             self._end_unwanted()
             while self._waiting and self._generation.has_room(
                 len(self._waiting[0].completion.prompt)
@@ -171,46 +161,28 @@ class LanguageRequests:
             for one in self._waiting:
                 one.has_waited = True
             for one in self._answers:
-                self._write_several(one)
-            self._tell_room()
+                self._add_sequences(one)
+            self._publish_room()
             self._step()
             self._answers = [one for one in self._answers if not self._send(one)]
-            self._tell_room()  # the next request may be long in coming
+            self._publish_room()  # the next request may be long in coming
 
-    def _tell_room(self) -> None:
+    def _publish_room(self) -> None:
         """Tell the gateways whether another request could begin; if not, they ask another site first."""
         has_room = not self._waiting and self._generation.has_room(PROMPT_TOKENS)
         if has_room == self._has_room:
             return
-        with self._telling:
+        with self._room_lock:
             self._has_room = has_room
             for link in [*self._links]:
                 with suppress(ValueError):  # it is being closed
                     link.slots.runners = int(has_room)
 
-    def _hear(self, *, is_waiting: bool) -> None:
-        try:
-            while True:
-                self._note(self._news.get(block=is_waiting))
-                is_waiting = False
-        except Empty:
-            pass
-
-    def _note(self, news: _Answer | tuple[GatewayConnection, int, float] | None) -> None:
-        if isinstance(news, _Answer):
-            self._waiting.append(news)
-        elif news is not None:
-            link, number, deadline = news
-            for one in self._answers:
-                if one.work.link is link and one.work.ring.number == number:
-                    one.is_paused = False
-                    one.work.deadline = max(one.work.deadline, deadline)
-
     def _end_unwanted(self) -> None:
         """End what nobody waits for any more, and what would be late after another run of the model."""
         now = time.monotonic() + self._step_s
         for one in (*self._answers, *self._waiting):
-            margin_s = REFUSED_S if one.has_waited and not one.work.run_at else 0.0
+            margin_s = REFUSAL_MARGIN_S if one.has_waited and not one.work.run_at else 0.0
             is_late = now + margin_s >= one.work.deadline and not one.completion.finish
             if one.error is None and (one.work.is_cancelled or is_late):
                 is_refused = one.has_waited and not (one.work.run_at or one.work.is_cancelled)
@@ -221,19 +193,17 @@ class LanguageRequests:
             self._send(one)
 
     def _begin(self, one: _Answer) -> None:
-        work = one.work
-        work.run_at = one.sent_at = time.monotonic()
+        one.work.begin_run()
         self._join(one)
         one.completion.known = one.sequences[0].cached
-        work.link.slots.note_running(work.ring.slot, work.ring.key)
         self._answers.append(one)
 
     def _join(self, one: _Answer) -> None:
         owner = one.work.ring.turn.application
         one.sequences.append(self._generation.join(one.completion.prompt, owner))
 
-    def _write_several(self, one: _Answer) -> None:
-        """Have several answers to one request written at the same time, once its prompt was read, if others need no row."""
+    def _add_sequences(self, one: _Answer) -> None:
+        """Generate several answers to one request in parallel, once its prompt is read and no other request needs a row."""
         while (
             one.first_at
             and 0 < len(one.sequences) < one.completion.unfinished
@@ -259,7 +229,7 @@ class LanguageRequests:
             for one in self._answers:
                 if not error.sequences.isdisjoint(one.sequences):
                     self._end(one, error)
-        self._step_s = max(time.monotonic() - begun, self._step_s * STEP_FORGOTTEN)
+        self._step_s = max(time.monotonic() - begun, self._step_s * STEP_DECAY)
         by_sequence = {sequence: one for one in self._answers for sequence in one.sequences}
         for sequence, scores in found:
             one = by_sequence[sequence]
@@ -281,27 +251,30 @@ class LanguageRequests:
         """Send what is new if the gateway can take it; return whether that was the last answer."""
         work, completion = one.work, one.completion
         is_last = bool(completion.finish)
-        if one.is_paused and not work.link.is_over:
+        if work.is_paused and not work.link.is_over:
             return False
         is_text = is_last or (completion.has_news and completion.is_stream)
-        if one.error is None and not is_text and time.monotonic() < one.sent_at + SILENCE_S:
+        if one.error is None and not is_text and not work.needs_keepalive:
             return False
         if is_last or one.error is not None:
-            work.link.slots.note_running(work.ring.slot, None)
+            work.mark_running(False)
         if one.error is not None:
-            work.fail(one.error, run_stats(work))
+            work.fail(one.error)
             return True
-        response = completion.response() if is_text else completion.sign_of_life
+        output = element(completion.response() if is_text else completion.sign_of_life)
         try:
-            answer = write_answer(
-                work.link.slots.slot(work.ring.slot), one.wanted, [element(response)],
-                model=self.signature.name, version=self.signature.version, served_by=self._site,
-            )  # fmt: skip
+            send_answer(
+                work,
+                one.request,
+                [output],
+                self.signature,
+                self._site,
+                one.stats(),
+                is_last=is_last,
+            )
         except AtollError as error:  # it is too large
             self._end(one, error)
             return self._send(one)
-        one.is_paused, one.sent_at = not is_last, time.monotonic()
-        work.answer(200, answer.json_bytes, answer.body_bytes, one.stats(), is_last=is_last)
         return is_last
 
 

@@ -6,41 +6,34 @@ connection to the gateway brings one request at a time, and all of them are answ
 """
 
 import argparse
-import contextlib
 import os
-import socket
-import sys
 import threading
 import time
-import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from mmap import mmap
 from queue import SimpleQueue
 from typing import NoReturn, TypeAlias
 
 # OpenBLAS starts threads when numpy is imported; Landlock would not confine them.
-os.environ |= {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1", "ORT_DISABLE_TELEMETRY": "1"}
-os.environ["TOKENIZERS_PARALLELISM"] = "false"
+os.environ |= {
+    "OPENBLAS_NUM_THREADS": "1",
+    "OMP_NUM_THREADS": "1",
+    "TOKENIZERS_PARALLELISM": "false",
+}
 
 import numpy as np
 
 from agent.drivers.blocking_channel import BlockingChannel, exit_with_parent
-from agent.drivers.shared_memory import SharedSlots
-from agent.foundation.errors import AtollError, Malformed, Unreachable
+from agent.foundation.errors import AtollError
 from agent.serving.language_model_interface import REQUEST, language_signature
 from agent.serving.onnx_metadata_props import read_notes
 from agent.serving.token_cost import ANSWER_TOKEN_COST, ANSWER_TOKENS, PROMPT_TOKENS
 from agent.wire.worker_messages import (
-    FROM_WORKER,
-    TO_WORKER,
     AttachGateway,
-    LivenessCheck,
     LoadModel,
     ModelLoaded,
-    ModelRefused,
-    Pong,
-    WorkerReady,
 )
+from agent.workers.control_channel import ControlChannel, refusal, unexpected
 from agent.workers.decoder import Decoder
 from agent.workers.encoder import NOTE as ENCODER
 from agent.workers.encoder import Encoder, read_settings
@@ -49,17 +42,16 @@ from agent.workers.encoder_tokenizer import EncoderTokenizer
 from agent.workers.gpu_files import gpu_devices
 from agent.workers.gpu_memory import GpuMemory
 from agent.workers.inference_golden import check_golden
-from agent.workers.inference_models import Source, Weights
+from agent.workers.inference_models import Source
 from agent.workers.inference_request_state import GatewayConnection
 from agent.workers.inference_scheduler import end_process
 from agent.workers.inference_session import CPU_PROVIDER, RUNTIME, ModelSession
-from agent.workers.language_providers import open_decoder, open_encoder
+from agent.workers.language_providers import decoders_differ, encoders_differ, open_model
 from agent.workers.language_request_loop import LanguageRequests
 from agent.workers.sandbox import confine
 from agent.workers.text_generation import TextGeneration
 from agent.workers.tokenizer_and_chat_template import Language
 
-REASON_CHARS_MAX = 1000
 REQUESTS_MAX = 8
 """Requests answered at once, if their texts are short enough for the memory. Each one more makes the others a little slower."""
 STANDARD_COST = PROMPT_TOKENS + ANSWER_TOKENS * ANSWER_TOKEN_COST
@@ -73,55 +65,45 @@ class LanguageWorker:
 
     def __init__(
         self,
-        channel: BlockingChannel,
+        control: ControlChannel,
         rows: int,
         threads: int,
         cache_bytes: int,
-        gpu_memory_bytes: int = 0,
+        gpu_memory_bytes: int,
     ) -> None:
-        """``gpu_memory_bytes``: as ``bytes_max`` of ``GpuMemory``; the others as those of ``Decoder``."""
-        self._channel = channel
+        """``gpu_memory_bytes`` is the limit of ``GpuMemory``; ``Decoder`` describes the other numbers."""
+        self._control = control
         self._rows, self._threads, self._cache_bytes = rows, threads, cache_bytes
-        self._gpu_memory_bytes = gpu_memory_bytes
+        self._gpu = GpuMemory(gpu_memory_bytes)
         self._provider = CPU_PROVIDER
         self._passed_over: tuple[str, ...] = ()
         """Why the model does not run on the GPU although it should."""
         self._loads: SimpleQueue[tuple[LoadModel, list[int]]] = SimpleQueue()
         self._gateways: SimpleQueue[GatewayConnection] = SimpleQueue()
-        self._text_bytes: Callable[[], int] = lambda: 0
-        """Returns the memory of all texts."""
 
     def run(self) -> NoReturn:
         """Load models until one can be served, then answer requests; never returns."""
-        threading.Thread(target=self._listen, name="control", daemon=True).start()
+        self._control.handle_in_thread(self._handle)
         while True:
             message, descriptors = self._loads.get()
             try:
-                requests, answer = self._loaded(message, descriptors)
-            except AtollError as error:
-                self._send(ModelRefused(message.key, str(error)[:REASON_CHARS_MAX]))
-            except MemoryError:
-                self._send(ModelRefused(message.key, "the model does not fit the memory allowed"))
+                requests, answer = self._load(message, descriptors)
+            except (AtollError, MemoryError) as error:
+                self._control.send(refusal(message.key, error))
             else:
                 threading.Thread(
-                    target=self._connect, args=(requests,), name="gateways", daemon=True
+                    target=self._accept_gateways, args=(requests,), name="gateways", daemon=True
                 ).start()
-                self._send(answer)
+                self._control.send(answer)
                 requests.run()
 
-    def _loaded(self, message: LoadModel, descriptors: list[int]) -> tuple[Requests, ModelLoaded]:
+    def _load(self, message: LoadModel, descriptors: list[int]) -> tuple[Requests, ModelLoaded]:
         begun = time.perf_counter()
-        weights = (
-            Weights(descriptors[1], message.weights_sha256) if message.weights_sha256 else None
-        )
-        source = Source(
-            descriptors[0], message.sha256, message.name, message.version, message.site, (),
-            weights=weights,
-        )  # fmt: skip
+        source = Source.from_message(message, descriptors)
         try:
             model = source.read()
             notes = read_notes(model)
-            load = self._encoder if ENCODER in notes else self._decoder
+            load = self._load_encoder if ENCODER in notes else self._load_decoder
             with source.mapped_weights() as mapped:
                 requests = load(message, model, mapped, notes)
         finally:
@@ -142,10 +124,10 @@ class LanguageWorker:
         )  # fmt: skip
         return requests, loaded
 
-    def _decoder(
+    def _load_decoder(
         self, message: LoadModel, model: bytes, weights: mmap | None, notes: Mapping[str, str]
     ) -> LanguageRequests:
-        """Return what generates text."""
+        """Load a model that generates text."""
         language = Language(notes)
 
         def build(gpu: GpuMemory | None) -> Decoder:
@@ -156,8 +138,8 @@ class LanguageWorker:
                 gpu=gpu,
             )  # fmt: skip
 
-        decoder, self._passed_over = open_decoder(
-            build, message.providers, GpuMemory(self._gpu_memory_bytes)
+        decoder, self._passed_over = open_model(
+            build, decoders_differ, message.providers, self._gpu
         )
         self._provider = decoder.provider
         limits = (
@@ -167,75 +149,50 @@ class LanguageWorker:
         )
         signature = language_signature(message.name, message.version, limits)
         generation = TextGeneration(decoder)
-        self._rows, self._text_bytes = decoder.rows, lambda: generation.used_bytes
+        self._rows = decoder.rows
+        self._control.text_bytes = lambda: generation.used_bytes
         return LanguageRequests(language, generation, signature, message.site, decoder.context)
 
-    def _encoder(
+    def _load_encoder(
         self, message: LoadModel, model: bytes, weights: mmap | None, notes: Mapping[str, str]
     ) -> EncoderRequests:
-        """Return what makes embeddings, or rates documents."""
+        """Load a model that makes embeddings or rates documents."""
         settings = read_settings(notes)
         tokenizer = EncoderTokenizer(notes, settings)
 
         def build(gpu: GpuMemory | None) -> Encoder:
             session = ModelSession(
                 model, message.name, message.version, () if gpu is None else (gpu.provider,),
-                gpu_memory_bytes=self._gpu_memory_bytes, weights=weights, threads_per_run=self._threads,
+                gpu_memory_bytes=self._gpu.bytes_max, weights=weights, threads_per_run=self._threads,
             )  # fmt: skip
             return Encoder(session, settings, gpu)
 
         # CUDA lacks this operator, and would wait for the CPU in every layer.
         wanted = () if b"DynamicQuantizeLinear" in model else message.providers
-        encoder, self._passed_over = open_encoder(build, wanted, GpuMemory(self._gpu_memory_bytes))
+        encoder, self._passed_over = open_model(build, encoders_differ, wanted, self._gpu)
         self._provider = encoder.provider
         limits = (("context_length", str(settings.context)), ("dimensions", str(encoder.width)))
         signature = language_signature(message.name, message.version, limits, settings.task)
         return EncoderRequests(encoder, tokenizer, settings, signature, message.site)
 
-    def _connect(self, requests: Requests) -> None:
+    def _accept_gateways(self, requests: Requests) -> None:
         while True:
             link = self._gateways.get()
             threading.Thread(
                 target=requests.listen, args=(link,), name="gateway", daemon=True
             ).start()
 
-    def _listen(self) -> None:
-        """Handle messages; end the process with the channel."""
-        status = 1
-        try:
-            while (frame := self._channel.receive()) is not None:
-                data, descriptors = frame
-                self._take(TO_WORKER.unpack(data), descriptors)
-            status = 0
-        except BaseException:  # noqa: BLE001 - nobody would handle messages any more
-            traceback.print_exc()
-        finally:
-            os._exit(status)
-
-    def _take(self, message: object, descriptors: list[int]) -> None:
+    def _handle(self, message: object, descriptors: list[int]) -> None:
         match message:
-            case LivenessCheck():
-                self._send(Pong(self._text_bytes()))
             case LoadModel():
                 self._loads.put((message, descriptors))
             case AttachGateway():
-                doorbell, memory, *calls = descriptors
-                for one in calls:  # for code, which calls other models
-                    os.close(one)
-                slots = SharedSlots(memory)
-                slots.runners = 1
-                self._gateways.put(
-                    GatewayConnection(socket.socket(fileno=doorbell), slots, listeners=1)
-                )
+                self._gateways.put(GatewayConnection.for_one_request(descriptors))
             case _:
-                raise Malformed(f"{type(message).__name__} for a process that runs one model")
-
-    def _send(self, message: object) -> None:
-        with contextlib.suppress(Unreachable):  # the next ``receive`` reports it
-            self._channel.send(FROM_WORKER.pack(message))
+                raise unexpected(message)
 
 
-def main(arguments: list[str] | None = None) -> None:
+def main() -> NoReturn:
     """Run until the control process closes the channel, which ends the process."""
     parser = argparse.ArgumentParser(prog="python -m agent.workers.language_worker")
     parser.add_argument("--channel-fd", type=int, required=True)
@@ -244,24 +201,18 @@ def main(arguments: list[str] | None = None) -> None:
     parser.add_argument("--gpu-memory-bytes", type=int, default=0, help="of the model; 0 = any")
     parser.add_argument("--requests", type=int, default=REQUESTS_MAX, help="answered at once")
     parser.add_argument("--threads", type=int, default=0, help="0 = cores - 1")
-    given = parser.parse_args(arguments)
+    given = parser.parse_args()
     exit_with_parent()
     threading.excepthook = end_process
-    channel = BlockingChannel.from_descriptor(given.channel_fd)
+    control = ControlChannel(BlockingChannel.from_descriptor(given.channel_fd))
     # Before the first thread: Landlock confines only the calling thread and its children.
     sandbox = confine(read=(), devices=gpu_devices(), memory_bytes=given.memory_bytes or None)
     threads = given.threads or max(1, len(os.sched_getaffinity(0)) - 1)
-    try:
-        channel.send(FROM_WORKER.pack(WorkerReady(os.getpid(), RUNTIME, sandbox[:1000])))
-    except Unreachable:
-        return  # the agent has ended while this process started
+    control.send_ready(RUNTIME, sandbox)
     LanguageWorker(
-        channel, given.requests, threads, given.cache_bytes, given.gpu_memory_bytes
+        control, given.requests, threads, given.cache_bytes, given.gpu_memory_bytes
     ).run()
 
 
 if __name__ == "__main__":
-    # Skip the interpreter's shutdown: threads may still be inside native code.
     main()
-    sys.stdout.flush()
-    os._exit(0)

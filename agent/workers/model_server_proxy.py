@@ -10,12 +10,8 @@ Whenever the server begins or ceases to have the model, the control process is t
 import argparse
 import hashlib
 import os
-import socket
 import sys
 import threading
-import traceback
-from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -24,21 +20,16 @@ os.environ |= {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
 
 from agent.drivers.blocking_channel import BlockingChannel, exit_with_parent
 from agent.drivers.model_server_client import ModelServer
-from agent.drivers.shared_memory import SharedSlots
-from agent.foundation.errors import AtollError, Malformed, Unreachable
+from agent.foundation.errors import AtollError, Malformed
 from agent.serving.language_model_interface import SERVER_MODEL, UPSTREAM, language_signature
 from agent.wire.limits import UPSTREAM_CHARS_MAX
 from agent.wire.worker_messages import (
-    FROM_WORKER,
-    TO_WORKER,
     AttachGateway,
-    LivenessCheck,
     LoadModel,
     ModelLoaded,
     ModelRefused,
-    Pong,
-    WorkerReady,
 )
+from agent.workers.control_channel import ControlChannel, refusal, start_thread, unexpected
 from agent.workers.inference_request_state import GatewayConnection
 from agent.workers.model_server_requests import ServerRequests
 
@@ -49,15 +40,14 @@ RETRY_EVERY_S: Final = 1.0
 ASSUMED_US: Final = 2_000_000
 """Assumed run time of a standard request (``serving.token_cost``) before the first one. It is not measured at the start, because
 the server might unload another model for that."""
-REASON_CHARS_MAX: Final = 1000
 
 
 class ModelServerWorker:
     """Handles the control process's messages, while other threads pass requests on."""
 
-    def __init__(self, channel: BlockingChannel, server: ModelServer) -> None:
+    def __init__(self, control: ControlChannel, server: ModelServer) -> None:
         """``server``: answers all requests."""
-        self._channel, self._server = channel, server
+        self._control, self._server = control, server
         self._requests: ServerRequests | None = None
         self._links: list[GatewayConnection] = []
         """Connections to the gateway that were made before the model was known."""
@@ -65,25 +55,16 @@ class ModelServerWorker:
 
     def run(self) -> None:
         """Serve until the control process closes the channel."""
-        while (frame := self._channel.receive()) is not None:
-            data, descriptors = frame
-            match message := TO_WORKER.unpack(data):
-                case LivenessCheck():
-                    self._channel.send(FROM_WORKER.pack(Pong()))
+        for message, descriptors in self._control.messages():
+            match message:
                 case LoadModel():
                     self._load(message, descriptors[0])
                 case AttachGateway():
-                    doorbell, memory, *calls = descriptors
-                    for one in calls:  # for code, which calls other models
-                        os.close(one)
-                    slots = SharedSlots(memory)
-                    slots.runners = 1
-                    self._links.append(
-                        GatewayConnection(socket.socket(fileno=doorbell), slots, listeners=1)
-                    )
-                    self._serve_links()
+                    self._links.append(GatewayConnection.for_one_request(descriptors))
                 case _:
-                    raise Malformed(f"{type(message).__name__} for a process that runs one model")
+                    raise unexpected(message)
+            while self._requests is not None and self._links:
+                start_thread("gateway", self._requests.serve, self._links.pop())
 
     def _load(self, message: LoadModel, descriptor: int) -> None:
         content = os.pread(descriptor, UPSTREAM_CHARS_MAX, 0)
@@ -99,49 +80,26 @@ class ModelServerWorker:
         )
         metadata = signature.metadata().decode()
         loaded = ModelLoaded(message.key, (upstream,), metadata, 0.0, ASSUMED_US)
-        _start(partial(self._watch, model, loaded))
-        _start(self._requests.watch)
-        self._serve_links()
-
-    def _serve_links(self) -> None:
-        if self._requests is not None:
-            for link in self._links:
-                _start(partial(self._requests.serve, link))
-            self._links.clear()
+        start_thread("server", self._watch, model, loaded)
+        start_thread("requests", self._requests.watch)
 
     def _watch(self, model: str, loaded: ModelLoaded) -> None:
         """Tell the control process whether the server has the model, and each change."""
-        told: ModelLoaded | ModelRefused | None = None
+        reported: ModelLoaded | ModelRefused | None = None
         while True:
             try:
                 self._server.require(model)
                 found: ModelLoaded | ModelRefused = loaded
             except AtollError as error:
-                found = ModelRefused(loaded.key, str(error)[:REASON_CHARS_MAX], is_temporary=True)
-            if found != told:
-                try:
-                    self._channel.send(FROM_WORKER.pack(found))
-                except Unreachable:
-                    return  # the agent has ended, and so does this process
-                told = found
+                found = refusal(loaded.key, error, is_temporary=True)
+            if found != reported and not self._control.send(found):
+                return  # the agent has ended, and so does this process
+            reported = found
             self._has_failed.wait(CHECK_EVERY_S if found is loaded else RETRY_EVERY_S)
             self._has_failed.clear()
 
 
-def _start(work: Callable[[], object]) -> None:
-    """Do the work in a thread of its own. If it fails unexpectedly, the process ends and is started again."""
-
-    def run() -> None:
-        try:
-            work()
-        except BaseException:  # noqa: BLE001 - nobody else would notice
-            traceback.print_exc()
-            os._exit(1)
-
-    threading.Thread(target=run, daemon=True).start()
-
-
-def main(arguments: list[str] | None = None) -> None:
+def main() -> None:
     """Run until the control process closes the channel."""
     parser = argparse.ArgumentParser(prog="python -m agent.workers.model_server_proxy")
     parser.add_argument("--channel-fd", type=int, required=True)
@@ -151,15 +109,12 @@ def main(arguments: list[str] | None = None) -> None:
     parser.add_argument(
         "--public", action="store_true", help="allow addresses that are not private"
     )
-    given = parser.parse_args(arguments)
+    given = parser.parse_args()
     exit_with_parent()
-    channel = BlockingChannel.from_descriptor(given.channel_fd)
+    control = ControlChannel(BlockingChannel.from_descriptor(given.channel_fd))
     server = ModelServer(given.url, given.key_file, given.key_variable, given.public)
-    try:
-        channel.send(FROM_WORKER.pack(WorkerReady(os.getpid(), "model server", "none: not needed")))
-        ModelServerWorker(channel, server).run()
-    except Unreachable:
-        pass  # the agent has ended
+    control.send_ready("model server", "none: not needed")
+    ModelServerWorker(control, server).run()
 
 
 if __name__ == "__main__":

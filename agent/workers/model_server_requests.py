@@ -23,9 +23,9 @@ from agent.serving.request import InferRequest
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
 from agent.serving.token_cost import ANSWER_TOKEN_COST
 from agent.workers.inference_exceptions import RunFailed, Terminated
-from agent.workers.inference_request_state import GatewayConnection, Work, run_stats
-from agent.workers.inference_tensors import write_answer
-from agent.workers.language_request_json import SILENCE_S, element, receive_requests
+from agent.workers.inference_request_state import GatewayConnection, Work
+from agent.workers.inference_tensors import send_answer
+from agent.workers.language_request_json import element, receive_requests
 
 CHECK_EVERY_S: Final = 0.05
 """Interval of the check for requests that are over."""
@@ -40,7 +40,7 @@ TOKENS_MAX: Final = 1 << 30
 """Larger numbers are nonsense."""
 BAD_GATEWAY: Final = 502
 DONE: Final = b"data: [DONE]\n\n"
-SIGN_OF_LIFE: Final = b": the model is at work\n\n"
+KEEPALIVE: Final = b": the model is at work\n\n"
 """A comment, which clients skip."""
 
 
@@ -53,25 +53,10 @@ class _Exchange:
     connection: ServerConnection
     writing: threading.Lock = field(default_factory=threading.Lock)
     """Held by the thread that uses the slot or reads the doorbell."""
-    is_paused: bool = False
-    """The gateway has not taken the last piece yet, so nothing may be written."""
-    sent_at: float = field(default_factory=time.monotonic)
-    """When the last piece was sent."""
     first_at: float = 0.0
     """When the first piece of a stream came."""
     events: int = 0
     """Number of events of the stream so far: about one for each token."""
-
-    def taken(self, _: int, deadline: float) -> None:
-        """The gateway has taken the last piece, and the next one has this deadline."""
-        self.is_paused = False
-        self.work.deadline = max(self.work.deadline, deadline)
-
-    def wait(self) -> None:
-        """Wait until the gateway has taken the last piece, or gives up."""
-        if self.is_paused:
-            self.work.link.wait_for_more(self.work.ring.number)
-            self.is_paused = False
 
 
 class ServerRequests:
@@ -83,7 +68,7 @@ class ServerRequests:
         model: str,
         signature: Signature,
         site: str,
-        failed: Callable[[], None],
+        on_unreachable: Callable[[], None],
     ) -> None:
         """Prepare to answer.
 
@@ -92,10 +77,10 @@ class ServerRequests:
             model: its name there.
             signature: as ``language_signature`` returns it.
             site: this site's name, for answers.
-            failed: called when the server does not answer.
+            on_unreachable: called when the server does not answer.
         """
         self._server, self._model, self._signature = server, model, signature
-        self._site, self._failed = site, failed
+        self._site, self._on_unreachable = site, on_unreachable
         self._running: set[_Exchange] = set()
         self._has_begun = threading.Event()
         """Set when a request begins."""
@@ -118,12 +103,12 @@ class ServerRequests:
                         one.connection.end()
 
     def _check(self, one: _Exchange) -> None:
-        """Hear whether the gateway has taken the last piece, and send one if there was none for long."""
-        if one.is_paused:
+        """Check whether the gateway has taken the last piece, and send a keepalive if one is due."""
+        if one.work.is_paused:
             one.work.link.receive(is_waiting=False)
-        elif time.monotonic() > one.sent_at + SILENCE_S:
+        elif one.work.needs_keepalive:
             with suppress(Terminated):  # its connection is closed next
-                self._write(one, SIGN_OF_LIFE, is_last=False)
+                self._write(one, KEEPALIVE, is_last=False)
 
     @contextmanager
     def _exchange(self, work: Work, request: InferRequest) -> Iterator[_Exchange]:
@@ -132,13 +117,10 @@ class ServerRequests:
         Raises:
             Terminated: the request is over.
         """
-        slots, ring = work.link.slots, work.ring
         try:
             with self._server.connect() as connection:
                 one = _Exchange(work, request, connection)
-                work.link.on_more = one.taken
-                work.run_at = time.monotonic()
-                slots.note_running(ring.slot, ring.key)
+                work.begin_run()
                 self._running.add(one)
                 self._has_begun.set()
                 try:
@@ -146,24 +128,19 @@ class ServerRequests:
                 finally:
                     with one.writing:
                         self._running.remove(one)
-                        one.wait()  # an error is written into the same slot
-                    slots.note_running(ring.slot, None)
+                        work.wait_until_taken()  # an error is written into the same slot
+                    work.mark_running(False)
         except (AtollError, OSError, HTTPException) as error:
             if _is_over(work):
                 raise Terminated("the request is over") from None
             found = error if isinstance(error, AtollError) else self._server.unreachable(error)
             if isinstance(found, Unreachable):
-                self._failed()
+                self._on_unreachable()
             raise found from None
 
     def serve(self, link: GatewayConnection) -> None:
         """Answer requests until the gateway closes its end."""
-
-        def answer(question: tuple[Work, InferRequest, Any] | None) -> None:
-            if question is not None:
-                self._answer(*question)
-
-        receive_requests(link, self._signature, lambda *question: question, answer)
+        receive_requests(link, self._signature, self._answer)
 
     def _answer(self, work: Work, request: InferRequest, content: Any) -> None:
         if not isinstance(content, dict):
@@ -180,7 +157,7 @@ class ServerRequests:
             elif content.get("stream") is True:
                 self._stream(one, response)
             else:
-                text, usage = _whole(response, work.link.slots.slot_bytes)
+                text, usage = _read_body(response, work.link.slots.slot_bytes)
                 with one.writing:
                     self._write(one, text, usage)
 
@@ -193,10 +170,10 @@ class ServerRequests:
         elif status < 400:  # noqa: PLR2004 - HTTP's classes
             text, status = f"the model server answers with status {status}", BAD_GATEWAY
         body, work = error_body(text, code), one.work
-        ran = NOT_RUN if response.status in NOT_TAKEN else run_stats(work)
+        ran = NOT_RUN if response.status in NOT_TAKEN else work.stats()
         with one.writing:
-            one.wait()
-            work.link.slots.slot(work.ring.slot)[: len(body)] = body
+            work.wait_until_taken()
+            work.slot[: len(body)] = body
             work.answer(status, None, len(body), ran)
 
     def _stream(self, one: _Exchange, response: HTTPResponse) -> None:
@@ -212,8 +189,8 @@ class ServerRequests:
             one.first_at = one.first_at or time.monotonic()
             one.events += events.count(b"\n\n")
             # Without chunks or a length, the end of the connection does not show whether the answer is whole.
-            is_whole = response.chunked or response.length == 0
-            if not piece and not is_whole and b"[DONE]" not in former + waiting:
+            is_complete = response.chunked or response.length == 0
+            if not piece and not is_complete and b"[DONE]" not in former + waiting:
                 raise IncompleteRead(waiting)
             is_last, former = not piece or events.endswith(DONE), events or former
             if len(rest) > one.work.link.slots.slot_bytes:
@@ -226,33 +203,28 @@ class ServerRequests:
     def _write(
         self, one: _Exchange, text: bytes, usage: Any = None, *, is_last: bool = True
     ) -> None:
-        """Send what the server has written, unchanged; ``usage``: numbers of tokens, if it has told them.
+        """Send what the server has written, unchanged; ``usage``: numbers of tokens, if it has reported them.
 
         Raises:
             Terminated: nobody waits for it any more.
         """
         work = one.work
-        one.wait()
+        work.wait_until_taken()
         if work.is_cancelled:
             raise Terminated("the client no longer waits")
         work.ended_at = time.monotonic()
         written = element({"written": text.decode("utf-8", "replace")})
-        answer = write_answer(
-            work.link.slots.slot(work.ring.slot), one.request, [written],
-            model=self._signature.name, version=self._signature.version, served_by=self._site,
-        )  # fmt: skip
-        one.is_paused, one.sent_at = not is_last, time.monotonic()
         ran = _stats(one, usage)
-        work.answer(200, answer.json_bytes, answer.body_bytes, ran, is_last=is_last)
+        send_answer(work, one.request, [written], self._signature, self._site, ran, is_last=is_last)
 
 
 def _is_over(work: Work) -> bool:
     """Whether the deadline has passed, or nobody waits for the answer."""
     work.link.check_closed()
-    return work.is_cancelled or time.monotonic() >= work.deadline
+    return work.is_over
 
 
-def _whole(response: HTTPResponse, bytes_max: int) -> tuple[bytes, Any]:
+def _read_body(response: HTTPResponse, bytes_max: int) -> tuple[bytes, Any]:
     """Read an answer, and return it with its numbers of tokens."""
     text = response.read(bytes_max)
     try:
@@ -260,14 +232,14 @@ def _whole(response: HTTPResponse, bytes_max: int) -> tuple[bytes, Any]:
     except (orjson.JSONDecodeError, AttributeError):
         # ``read`` does not say whether the connection has ended early.
         raise Unreachable(
-            "the model server's answer is cut off or no JSON object",
+            "the model server's answer is cut off or is not a JSON object",
             why=f"it has {len(text)} bytes",
         ) from None
 
 
 def _stats(one: _Exchange, usage: Any) -> RunStats:
     """Return how long the server has taken for how many tokens."""
-    ran = run_stats(one.work)
+    ran = one.work.stats()
     prompt = _number(usage, "prompt_tokens")
     if isinstance(usage, dict):
         prompt -= min(prompt, _number(usage.get("prompt_tokens_details"), "cached_tokens"))
@@ -280,7 +252,7 @@ def _stats(one: _Exchange, usage: Any) -> RunStats:
 
 
 def _number(content: Any, name: str) -> int:
-    """Return a number of tokens that the server has told; 0 if it has not."""
+    """Return a number of tokens that the server has reported; 0 if it has not."""
     found = content.get(name) if isinstance(content, dict) else None
     return found if isinstance(found, int) and 0 <= found <= TOKENS_MAX else 0
 

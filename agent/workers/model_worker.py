@@ -6,9 +6,7 @@ exits when the channel closes.
 """
 
 import argparse
-import contextlib
 import os
-import socket
 import sys
 import threading
 import time
@@ -17,31 +15,25 @@ from functools import partial
 from pathlib import Path
 
 # OpenBLAS starts threads when numpy is imported; Landlock would not confine them.
-os.environ["OPENBLAS_NUM_THREADS"] = "1"
-os.environ["OMP_NUM_THREADS"] = "1"
-os.environ["ORT_DISABLE_TELEMETRY"] = "1"
+os.environ |= {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
 
 from agent.drivers.blocking_channel import BlockingChannel, exit_with_parent
-from agent.drivers.shared_memory import SharedSlots
-from agent.foundation.errors import AtollError, Malformed, Unreachable
+from agent.foundation.errors import AtollError, Malformed
 from agent.serving.batch_selection import ROWS_MAX, BatchSettings
 from agent.wire.worker_messages import (
-    FROM_WORKER,
-    TO_WORKER,
     AttachGateway,
-    LivenessCheck,
     LoadModel,
     ModelLoaded,
     ModelRefused,
     ModelUnreadable,
-    Pong,
     UnloadModel,
-    WorkerReady,
 )
+from agent.workers.control_channel import TEXT_CHARS_MAX, ControlChannel, refusal, unexpected
 from agent.workers.gpu_files import gpu_devices
 from agent.workers.holdout_accuracy_check import check_accuracy
 from agent.workers.inference_exceptions import LoadRefused
-from agent.workers.inference_models import MemoryReader, ModelLoader, Source, Weights
+from agent.workers.inference_models import MemoryReader, ModelLoader, Source
+from agent.workers.inference_request_state import open_connection
 from agent.workers.inference_scheduler import Runner, end_process
 from agent.workers.inference_session import RUNTIME
 from agent.workers.onnx_extensions import NeedsOwnProcess
@@ -55,68 +47,43 @@ SESSIONS_PART = 0.4
 class ModelWorker:
     """Handles the control process's messages; models load while others serve."""
 
-    def __init__(self, channel: BlockingChannel, runner: Runner, models: ModelLoader) -> None:
-        self._channel = channel
+    def __init__(self, control: ControlChannel, runner: Runner, models: ModelLoader) -> None:
+        self._control = control
         self._runner = runner
         self._models = models
-        models.on_unreadable = self._tell_unreadable
+        models.on_unreadable = lambda key: control.send(ModelUnreadable(key))
 
     def serve(self) -> None:
         """Handle messages until the control process closes the channel."""
-        while (frame := self._channel.receive()) is not None:
-            data, descriptors = frame
-            self._take(TO_WORKER.unpack(data), descriptors)
+        for message, descriptors in self._control.messages():
+            match message:
+                case AttachGateway():
+                    doorbell, slots = open_connection(descriptors)
+                    if (slots.slots, slots.slot_bytes) != (message.slots, message.slot_bytes):
+                        raise Malformed("shared memory is not what the control process says")
+                    self._runner.attach(doorbell, slots)
+                case LoadModel():
+                    self._models.call_soon(partial(self._load, message, descriptors))
+                case UnloadModel():
+                    # After the loads that were requested before.
+                    self._models.call_soon(partial(self._models.remove, message.key))
+                case _:
+                    raise unexpected(message)
 
-    def _take(
-        self,
-        message: AttachGateway | LoadModel | UnloadModel | LivenessCheck,
-        descriptors: list[int],
-    ) -> None:
-        match message:
-            case AttachGateway():
-                doorbell, memory, *calls = descriptors
-                for one in calls:  # for code, which calls other models
-                    os.close(one)
-                slots = SharedSlots(memory)
-                if (slots.slots, slots.slot_bytes) != (message.slots, message.slot_bytes):
-                    raise Malformed("shared memory is not what the control process says")
-                self._runner.attach(socket.socket(fileno=doorbell), slots)
-            case LoadModel():
-                self._models.call_soon(partial(self._load, message, *descriptors))
-            case UnloadModel():
-                # After the loads that were requested before.
-                self._models.call_soon(partial(self._models.remove, message.key))
-            case LivenessCheck():
-                with contextlib.suppress(Unreachable):  # the next ``receive`` reports it
-                    self._channel.send(FROM_WORKER.pack(Pong()))
-
-    def _tell_unreadable(self, key: bytes) -> None:
-        with contextlib.suppress(Unreachable):
-            self._channel.send(FROM_WORKER.pack(ModelUnreadable(key)))
-
-    def _load(self, message: LoadModel, descriptor: int, *more: int) -> None:
-        answer: ModelLoaded | ModelRefused
-        weights = None
-        if message.weights_sha256:
-            weights, more = Weights(more[0], message.weights_sha256), more[1:]
-        source = Source(
-            descriptor, message.sha256, message.name, message.version, message.site,
-            message.providers, message.golden, weights,
-        )  # fmt: skip
+    def _load(self, message: LoadModel, descriptors: list[int]) -> None:
+        source = Source.from_message(message, descriptors)
+        holdout = descriptors[len(source.descriptors) :]
         try:
-            answer = self._loaded(message, source, more)
-        except AtollError as error:
-            is_harmful = isinstance(error, NeedsOwnProcess)
-            answer = ModelRefused(message.key, str(error)[:1000], is_harmful)
-        except MemoryError:
-            answer = ModelRefused(message.key, "the model does not fit the memory allowed")
+            answer = self._add(message, source, holdout)
+        except (AtollError, MemoryError) as error:
+            needs_own_process = isinstance(error, NeedsOwnProcess)
+            answer = refusal(message.key, error, needs_own_process=needs_own_process)
         finally:
-            for one in more:
+            for one in holdout:
                 os.close(one)
-        with contextlib.suppress(Unreachable):
-            self._channel.send(FROM_WORKER.pack(answer))
+        self._control.send(answer)
 
-    def _loaded(
+    def _add(
         self, message: LoadModel, source: Source, holdout: Sequence[int]
     ) -> ModelLoaded | ModelRefused:
         begun = time.perf_counter()
@@ -139,13 +106,14 @@ class ModelWorker:
             metadata=metadata,
             load_ms=(time.perf_counter() - begun) * 1000,
             service_us=session.service_us,
-            passed_over=tuple(reason[:1000] for reason in opened.skipped),
-            alone=opened.alone and f"{session.name}:{session.version}: {opened.alone}"[:1000],
+            passed_over=tuple(reason[:TEXT_CHARS_MAX] for reason in opened.skipped),
+            alone=opened.alone
+            and f"{session.name}:{session.version}: {opened.alone}"[:TEXT_CHARS_MAX],
         )
 
 
-def main(arguments: list[str] | None = None) -> int:
-    """Run until the control process closes the channel; returns 0 then."""
+def main() -> None:
+    """Run until the control process closes the channel."""
     parser = argparse.ArgumentParser(prog="python -m agent.workers.model_worker")
     parser.add_argument("--channel-fd", type=int, required=True)
     parser.add_argument("--threads", type=int, default=0, help="runs at once; 0 = cores - 1")
@@ -167,12 +135,12 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument(
         "--extensions", action="store_true", help="run models that may end the process"
     )
-    given = parser.parse_args(arguments)
+    given = parser.parse_args()
     if given.engines:
         given.engines.mkdir(parents=True, exist_ok=True)
     exit_with_parent()
     threading.excepthook = end_process
-    channel = BlockingChannel.from_descriptor(given.channel_fd)
+    control = ControlChannel(BlockingChannel.from_descriptor(given.channel_fd))
     memory = MemoryReader()
     # Before the first thread: Landlock confines only the calling thread and its children.
     sandbox = confine(
@@ -192,17 +160,12 @@ def main(arguments: list[str] | None = None) -> int:
         threads_per_run=given.threads_per_run, has_fusion=given.fuse_operators,
         engines=given.engines, has_extensions=given.extensions,
     )  # fmt: skip
-    worker = ModelWorker(channel, runner, models)
-    try:
-        channel.send(FROM_WORKER.pack(WorkerReady(os.getpid(), RUNTIME, sandbox[:1000])))
-    except Unreachable:
-        return 0  # the agent has ended while this process started
-    worker.serve()
-    return 0
+    control.send_ready(RUNTIME, sandbox)
+    ModelWorker(control, runner, models).serve()
 
 
 if __name__ == "__main__":
     # Skip the interpreter's shutdown: threads may still be inside native code.
-    status = main()
+    main()
     sys.stdout.flush()
-    os._exit(status)
+    os._exit(0)

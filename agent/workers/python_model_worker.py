@@ -10,41 +10,32 @@ complete: Landlock does not confine the threads that it starts.
 """
 
 import argparse
-import contextlib
 import gc
 import hashlib
 import os
 import shutil
-import socket
 import sys
 import tempfile
-import threading
 import time
-import traceback
+from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from typing import TYPE_CHECKING
 
 from agent.drivers.blocking_channel import BlockingChannel, exit_with_parent
 from agent.drivers.memory_tuning import keep_free
-from agent.drivers.shared_memory import SharedSlots
-from agent.foundation.errors import AtollError, Busy, Malformed, Unreachable
+from agent.foundation.errors import AtollError, Busy, Malformed
 from agent.training.code_bundle import BUNDLE_BYTES_MAX, parse_bundle
 from agent.wire.worker_messages import (
-    FROM_WORKER,
-    TO_WORKER,
     AttachGateway,
-    LivenessCheck,
     LoadModel,
     ModelLoaded,
-    ModelRefused,
-    Pong,
-    WorkerReady,
 )
 from agent.workers.bundle_module import BundleModule
+from agent.workers.control_channel import ControlChannel, refusal, unexpected
 from agent.workers.fail_safe_stdout import log_output
 from agent.workers.inference_exceptions import LoadRefused
-from agent.workers.inference_request_state import GatewayConnection
+from agent.workers.inference_request_state import GatewayConnection, open_connection
 from agent.workers.package_path import add_packages
 from agent.workers.sandbox import confine, confine_further
 from agent.workers.system_call_filter import DENIED, UNCOUNTED
@@ -58,7 +49,6 @@ PREFIX = "atoll-code-"
 PROVIDER = "python"
 """What runs the model, in the place of an execution provider."""
 THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS")  # fmt: skip
-REASON_CHARS_MAX = 1000
 KEPT_FREE_BYTES = 128 << 20
 """Freed memory that the heap keeps for the next request, enough for the tensors of an image. With glibc's defaults, their
 pages would be returned and fetched again, which takes longer than copying them. An idle process returns it."""
@@ -67,48 +57,41 @@ pages would be returned and fetched again, which takes longer than copying them.
 class CodeWorker:
     """Loads the model that the control process sends, and serves it to the gateways that are attached."""
 
-    def __init__(self, channel: BlockingChannel, folder: Path) -> None:
+    def __init__(self, control: ControlChannel, folder: Path) -> None:
         """``folder``: of this process, for the bundle's files."""
-        self._channel, self._folder = channel, folder
+        self._control, self._folder = control, folder
         self._gateways: SimpleQueue[GatewayConnection] = SimpleQueue()
 
     def run(self) -> None:
         """Serve until the channel closes."""
         waiting: list[list[int]] = []
-        while (frame := self._channel.receive()) is not None:
-            data, descriptors = frame
-            message = TO_WORKER.unpack(data)
+        for message, descriptors in self._control.messages():
             match message:
                 case LoadModel():
                     try:
-                        module = self._written(message, descriptors[0])
+                        module = self._unpack(message, descriptors[0])
                     except (AtollError, OSError) as error:  # the disk may be full
-                        self._refuse(message, str(error))
+                        self._control.send(refusal(message.key, error))
                     else:
                         self._serve(message, module, waiting)
                 case AttachGateway():
                     waiting.append(descriptors)
                 case _:
-                    self._answer(message)
+                    raise unexpected(message)
 
     def _serve(self, message: LoadModel, module: BundleModule, waiting: list[list[int]]) -> None:
         """Load the model and answer requests; never returns, as another thread ends the process."""
         requests = None
         try:
-            requests = self._loaded(message, module, waiting)
-        except AtollError as error:
-            self._refuse(message, str(error), is_temporary=isinstance(error, Busy))
-        except MemoryError:
-            self._refuse(message, "the model does not fit the memory allowed")
+            requests = self._load(message, module, waiting)
+        except (AtollError, MemoryError) as error:
+            self._control.send(refusal(message.key, error, is_temporary=isinstance(error, Busy)))
         while True:
             link = self._gateways.get()
             if requests is not None:
                 requests.serve(link)
 
-    def _refuse(self, message: LoadModel, reason: str, *, is_temporary: bool = False) -> None:
-        self._send(ModelRefused(message.key, reason[:REASON_CHARS_MAX], is_temporary=is_temporary))
-
-    def _written(self, message: LoadModel, descriptor: int) -> BundleModule:
+    def _unpack(self, message: LoadModel, descriptor: int) -> BundleModule:
         """Write the bundle's files, then give up the right to write."""
         content = os.pread(descriptor, BUNDLE_BYTES_MAX + 1, 0)
         if hashlib.sha256(content).digest() != message.sha256:
@@ -123,7 +106,7 @@ class CodeWorker:
             )
         return module
 
-    def _loaded(
+    def _load(
         self, message: LoadModel, module: BundleModule, waiting: list[list[int]]
     ) -> "CodeRequests":
         # numpy starts threads, which must be confined.
@@ -138,7 +121,7 @@ class CodeWorker:
         calls = ModelCallClient(interruption.check)
         for descriptors in waiting:
             self._attach(calls, descriptors)
-        threading.Thread(target=self._listen, args=(calls,), name="control", daemon=True).start()
+        self._control.handle_in_thread(partial(self._handle, calls))
         model = CodeModel(module, message.name, message.version, calls, interruption)
         check_golden(model, message.golden)
         requests = CodeRequests(model, interruption, message.site)
@@ -148,41 +131,17 @@ class CodeWorker:
             key=message.key, providers=(PROVIDER,), metadata=model.signature.metadata().decode(),
             load_ms=(time.perf_counter() - begun) * 1000, service_us=model.service_us,
         )  # fmt: skip
-        self._send(loaded)
+        self._control.send(loaded)
         return requests
 
-    def _listen(self, calls: "ModelCallClient") -> None:
-        """Handle messages while the main thread runs the code; end the process with the channel."""
-        status = 1
-        try:
-            while (frame := self._channel.receive()) is not None:
-                data, descriptors = frame
-                message = TO_WORKER.unpack(data)
-                if isinstance(message, AttachGateway):
-                    self._attach(calls, descriptors)
-                else:
-                    self._answer(message)
-            status = 0
-        except BaseException:  # noqa: BLE001 - nobody would handle messages any more
-            traceback.print_exc()
-        finally:
-            os._exit(status)
+    def _handle(self, calls: "ModelCallClient", message: object, descriptors: list[int]) -> None:
+        if not isinstance(message, AttachGateway):
+            raise unexpected(message)
+        self._attach(calls, descriptors)
 
     def _attach(self, calls: "ModelCallClient", descriptors: list[int]) -> None:
-        doorbell, memory, calls_doorbell, calls_memory = descriptors
-        slots = SharedSlots(memory)
-        slots.runners = 1
-        calls.attach(socket.socket(fileno=calls_doorbell), SharedSlots(calls_memory))
-        self._gateways.put(GatewayConnection(socket.socket(fileno=doorbell), slots, listeners=1))
-
-    def _answer(self, message: object) -> None:
-        if not isinstance(message, LivenessCheck):
-            raise Malformed(f"{type(message).__name__} for a process that runs one model")
-        self._send(Pong())
-
-    def _send(self, message: object) -> None:
-        with contextlib.suppress(Unreachable):  # the next ``receive`` reports it
-            self._channel.send(FROM_WORKER.pack(message))
+        calls.attach(*open_connection(descriptors[2:]))
+        self._gateways.put(GatewayConnection.for_one_request(descriptors[:2]))
 
 
 def make_folder(parent: Path) -> Path:
@@ -193,8 +152,8 @@ def make_folder(parent: Path) -> Path:
     return Path(tempfile.mkdtemp(prefix=f"{PREFIX}{os.getpid()}-", dir=parent))
 
 
-def main(arguments: list[str] | None = None) -> int:
-    """Run until the control process closes the channel; returns 0 then."""
+def main() -> None:
+    """Run until the control process closes the channel."""
     parser = argparse.ArgumentParser(prog="python -m agent.workers.python_model_worker")
     parser.add_argument("--channel-fd", type=int, required=True)
     parser.add_argument("--memory-bytes", type=int, default=0, help="0 = unbounded")
@@ -202,10 +161,10 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--threads", type=int, default=1, help="of numeric libraries")
     parser.add_argument("--folder", type=Path, help="for the code's files; default: temporary")
     parser.add_argument("--packages", type=Path, help="folder of the packages that code brings")
-    given = parser.parse_args(arguments)
+    given = parser.parse_args()
     exit_with_parent()
     keep_free(KEPT_FREE_BYTES)
-    channel = BlockingChannel.from_descriptor(given.channel_fd)
+    control = ControlChannel(BlockingChannel.from_descriptor(given.channel_fd))
     sys.stdout, sys.stderr = log_output(1), log_output(2)
     folder = make_folder(given.folder or Path(tempfile.gettempdir()))
     os.environ |= dict.fromkeys(THREAD_VARIABLES, str(given.threads))
@@ -219,17 +178,12 @@ def main(arguments: list[str] | None = None) -> int:
         file_bytes_max=given.log_bytes or None,
         denied={**DENIED, **UNCOUNTED},
     )
-    runtime = f"Python {sys.version.split()[0]}"
-    try:
-        channel.send(FROM_WORKER.pack(WorkerReady(os.getpid(), runtime, sandbox[:1000])))
-    except Unreachable:
-        return 0  # the agent has ended while this process started
-    CodeWorker(channel, folder).run()
-    return 0
+    control.send_ready(f"Python {sys.version.split()[0]}", sandbox)
+    CodeWorker(control, folder).run()
 
 
 if __name__ == "__main__":
     # Skip the interpreter's shutdown: threads of the code may run.
-    status = main()
+    main()
     sys.stdout.flush()
-    os._exit(status)
+    os._exit(0)

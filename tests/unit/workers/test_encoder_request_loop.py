@@ -1,64 +1,53 @@
 """How long texts are read, and what the gateway is told meanwhile."""
 
-import json
-import os
 import time
 from math import inf
 from threading import Semaphore, Thread
 from types import SimpleNamespace
 
 import pytest
+from fake_gateway import FakeGateway, text_request
 from small_encoder import small_encoder, small_tokenizer
 
-from agent.drivers.shared_memory import SharedSlots, doorbell_pair
-from agent.serving.fair_queue import Priority, QueueTurn
 from agent.serving.language_model_interface import language_signature
-from agent.serving.shared_memory_doorbell import (
-    RING_BYTES_MAX,
-    AnswerRing,
-    InferRing,
-    MoreRing,
-    unpack_ring,
-)
-from agent.workers import encoder_request_loop
+from agent.workers import inference_request_state
 from agent.workers.encoder import Encoder, EncoderSettings, Tokens
 from agent.workers.encoder_request_loop import EncoderRequests, _Question
 from agent.workers.encoder_schedule import TextSchedule
 from agent.workers.encoder_tokenizer import NOTE, EncoderTokenizer
 from agent.workers.inference_exceptions import Terminated
-from agent.workers.inference_request_state import GatewayConnection
+from agent.workers.inference_request_state import Work
 from agent.workers.inference_session import ModelSession
 
 
-@pytest.mark.parametrize("end", [{"is_cancelled": True}, {"deadline": 0.0}], ids=str)
-def test_a_run_is_told_to_end(end: dict[str, float]) -> None:
-    work = SimpleNamespace(is_cancelled=False, deadline=inf)
+@pytest.mark.parametrize("is_cancelled", [True, False], ids=["cancelled", "late"])
+def test_a_run_is_told_to_end(*, is_cancelled: bool) -> None:
+    link = SimpleNamespace(is_over=False, slots=SimpleNamespace(is_cancelled=lambda *_: False))
+    work = Work(link, SimpleNamespace(slot=0, number=1), inf)
     requests = SimpleNamespace(_questions=[])
     with EncoderRequests._stoppable(requests, SimpleNamespace(work=work)) as options:
         assert not options.terminate
-        vars(work).update(end)
+        link.is_over, work.deadline = (True, inf) if is_cancelled else (False, 0.0)
         while not options.terminate:
             pass
 
 
 def test_who_sends_more_texts_than_can_be_read_in_time_is_told_how_many_were() -> None:
-    told: list[str] = []
-    link = SimpleNamespace(slots=SimpleNamespace(note_running=lambda *_: None))
-    work = SimpleNamespace(
-        is_cancelled=False, link=link, ring=SimpleNamespace(slot=0), run_at=0.0,
-        fail=lambda error, _: told.append(str(error)),
-    )  # fmt: skip
+    errors: list[Exception] = []
+    work = SimpleNamespace(is_cancelled=False, mark_running=lambda _: None, fail=errors.append)
     question = _Question(work, None, None, [Tokens((1,), (0,))] * 3, {0: None})
     requests = SimpleNamespace(_questions=[question], _schedule=TextSchedule())
     EncoderRequests._end(requests, question, Terminated("the request is over"))
     EncoderRequests._send(requests, question)
-    assert told == ["the deadline passed after 1 of 3 texts; send fewer texts at once"]
+    assert [*map(str, errors)] == [
+        "the deadline passed after 1 of 3 texts; send fewer texts at once"
+    ]
 
 
 def test_many_texts_get_more_time_while_the_model_reads_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(encoder_request_loop, "SILENCE_S", -1.0)
+    monkeypatch.setattr(inference_request_state, "SILENCE_S", -1.0)
     settings = EncoderSettings("embedding", 64, 0)
     encoder = Encoder(ModelSession(small_encoder(), "small", "1", ()), settings)
     notes = {NOTE: small_tokenizer().to_str()}
@@ -72,31 +61,19 @@ def test_many_texts_get_more_time_while_the_model_reads_them(
         return run(texts)
 
     monkeypatch.setattr(encoder, "run", slow_run)
-    (ours, theirs), slots = doorbell_pair(), SharedSlots.create(1, 1 << 20)
-    ours.settimeout(30)
-    link = GatewayConnection(theirs, SharedSlots(os.dup(slots.fileno())), listeners=1)
-    for target, arguments in ((requests.listen, (link,)), (requests.run, ())):
-        Thread(target=target, args=arguments, daemon=True).start()
-
-    def answer() -> tuple[bool, bytes]:
-        ring = unpack_ring(ours.recv(RING_BYTES_MAX))
-        assert isinstance(ring, AnswerRing)
-        return ring.is_last, bytes(slots.slot(0)[: ring.body_bytes])
-
-    content = json.dumps({"task": "embedding", "input": ["the truck", "the " * 40]})
-    tensor = {"name": "request", "datatype": "BYTES", "shape": [1], "data": [content]}
-    body = json.dumps({"inputs": [tensor]}).encode()
-    slots.slot(0)[: len(body)] = body
-    now, turn = time.monotonic(), QueueTurn(0, 1, Priority.NORMAL, 1000)
-    ours.send(InferRing(1, 0, 0, len(body), None, b"language", now + 30, now, turn, True).pack())
-    may_run.release()
-    assert answer() == (False, b"")
-    ours.send(MoreRing(1, now + 900).pack())
-    while requests._questions[0].work.deadline != now + 900:
-        pass
-    may_run.release()
-    is_last, found = answer()
+    with FakeGateway() as gateway:
+        for target, arguments in ((requests.listen, (gateway.link,)), (requests.run, ())):
+            Thread(target=target, args=arguments, daemon=True).start()
+        content = {"task": "embedding", "input": ["the truck", "the " * 40]}
+        gateway.send(text_request(content), takes_several=True)
+        may_run.release()
+        ring, _ = gateway.answer()
+        assert (ring.is_last, ring.body_bytes) == (False, 0)
+        later = time.monotonic() + 900
+        gateway.take_piece(later)
+        while requests._questions[0].work.deadline != later:
+            pass
+        may_run.release()
+        _, answer, is_last = gateway.text_answer()
     assert is_last
-    assert len(json.loads(json.loads(found)["outputs"][0]["data"][0])["data"]) == 2
-    ours.close()
-    slots.close()
+    assert len(answer["data"]) == 2

@@ -12,18 +12,16 @@ from typing import Any, cast
 import numpy as np
 import onnx
 import pytest
+from fake_gateway import TURN
 from onnx import TensorProto, parser
 
 from agent.foundation.errors import AtollError, Busy, Malformed
-from agent.serving.fair_queue import Priority, QueueTurn
 from agent.serving.shared_memory_doorbell import InferRing
 from agent.workers import inference_models, inference_providers
 from agent.workers.inference_models import MemoryReader, ModelLoader, Source, Weights
 from agent.workers.inference_request_state import GatewayConnection, Work
 from agent.workers.inference_scheduler import Runner
 from agent.workers.inference_session import LoadRefused
-
-TURN = QueueTurn(0, 1, Priority.NORMAL, 1000)
 
 
 class Notes:

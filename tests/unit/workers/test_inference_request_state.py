@@ -1,37 +1,25 @@
 """Messages of a gateway to a worker, and the release of its memory."""
 
-import os
 from collections.abc import Iterator
 
 import pytest
+from fake_gateway import TURN, FakeGateway
 
-from agent.drivers.shared_memory import SharedSlots, doorbell_pair
 from agent.foundation.errors import Malformed
-from agent.serving.fair_queue import Priority, QueueTurn
 from agent.serving.shared_memory_doorbell import AnswerRing, InferRing, MoreRing
-from agent.workers.inference_request_state import GatewayConnection
-
-TURN = QueueTurn(0, 1, Priority.NORMAL, 1000)
 
 
-class Ends:
-    """A gateway's end and the worker's link."""
-
-    def __init__(self) -> None:
-        self.slots = SharedSlots.create(2, 4096)
-        self.gateway, theirs = doorbell_pair()
-        self.link = GatewayConnection(theirs, SharedSlots(os.dup(self.slots.fileno())), listeners=1)
-
+class Ends(FakeGateway):
     def ring(self, number: int, slot: int = 0, body_bytes: int = 0) -> None:
         ring = InferRing(number, slot, 0, body_bytes, None, b"12345678", 9.0, 1.0, TURN)
-        self.gateway.send(ring.pack())
+        self.doorbell.send(ring.pack())
 
 
 @pytest.fixture
 def ends() -> Iterator[Ends]:
-    made = Ends()
+    made = Ends(2, 4096)
     yield made
-    made.gateway.close()
+    made.doorbell.close()
     made.slots.close()
     made.link.doorbell.close()
     made.link.slots.close()
@@ -45,7 +33,7 @@ def test_requests_are_heard_in_order_and_silence_is_no_end(ends: Ends) -> None:
     ends.ring(2, slot=1)
     works = [ends.link.receive(), ends.link.receive()]
     assert [work.ring.number for work in works if work is not None] == [1, 2]
-    assert ends.link.pending == {1, 2}
+    assert ends.link.pending.keys() == {1, 2}
 
 
 def test_a_request_is_cancelled_by_its_number_in_its_slot(ends: Ends) -> None:
@@ -62,7 +50,7 @@ def test_the_end_is_noticed_although_nobody_listens_and_cancels_what_is_left(end
     ends.ring(1)
     work = ends.link.receive()
     ends.ring(2)
-    ends.gateway.close()
+    ends.doorbell.close()
     assert work is not None
     ends.link.check_closed()
     assert work.is_cancelled
@@ -75,11 +63,11 @@ def test_the_end_is_noticed_although_nobody_listens_and_cancels_what_is_left(end
 def test_memory_goes_with_the_last_request_and_the_last_listener(ends: Ends) -> None:
     ends.ring(1)
     ends.link.receive()
-    ends.gateway.close()
+    ends.doorbell.close()
     assert ends.link.receive() is None
     ends.link.leave()
     assert ends.link.doorbell.fileno() >= 0, "a request is not answered"
-    ends.link.pending.discard(1)
+    del ends.link.pending[1]
     ends.link.close_if_idle()
     assert ends.link.doorbell.fileno() == -1
 
@@ -92,16 +80,16 @@ def test_memory_that_is_not_there_is_malformed(ends: Ends, slot: int, body_bytes
 
 
 def test_an_answer_is_no_request(ends: Ends) -> None:
-    ends.gateway.send(AnswerRing(1, 0, 200, None, 0).pack())
-    with pytest.raises(Malformed, match="rang an answer"):
+    ends.doorbell.send(AnswerRing(1, 0, 200, None, 0).pack())
+    with pytest.raises(Malformed, match="sent an answer"):
         ends.link.receive()
 
 
 def test_the_next_answer_waits_until_the_gateway_has_taken_the_last_one(ends: Ends) -> None:
     for number in (1, 2):
-        ends.gateway.send(MoreRing(number).pack())
+        ends.doorbell.send(MoreRing(number).pack())
     ends.link.wait_for_more(2)
-    ends.gateway.send(MoreRing(2).pack())
+    ends.doorbell.send(MoreRing(2).pack())
     ends.ring(3)
     work = ends.link.receive()
     assert work is not None
@@ -109,6 +97,6 @@ def test_the_next_answer_waits_until_the_gateway_has_taken_the_last_one(ends: En
     ends.ring(4)
     with pytest.raises(Malformed, match="while another one runs"):
         ends.link.wait_for_more(3)
-    ends.gateway.close()
+    ends.doorbell.close()
     ends.link.wait_for_more(3)
     assert ends.link.is_over

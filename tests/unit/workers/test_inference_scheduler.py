@@ -1,27 +1,21 @@
 """Every request gets one answer: its result, refused, late, cancelled or given up."""
 
 import json
-import os
-import socket
 import threading
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from typing import Any
 
 import pytest
+from fake_gateway import TURN, FakeGateway
 from onnx import parser
 
-from agent.drivers.shared_memory import SharedSlots, doorbell_pair
 from agent.foundation.errors import UsageError
 from agent.serving.batch_selection import BatchSizes
-from agent.serving.fair_queue import Priority, QueueTurn
-from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, InferRing, unpack_ring
+from agent.serving.shared_memory_doorbell import InferRing
 from agent.workers import inference_scheduler
 from agent.workers.inference_scheduler import EXIT_STUCK, Runner, ScheduledModel
 from agent.workers.inference_session import ModelSession, Terminated
-
-TURN = QueueTurn(0, 1, Priority.NORMAL, 1000)
 
 KEY = b"endless!"
 MODEL = """<ir_version: 8, opset_import: ["" : 17]>
@@ -34,29 +28,18 @@ g (int64 n) => (float total) {
 }"""
 
 
-@dataclass
-class Gateway:
-    runner: Runner
-    doorbell: socket.socket
-    slots: SharedSlots
-    number: int = 0
+class Gateway(FakeGateway):
+    def __init__(self, runner: Runner) -> None:
+        super().__init__(4, 65_536)
+        self.runner = runner
+        runner.attach(self.link.doorbell, self.link.slots)
 
     def ring(
         self, rounds: int, *, left_s: float = 10.0, slot: int = 0, key: bytes = KEY, **more: Any
     ) -> int:
         given = {"name": "n", "shape": [], "datatype": "INT64", "data": [rounds]}
         body = json.dumps({"inputs": [given], **more}).encode()
-        self.slots.slot(slot)[: len(body)] = body
-        self.number += 1
-        now = time.monotonic()
-        ring = InferRing(self.number, slot, 0, len(body), None, key, now + left_s, now, TURN)
-        self.doorbell.send(ring.pack())
-        return self.number
-
-    def answer(self) -> tuple[AnswerRing, dict[str, Any]]:
-        ring = unpack_ring(self.doorbell.recv(RING_BYTES_MAX))
-        assert isinstance(ring, AnswerRing)
-        return ring, json.loads(bytes(self.slots.slot(ring.slot)[: ring.body_bytes]))
+        return self.send(body, slot=slot, key=key, left_s=left_s)
 
 
 @pytest.fixture
@@ -64,13 +47,8 @@ def gateway() -> Iterator[Gateway]:
     runner = Runner(1, exit_process=lambda _: None)
     content = parser.parse_model(MODEL).SerializeToString()
     runner.models[KEY] = ScheduledModel(ModelSession(content, "endless", "1", ()), "berlin")
-    slots = SharedSlots.create(4, 65_536)
-    ours, theirs = doorbell_pair()
-    ours.settimeout(10)
-    runner.attach(theirs, SharedSlots(os.dup(slots.fileno())))
-    yield Gateway(runner, ours, slots)
-    ours.close()
-    slots.close()
+    with Gateway(runner) as gateway:
+        yield gateway
 
 
 def test_a_request_is_answered_in_its_slot(gateway: Gateway) -> None:

@@ -15,7 +15,7 @@ from agent.workers.gpu_cache import GpuCache
 from agent.workers.gpu_memory import GpuMemory
 from agent.workers.inference_exceptions import LoadRefused
 from agent.workers.inference_session import CPU_PROVIDER, CUDA_PROVIDER, ModelSession
-from agent.workers.language_providers import open_decoder, open_encoder
+from agent.workers.language_providers import decoders_differ, encoders_differ, open_model
 from agent.workers.text_generation import TextGeneration
 
 MODEL = small_decoder()
@@ -25,6 +25,10 @@ def build(gpu: GpuMemory | None, model: bytes = MODEL, rows: int = 3) -> Decoder
     return Decoder(
         model, None, context_max=1024, head_size=SIZE, rows=rows, threads=1, cache_bytes=16 << 20, gpu=gpu
     )  # fmt: skip
+
+
+def open_decoder(build, wanted, gpu):
+    return open_model(build, decoders_differ, wanted, gpu)
 
 
 def texts(model: Decoder) -> list[list[int]]:
@@ -89,16 +93,18 @@ def test_a_gpu_that_errs_or_is_full_is_not_used(gpu: HostMemory, reason: str) ->
     assert skipped.startswith(f"{CPU_PROVIDER}: {reason}")
 
 
-def test_without_a_gpu_the_model_runs_on_the_cpu_and_says_why() -> None:
+def test_without_a_gpu_the_model_runs_on_the_cpu_and_says_why(monkeypatch) -> None:
     model, skipped = open_decoder(build, [CPU_PROVIDER], GpuMemory())
     assert (model.provider, skipped) == (CPU_PROVIDER, ())
     wanted = [CUDA_PROVIDER, CPU_PROVIDER]
-    model, (skipped,) = open_decoder(build, wanted, GpuMemory(), available=[CPU_PROVIDER])
+    monkeypatch.setattr(onnxruntime, "get_available_providers", lambda: [CPU_PROVIDER])
+    model, (skipped,) = open_decoder(build, wanted, GpuMemory())
     assert (model.provider, skipped) == (
         CPU_PROVIDER,
         f"{CUDA_PROVIDER}: this build of ONNX Runtime has none",
     )
-    model, (skipped,) = open_decoder(build, wanted, GpuMemory(), available=wanted)
+    monkeypatch.setattr(onnxruntime, "get_available_providers", lambda: wanted)
+    model, (skipped,) = open_decoder(build, wanted, GpuMemory())
     assert model.provider == CPU_PROVIDER
     assert skipped.startswith(CUDA_PROVIDER)
 
@@ -129,11 +135,13 @@ def test_an_encoder_runs_on_the_gpu_if_its_answers_are_right() -> None:
         return Encoder(session, EncoderSettings("embedding", 12, 0, pooling=(pooling,)), gpu)
 
     gpu, built = HostMemory(), []
-    found, skipped = open_encoder(
-        lambda g: built.append(build(g)) or built[-1], [CPU_PROVIDER], gpu
+    found, skipped = open_model(
+        lambda g: built.append(build(g)) or built[-1], encoders_differ, [CPU_PROVIDER], gpu
     )
     assert (found, skipped) == (built[1], ())
-    _, (skipped,) = open_encoder(lambda g: build(g, "max" if g else "mean"), [CPU_PROVIDER], gpu)
+    _, (skipped,) = open_model(
+        lambda g: build(g, "max" if g else "mean"), encoders_differ, [CPU_PROVIDER], gpu
+    )
     assert "its answers differ from the CPU's by" in skipped
     gpu.provider = CUDA_PROVIDER
     with pytest.raises(LoadRefused, match="fell back to CPUExecutionProvider silently"):

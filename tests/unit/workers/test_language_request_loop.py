@@ -5,34 +5,30 @@ import os
 import time
 from threading import Thread
 from types import SimpleNamespace
-from typing import Any, Self
+from typing import Any
 
 import pytest
+from fake_gateway import FakeGateway, text_request
 from small_decoder import END, SIZE, TOKENS, language_notes, small_decoder
 
-from agent.drivers.shared_memory import SharedSlots, doorbell_pair
 from agent.foundation.errors import Busy
-from agent.serving.fair_queue import Priority, QueueTurn
 from agent.serving.language_model_interface import language_signature
 from agent.serving.onnx_metadata_props import read_notes
 from agent.serving.shared_memory_doorbell import (
-    RING_BYTES_MAX,
     AnswerRing,
-    InferRing,
-    MoreRing,
     unpack_ring,
 )
-from agent.workers import language_request_loop
+from agent.workers import inference_request_state, language_request_loop
 from agent.workers.decoder import Decoder
 from agent.workers.inference_exceptions import Terminated
-from agent.workers.inference_request_state import GatewayConnection
+from agent.workers.inference_request_state import Work
 from agent.workers.text_generation import TextGeneration
 from agent.workers.tokenizer_and_chat_template import Language
 
 
 def test_a_sign_of_life_before_the_first_token_can_be_sent() -> None:
     """A slow machine may read the prompt for longer than the gateway waits in silence."""
-    work: Any = SimpleNamespace(run_at=time.monotonic() - 30, ended_at=0.0)
+    work = Work(None, None, 0.0, run_at=time.monotonic() - 30)
     completion: Any = SimpleNamespace(prompt=[1, 2, 3], known=1, tokens=0)
     wanted: Any = None
     stats = language_request_loop._Answer(work, wanted, completion).stats()
@@ -42,46 +38,16 @@ def test_a_sign_of_life_before_the_first_token_can_be_sent() -> None:
     assert found.ran.run_us >= 30e6
 
 
-class Gateway:
+class Gateway(FakeGateway):
     """A connection to a worker, which answers one request at a time."""
 
     def __init__(self, requests: language_request_loop.LanguageRequests) -> None:
-        (self.doorbell, theirs), self.slots = doorbell_pair(), SharedSlots.create(1, 1 << 20)
-        self.doorbell.settimeout(30)
+        super().__init__()
         self.slots.runners = 1
-        self.number = 0
-        link = GatewayConnection(theirs, SharedSlots(os.dup(self.slots.fileno())), listeners=1)
-        Thread(target=requests.listen, args=(link,), daemon=True).start()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.doorbell.close()
-        self.slots.close()
+        Thread(target=requests.listen, args=(self.link,), daemon=True).start()
 
     def ask(self, content: dict[str, Any]) -> None:
-        tensor = {
-            "name": "request", "datatype": "BYTES", "shape": [1], "data": [json.dumps(content)],
-        }  # fmt: skip
-        body = json.dumps({"inputs": [tensor]}).encode()
-        self.slots.slot(0)[: len(body)] = body
-        self.number += 1
-        now, turn = time.monotonic(), QueueTurn(0, 1, Priority.NORMAL, 1000)
-        ring = InferRing(self.number, 0, 0, len(body), None, b"language", now + 30, now, turn)
-        self.doorbell.send(ring.pack())
-
-    def next(self) -> tuple[int, Any, bool]:
-        """Return status and content of the next answer, and whether it is the last."""
-        ring = unpack_ring(self.doorbell.recv(RING_BYTES_MAX))
-        assert isinstance(ring, AnswerRing)
-        answer = json.loads(bytes(self.slots.slot(0)[: ring.body_bytes]))
-        if ring.status == 200:
-            answer = json.loads(answer["outputs"][0]["data"][0])
-        return ring.status, answer, ring.is_last
-
-    def go_on(self) -> None:
-        self.doorbell.send(MoreRing(self.number, time.monotonic() + 30).pack())
+        self.send(text_request(content))
 
     def has_room(self, *, wanted: bool) -> bool:
         """Whether the worker says so within a moment."""
@@ -114,10 +80,10 @@ def answers(notes: dict[str, str], *contents: dict[str, Any]) -> list[list[tuple
             found.append([])
             is_last = False
             while not is_last:
-                status, answer, is_last = gateway.next()
+                status, answer, is_last = gateway.text_answer()
                 found[-1].append((status, answer))
                 if not is_last:
-                    gateway.go_on()
+                    gateway.take_piece()
     return found
 
 
@@ -125,7 +91,7 @@ def answers(notes: dict[str, str], *contents: dict[str, Any]) -> list[list[tuple
 def test_who_waits_for_the_whole_answer_gets_signs_of_life_and_with_them_more_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(language_request_loop, "SILENCE_S", 0.0)
+    monkeypatch.setattr(inference_request_state, "SILENCE_S", 0.0)
     # Long enough for several signs of life, even if this thread has to wait for the processor.
     endless = {"max_tokens": 900, "logit_bias": {str(END): -100}}
     wanted = {"prompt": "a", "stream": False, **endless}
@@ -171,11 +137,11 @@ def test_gateways_hear_when_there_is_room_for_another_text() -> None:
     with Gateway(requests) as first:
         assert first.has_room(wanted=True)
         first.ask({"prompt": "a", "max_tokens": 900, "logit_bias": {str(END): -100}})
-        first.next()
+        first.text_answer()
         assert first.has_room(wanted=False)
         with Gateway(requests) as second:
             assert second.has_room(wanted=False), "a gateway that comes later"
-            first.go_on()
-            while not first.next()[2]:
-                first.go_on()
+            first.take_piece()
+            while not first.text_answer()[2]:
+                first.take_piece()
             assert second.has_room(wanted=True), "the worker has nothing to do any more"

@@ -11,12 +11,12 @@ from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 
 import pytest
+from fake_gateway import TURN, text_request
 
 from agent.drivers.blocking_channel import BlockingChannel, pair
 from agent.drivers.model_server_client import ModelServer, ServerConnection
 from agent.drivers.shared_memory import SharedSlots, doorbell_pair
 from agent.gateway.worker_link import WorkerLink
-from agent.serving.fair_queue import Priority, QueueTurn
 from agent.wire.worker_messages import (
     FROM_WORKER,
     TO_WORKER,
@@ -25,14 +25,14 @@ from agent.wire.worker_messages import (
     ModelLoaded,
     ModelRefused,
 )
-from agent.workers import model_server_proxy, model_server_requests
+from agent.workers import inference_request_state, model_server_proxy
+from agent.workers.control_channel import ControlChannel
 from agent.workers.model_server_proxy import ModelServerWorker
 
 sys.path.append(str(Path(__file__).parents[1] / "drivers"))
 from small_model_server import TOO_LONG, Handler, SmallModelServer
 
 KEY = b"12345678"
-TURN = QueueTurn(0, 1, Priority.NORMAL, 1000)
 QUESTION = {"messages": [{"role": "user", "content": "one two three"}], "tools": [{"type": "x"}]}
 
 
@@ -43,7 +43,7 @@ class Worker:
         ours, theirs = pair()
         self.channel = BlockingChannel(ours)
         self.its_channel = BlockingChannel(theirs)
-        worker = ModelServerWorker(self.its_channel, ModelServer(url))
+        worker = ModelServerWorker(ControlChannel(self.its_channel), ModelServer(url))
         self.thread = threading.Thread(target=worker.run)
         self.thread.start()
         doorbell, other = doorbell_pair()
@@ -69,12 +69,8 @@ class Worker:
         return FROM_WORKER.unpack(data)
 
     def ask(self, left_s=5.0, text_until=0.0, **request):
-        tensor = {
-            "name": "request", "datatype": "BYTES", "shape": [1], "data": [json.dumps(request)],
-        }  # fmt: skip
-        body = json.dumps({"inputs": [tensor]}).encode()
         return self.link.stream(
-            body, None, KEY, time.monotonic() + left_s, TURN, text_until=text_until
+            text_request(request), None, KEY, time.monotonic() + left_s, TURN, text_until=text_until
         )
 
     async def answer(self, **request):
@@ -152,7 +148,7 @@ async def test_the_last_answer_has_the_numbers_of_tokens(small, is_stream) -> No
 
 
 async def test_a_long_silence_does_not_end_a_request(small, monkeypatch) -> None:
-    monkeypatch.setattr(model_server_requests, "SILENCE_S", 0.2)
+    monkeypatch.setattr(inference_request_state, "SILENCE_S", 0.2)
     small.pause.clear()
     async with answering(small) as (worker, _):
         replies = worker.ask(1.5, text_until=time.monotonic() + 60, **QUESTION, stream=True)
@@ -162,7 +158,7 @@ async def test_a_long_silence_does_not_end_a_request(small, monkeypatch) -> None
                 assert content(await anext(replies))["written"].startswith(": ")
             assert not small.left.is_set()
             # The client leaves, and the connection ends a little later.
-            monkeypatch.setattr(model_server_requests, "SILENCE_S", 0.0)
+            monkeypatch.setattr(inference_request_state, "SILENCE_S", 0.0)
             tries, end = iter(range(3)), ServerConnection.end
 
             def late(connection):

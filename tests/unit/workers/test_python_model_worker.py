@@ -13,12 +13,13 @@ from agent.wire.worker_messages import (
     ModelRefused,
     Pong,
 )
+from agent.workers.control_channel import ControlChannel
 from agent.workers.python_model_worker import CodeWorker, make_folder
 
 
 def test_a_damaged_file_is_refused_and_the_process_stays(tmp_path: Path) -> None:
     ours, theirs = map(BlockingChannel, pair())
-    worker = threading.Thread(target=CodeWorker(theirs, tmp_path).run)
+    worker = threading.Thread(target=CodeWorker(ControlChannel(theirs), tmp_path).run)
     worker.start()
     load = LoadModel(b"12345678", "m", "1", "berlin", bytes(32), ())
     with (tmp_path / "bundle").open("wb+") as file:

@@ -1,0 +1,91 @@
+"""A model worker's end of the channel to the control process.
+
+It imports no numeric library, so a worker can use it before its sandbox is complete.
+"""
+
+import os
+import threading
+import traceback
+from collections.abc import Callable, Iterator
+
+from agent.drivers.blocking_channel import BlockingChannel
+from agent.foundation.errors import Malformed, Unreachable
+from agent.wire.worker_messages import (
+    FROM_WORKER,
+    TO_WORKER,
+    LivenessCheck,
+    ModelRefused,
+    Pong,
+    WorkerReady,
+)
+
+TEXT_CHARS_MAX = 1000
+"""Longest text in a message to the control process."""
+
+
+class ControlChannel:
+    """Sends and receives ``agent.wire.worker_messages``, and answers liveness checks."""
+
+    def __init__(self, channel: BlockingChannel) -> None:
+        self._channel = channel
+        self.text_bytes: Callable[[], int] = lambda: 0
+        """Returns the memory that the texts of a language model take; each ``Pong`` reports it."""
+
+    def send(self, message: object) -> bool:
+        """Send a message from any thread; False if the control process has ended, which also ends ``messages``."""
+        try:
+            self._channel.send(FROM_WORKER.pack(message))
+        except Unreachable:
+            return False
+        return True
+
+    def send_ready(self, runtime: str, sandbox: str) -> None:
+        """Report that this process is confined and waits for models."""
+        self.send(WorkerReady(os.getpid(), runtime, sandbox[:TEXT_CHARS_MAX]))
+
+    def messages(self) -> Iterator[tuple[object, list[int]]]:
+        """Yield each message other than a liveness check, with its descriptors, until the channel closes."""
+        while (frame := self._channel.receive()) is not None:
+            data, descriptors = frame
+            message = TO_WORKER.unpack(data)
+            if isinstance(message, LivenessCheck):
+                self.send(Pong(self.text_bytes()))
+            else:
+                yield message, descriptors
+
+    def handle_in_thread(self, handle: Callable[[object, list[int]], None]) -> None:
+        """Handle messages while the main thread runs the model; the process ends when the channel closes."""
+
+        def run() -> None:
+            for message, descriptors in self.messages():
+                handle(message, descriptors)
+            os._exit(0)
+
+        start_thread("control", run)
+
+
+def refusal(key: bytes, error: Exception, **flags: bool) -> ModelRefused:
+    """Return the reply for a model that failed to load; ``flags``: those of ``ModelRefused``."""
+    if isinstance(error, MemoryError):
+        return ModelRefused(key, "the model does not fit the memory allowed")
+    return ModelRefused(key, str(error)[:TEXT_CHARS_MAX], **flags)
+
+
+def unexpected(message: object) -> Malformed:
+    """Return the error for a message that this kind of worker does not handle."""
+    return Malformed(f"this worker does not expect {type(message).__name__}")
+
+
+def start_thread(name: str, target: Callable[..., object], *arguments: object) -> None:
+    """Start a daemon thread. If it raises, the process ends, and the control process starts a new one."""
+
+    def run() -> None:
+        try:
+            target(*arguments)
+        except BaseException:  # noqa: BLE001 - nobody else would notice
+            try:
+                traceback.print_exc()
+            finally:  # the code of a model may have closed the log
+                os._exit(1)
+
+    threading.Thread(target=run, name=name, daemon=True).start()
