@@ -17,7 +17,7 @@ from agent.foundation.ids import SiteId, short
 from agent.wire.residency_matching import Group, allowing
 
 FLOWS_MAX: Final = 3000
-"""Flows told apart, about a megabyte of JSON; further ones are added up by site and by whether
+"""Most distinct flows, about a megabyte of JSON; further ones are added up by site and by whether
 the label was kept."""
 REASONS_MAX: Final = 200
 """Different reasons for refusals and failures; a person reads no more."""
@@ -86,8 +86,11 @@ class DataFlows:
         one = entry.decision
         if (refusal := refusal_in(one)) is not None:
             site = refusal.who.removeprefix("site ") if refusal.who.startswith("site ") else ""
-            if self._has(entry, site, refusal.subject):
-                self._refuse(entry, refusal.subject, refusal.who, refusal.why, refusal.count)
+            if self._is_selected(entry, site, refusal.subject):
+                self._refused[self._bin(entry)] += refusal.count
+                self._count_reason(
+                    entry, (True, refusal.subject, refusal.who, refusal.why), refusal.count
+                )
             return
         if one.kind == "outcome":
             what = self._under_way.pop((one.subject, one.receiver), OTHERS)
@@ -97,7 +100,7 @@ class DataFlows:
             self._under_way[one.subject, one.receiver] = what
             if len(self._under_way) > UNDER_WAY_MAX:
                 self._under_way.popitem(last=False)
-        if not self._has(entry, one.name, what):
+        if not self._is_selected(entry, one.name, what):
             return
         total = self._sum(one, what)
         if one.kind != "outcome":
@@ -108,9 +111,9 @@ class DataFlows:
         total.bytes_back += one.bytes
         total.answered += one.detail == ANSWERED
         if one.detail != ANSWERED:
-            self._reason(entry, (False, what, one.name or short(one.receiver), one.detail), 1)
+            self._count_reason(entry, (False, what, one.name or short(one.receiver), one.detail), 1)
 
-    def _has(self, entry: AuditEntry, site: str, what: str) -> bool:
+    def _is_selected(self, entry: AuditEntry, site: str, what: str) -> bool:
         return self._selection.has(entry.at_ms / 1000, site, what)
 
     def _bin(self, entry: AuditEntry) -> int:
@@ -132,11 +135,7 @@ class DataFlows:
             flow = flow._replace(what=OTHERS, label=OTHER_LABELS if one.label else ())
         return self._flows.setdefault(flow, Sum())
 
-    def _refuse(self, entry: AuditEntry, what: str, who: str, why: str, count: int) -> None:
-        self._refused[self._bin(entry)] += count
-        self._reason(entry, (True, what, who, why), count)
-
-    def _reason(self, entry: AuditEntry, key: tuple[bool, str, str, str], count: int) -> None:
+    def _count_reason(self, entry: AuditEntry, key: tuple[bool, str, str, str], count: int) -> None:
         if key not in self._reasons and len(self._reasons) >= REASONS_MAX:
             key = (key[0], OTHERS, OTHERS, "other reasons")
         reason = self._reasons.setdefault(key, _Reason())
@@ -161,13 +160,13 @@ class DataFlows:
         count = max(BINS, last + 1)
         return {
             "flows": [_row(flow, total, receiver, groups) for flow, total in self._flows.items()],
-            "refused": self._told(is_refused=True), "failed": self._told(is_refused=False),
+            "refused": self._reason_rows(is_refused=True), "failed": self._reason_rows(is_refused=False),
             "since": self._since_s, "bin_s": self._bin_s,
             "bytes_by_bin": [self._bytes[number] for number in range(count)],
             "refused_by_bin": [self._refused[number] for number in range(count)],
         }  # fmt: skip
 
-    def _told(self, *, is_refused: bool) -> list[dict[str, Any]]:
+    def _reason_rows(self, *, is_refused: bool) -> list[dict[str, Any]]:
         found = [
             {"what": what, "who": who, "why": why, "count": one.count, "last_at": one.last_ms / 1000}
             for (refused, what, who, why), one in self._reasons.items()

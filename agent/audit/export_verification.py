@@ -6,7 +6,6 @@ the log as it is stored. Bytes are in base64.
 """
 
 import base64
-import binascii
 import json
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
@@ -96,7 +95,7 @@ def verify_export(lines: Iterable[str], cluster: bytes) -> VerifiedExport:
     root = _bytes(head, "root")
     if cluster_id(root) != cluster:
         raise Refused(
-            "the audit log is of another cluster",
+            "the audit log belongs to another cluster",
             why=f"its root is {cluster_id(root).hex()[:16]}, not {cluster.hex()[:16]}",
         )
     keys = _Keys()
@@ -149,7 +148,7 @@ def _rows(lines: Iterator[str]) -> Iterator[dict[str, Scalar]]:
             row = _object(line, number)
             sequence = row.get("sequence")
             if type(sequence) is not int:
-                raise Malformed(f"line {number} has no number of an entry")
+                raise Malformed(f"line {number} has no sequence number")
             yield {
                 "sequence": sequence, "entry": _bytes(row, "entry"), "hash": _bytes(row, "hash"),
             }  # fmt: skip
@@ -163,7 +162,7 @@ def _identity(packed: bytes, root: bytes) -> Identity:
 def _object(line: str, number: int) -> dict[str, Any]:
     try:
         value = json.loads(line) if len(line) <= LINE_BYTES_MAX else None
-    except (ValueError, RecursionError):  # no JSON, or brackets in brackets
+    except (ValueError, RecursionError):  # not JSON, or nested too deeply
         value = None
     if not isinstance(value, dict):
         raise Malformed(f"line {number} of the export is not a JSON object")
@@ -174,5 +173,5 @@ def _bytes(value: object, name: str) -> bytes:
     text = value.get(name) if isinstance(value, dict) else None
     try:
         return base64.b64decode(text if isinstance(text, str) else "?", validate=True)
-    except (binascii.Error, ValueError):
+    except ValueError:
         raise Malformed(f"the export's {name} is not base64") from None

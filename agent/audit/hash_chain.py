@@ -135,7 +135,7 @@ def head_of(last: Mapping[str, Scalar] | None) -> Head:
     """Return the head of a stored chain from its last row (None for an empty chain).
 
     Raises:
-        Corruption: the row does not match its hash; ``verify`` says more.
+        Corruption: the row does not match its hash; ``Verifier`` says more.
     """
     if last is None:
         return START
@@ -201,32 +201,6 @@ class Verifier:
         return len(self._findings) >= FINDINGS_MAX
 
 
-def verify(
-    rows: Iterable[Mapping[str, Scalar]],
-    *,
-    site: SiteId,
-    signer: Signer,
-    heads: Iterable[Head] = (),
-) -> list[str]:
-    """Verify a whole chain.
-
-    Args:
-        rows: the table ``audit`` in ascending order.
-        site: the owner of the chain.
-        signer: checks signatures.
-        heads: earlier heads of the chain.
-
-    Returns:
-        What is wrong, at most ``FINDINGS_MAX`` sentences; empty if nothing was changed, removed or added.
-    """
-    verifier = Verifier(site=site, signer=signer, heads=heads)
-    for row in rows:
-        if verifier.is_hopeless:
-            break
-        verifier.add(row)
-    return verifier.findings()
-
-
 def _defects(entry: AuditEntry, last: Head | None) -> list[str]:
     if last is None:
         # The oldest entry, or the one after a damaged entry: there is no predecessor to compare with.
@@ -259,7 +233,9 @@ def _decoded(row: Mapping[str, Scalar]) -> tuple[AuditEntry, bytes, bytes]:
         raise Corruption(f"audit entry {number!r} does not decode", why=str(error)) from None
     digest = _hash(sealed.body)
     if entry.sequence != number or digest != row.get("hash"):
-        raise Corruption(f"audit entry {number!r} was changed", why="its hash or number is another")
+        raise Corruption(
+            f"audit entry {number!r} was changed", why="its hash or number does not match"
+        )
     return entry, digest, sealed.signature
 
 

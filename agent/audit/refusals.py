@@ -14,7 +14,7 @@ from agent.foundation.ids import SiteId
 
 AGAIN_S: Final = 120.0
 REFUSALS_MAX: Final = 64
-"""Different refusals that are told apart: at most 46,000 entries a day, of the 500,000 that the chain keeps."""
+"""Most distinct refusals: at most 46,000 entries a day, of the 500,000 that the chain keeps."""
 TEXT_CHARS_MAX: Final = 200
 """As the texts of ``Decision``."""
 

@@ -63,8 +63,8 @@ def decode(content: bytes) -> Iterator[tuple[int, JournalEntry]]:
     while at + _HEAD.size <= len(content):
         size, checksum, number = _HEAD.unpack_from(content, at)
         body = content[at + _HEAD.size : at + _HEAD.size + size]
-        is_whole = 0 < size == len(body) and size <= ENTRY_BYTES_MAX
-        if not is_whole or zlib.crc32(_NUMBER.pack(number) + body) != checksum:
+        is_complete = 0 < size == len(body) and size <= ENTRY_BYTES_MAX
+        if not is_complete or zlib.crc32(_NUMBER.pack(number) + body) != checksum:
             return
         if previous is not None and number != previous + 1:
             return

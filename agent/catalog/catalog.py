@@ -14,7 +14,7 @@ import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import Any, Final, TypeAlias, assert_never, overload
+from typing import Any, Final, TypeAlias, TypeVar, assert_never
 
 from agent.catalog.document_lifetime import KEPT_DAYS, is_forgotten, is_in_use
 from agent.catalog.immutable_versions import rank
@@ -49,6 +49,7 @@ SYNC_BYTES_MAX: Final = MESH_BODY_BYTES_MAX // 2
 
 _SUM_LIMIT: Final = 2**256
 
+BodyKind = TypeVar("BodyKind", bound=Body)
 Order: TypeAlias = tuple[int, int, bytes, bytes]
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,79}")
@@ -106,7 +107,9 @@ class Catalog:
     def is_newer(self, document: Document, body: Body) -> bool:
         """Whether ``merge`` would take the document."""
         known = self._entries.get(_pair(key_of(body)))
-        return known is None or _place(_head(document, body), body) > _place(known.head, known.body)
+        return known is None or _precedence(_head(document, body), body) > _precedence(
+            known.head, known.body
+        )
 
     def merge(self, document: Document, body: Body) -> bool:
         """Add the document if it is newer than the known one; return whether it was.
@@ -138,7 +141,7 @@ class Catalog:
             self._is_sorted = not self._sorted or (self._is_sorted and self._sorted[-1] < pair)
             self._sorted.append(pair)
         else:
-            self._discount(former)
+            self._uncount(former)
         self._entries[pair] = entry
         self.in_use += is_in_use(body)
         self._bodies.pop(type(body), None)
@@ -180,7 +183,7 @@ class Catalog:
             if is_forgotten(entry.document, entry.body, wall_ms)
         ]
         for pair, entry in gone:
-            self._discount(entry)
+            self._uncount(entry)
             del self._entries[pair]
         if gone:
             self._sorted = [pair for pair in self._sorted if pair in self._entries]
@@ -188,7 +191,7 @@ class Catalog:
             self._parts = b""
         return [entry.head.key for _, entry in gone]
 
-    def _discount(self, entry: CatalogEntry) -> None:
+    def _uncount(self, entry: CatalogEntry) -> None:
         """Remove an entry from the sums and counts."""
         self._sum = (self._sum - _weight(entry.head)) % _SUM_LIMIT
         self._signatures.discard(entry.document.signature)
@@ -210,38 +213,7 @@ class Catalog:
         entry = self._entries.get(("model", f"{name}:{version}"))
         return entry.body if entry is not None and isinstance(entry.body, ModelVersion) else None
 
-    @overload
-    def of_kind(self, kind: type[ModelVersion]) -> list[ModelVersion]: ...
-    @overload
-    def of_kind(self, kind: type[Deployment]) -> list[Deployment]: ...
-    @overload
-    def of_kind(self, kind: type[Job]) -> list[Job]: ...
-    @overload
-    def of_kind(self, kind: type[Policy]) -> list[Policy]: ...
-    @overload
-    def of_kind(self, kind: type[Scope]) -> list[Scope]: ...
-    @overload
-    def of_kind(self, kind: type[Submitter]) -> list[Submitter]: ...
-    @overload
-    def of_kind(self, kind: type[Release]) -> list[Release]: ...
-    def of_kind(
-        self,
-        kind: type[ModelVersion]
-        | type[Deployment]
-        | type[Job]
-        | type[Policy]
-        | type[Scope]
-        | type[Submitter]
-        | type[Release],
-    ) -> (
-        list[ModelVersion]
-        | list[Deployment]
-        | list[Job]
-        | list[Policy]
-        | list[Scope]
-        | list[Submitter]
-        | list[Release]
-    ):
+    def of_kind(self, kind: type[BodyKind]) -> list[BodyKind]:
         """Return all bodies of one kind, sorted by key. Do not modify the list."""
         if (found := self._bodies.get(kind)) is None:
             found = [entry.body for entry in self if isinstance(entry.body, kind)]
@@ -310,7 +282,7 @@ class Catalog:
             if mine is not None and (mine.order > order or _may_win(mine, order)):
                 newer.append(mine)
         newer.extend(entry for key, entry in self._entries.items() if key not in theirs)
-        return Difference(_bounded(newer), tuple(sorted(wanted, key=_pair)))
+        return Difference(_oldest_that_fit(newer), tuple(sorted(wanted, key=_pair)))
 
     def missing_prints(self, prints: bytes, parts: bytes = b"") -> Difference:
         """As ``missing``, with another site's ``prints``; ``parts``: the compared ones, empty: all.
@@ -321,17 +293,19 @@ class Catalog:
         theirs, mine = _split(prints), self._within(parts)
         newer = [entry for entry in mine if entry.print8 not in theirs]
         theirs.difference_update(entry.print8 for entry in mine)
-        return Difference(_bounded(newer), wanted_prints=b"".join(sorted(theirs)))
+        return Difference(_oldest_that_fit(newer), wanted_prints=b"".join(sorted(theirs)))
 
     def of_prints(self, prints: bytes) -> tuple[Document, ...]:
         """Return the documents with these prints."""
         wanted = _split(prints)
-        return _bounded([entry for entry in self._entries.values() if entry.print8 in wanted])
+        return _oldest_that_fit(
+            [entry for entry in self._entries.values() if entry.print8 in wanted]
+        )
 
     def of_keys(self, keys: Iterable[Key]) -> tuple[Document, ...]:
         """Return the known documents with these keys, which the other site requested (``Push``)."""
         entries = (self._entries.get(_pair(key)) for key in dict.fromkeys(keys))
-        return _bounded([entry for entry in entries if entry is not None])
+        return _oldest_that_fit([entry for entry in entries if entry is not None])
 
     @property
     def digest8(self) -> bytes:
@@ -380,7 +354,7 @@ def _order(head: DocumentHead) -> Order:
     return head.stamp.wall_ms, head.stamp.count, head.author, head.body8
 
 
-def _place(head: DocumentHead, body: Body) -> tuple[tuple[int, int, bytes], Order]:
+def _precedence(head: DocumentHead, body: Body) -> tuple[tuple[int, int, bytes], Order]:
     """Return the order that decides between documents with the same key."""
     return rank(body), _order(head)
 
@@ -390,7 +364,7 @@ def _may_win(mine: CatalogEntry, theirs: Order) -> bool:
     return mine.order < theirs and rank(mine.body) > rank(None)
 
 
-def _bounded(entries: list[CatalogEntry]) -> tuple[Document, ...]:
+def _oldest_that_fit(entries: list[CatalogEntry]) -> tuple[Document, ...]:
     """Return the oldest documents that fit into one reply, since newer ones may build on them."""
     chosen: list[Document] = []
     room = SYNC_BYTES_MAX

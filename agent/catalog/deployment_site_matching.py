@@ -6,7 +6,7 @@ never holds it, whatever a deployment says (fail-closed: an unknown model or lab
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Literal, Protocol
+from typing import Protocol
 
 from agent.catalog.replica_placement import ReplicaCandidate, holders
 from agent.foundation.ids import SiteId
@@ -122,7 +122,7 @@ def _evaluate(
     catalog: ModelCatalog,
     me: PlacementCandidate,
     others: Sequence[PlacementCandidate],
-    can: Abilities,
+    abilities: Abilities,
     groups: Sequence[Group],
 ) -> Placement:
     if reason := _why_not_selected(deployment, me.place, groups):
@@ -135,7 +135,7 @@ def _evaluate(
         allowed = ", ".join(model.residency)
         reason = f"its residency is {allowed}; this site is in {me.place.jurisdiction}"
         return Placement(deployment, None, reason)
-    lacking = _lacking(deployment, model, can)
+    lacking = _lacking(deployment, model, abilities)
     if not deployment.replicas:
         return Placement(deployment, None if lacking else model, lacking)
     chosen = tuple(_chosen(deployment, model, me, others, groups))
@@ -161,30 +161,29 @@ def _chosen(
         for one in (me, *others)
         if one.is_taking
         and (one is me or key not in one.refuses)
-        and not _why_not_selected(deployment, one.place, groups)
-        and is_within(one.place.jurisdiction, model.residency, groups)
+        and selects(deployment, model, one.place, groups)
     ]
     candidates = [ReplicaCandidate(one.site, one.place.tier, one.capacity) for one in matching]
     return holders(deployment.model, deployment.replicas, candidates)
 
 
-def _lacking(deployment: Deployment, model: ModelVersion, can: Abilities) -> str:
+def _lacking(deployment: Deployment, model: ModelVersion, abilities: Abilities) -> str:
     """Return which required resource this machine lacks; empty if none."""
-    if model.upstream and model.upstream_name not in can.upstreams:
+    if model.upstream and model.upstream_name not in abilities.upstreams:
         return f"this site has no [upstreams.{model.upstream_name}]"
-    if deployment.accelerator and not can.accelerators:
+    if deployment.accelerator and not abilities.accelerators:
         return f"it asks for a {deployment.accelerator}, and this site has none"
-    if deployment.memory_bytes_min > can.memory_bytes:
-        wanted, there = deployment.memory_bytes_min >> 20, can.memory_bytes >> 20
+    if deployment.memory_bytes_min > abilities.memory_bytes:
+        wanted, there = deployment.memory_bytes_min >> 20, abilities.memory_bytes >> 20
         return f"it asks for {wanted} MiB of memory, and this site has {there}"
     if deployment.power_free_w_min:
         asked = f"it asks for {deployment.power_free_w_min:g} W of free power"
-        if can.power_free_w is None:
+        if abilities.power_free_w is None:
             return (
                 f"{asked}, and this site does not know how much it has ([hardware] power_supply_w)"
             )
-        if can.power_free_w < deployment.power_free_w_min:
-            return f"{asked}, and this site has {can.power_free_w:.0f}"
+        if abilities.power_free_w < deployment.power_free_w_min:
+            return f"{asked}, and this site has {abilities.power_free_w:.0f}"
     return ""
 
 
@@ -194,10 +193,9 @@ def _why_not_selected(
     """Return why the deployment does not select a site; empty if it does."""
     if not deployment.is_active:
         return "the deployment was withdrawn"
-    tiers: Sequence[Literal["edge", "regional", "core"]] = deployment.tiers
     for names, mine, what in (
         (deployment.sites, place.name, "sites"),
-        (tiers, place.tier, "tiers"),
+        (deployment.tiers, place.tier, "tiers"),
         (deployment.regions, place.region, "regions"),
     ):
         if names and mine not in names:

@@ -34,11 +34,6 @@ class HybridClock:
         """``last``: the largest stored stamp, after a restart."""
         self._last = last or Stamp(0, 0)
 
-    @property
-    def last(self) -> Stamp:
-        """The largest stamp created or seen."""
-        return self._last
-
     def tick(self, wall_ms: int) -> Stamp:
         """Create a stamp; ``wall_ms`` is Unix time in milliseconds."""
         if wall_ms > self._last.wall_ms:

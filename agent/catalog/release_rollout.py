@@ -28,7 +28,7 @@ P99_MS_MIN = 50.0
 
 
 def is_newer(version: str, other: str) -> bool:
-    """Whether ``version`` comes after ``other``; False if one of them is no version."""
+    """Whether ``version`` comes after ``other``; False if one of them is not a valid version."""
     try:
         return Version(version) > Version(other)
     except InvalidVersion:
@@ -63,7 +63,7 @@ class ReleasePart(SiteRollout):
         if self.state.stage is Stage.ENDED:
             return self.state
         if self.state.stage in (Stage.TRYING, Stage.PASSED):
-            return self._begun(terms, peers, here, now)
+            return self._next_after_start(terms, peers, here, now)
         return super()._next_state(terms, peers, here, now)
 
     def _failed_at(self, name: str, gate: Gate) -> str:

@@ -36,9 +36,9 @@ PLACES_REMEMBERED_MAX: Final = 65_536
 """Cache size: a thousand sites with sixty rollouts. A hash takes a microsecond."""
 GONE_BACK = (Stage.FAILED, Stage.STOPPED, Stage.ALONE)
 GONE_ON = (Stage.PASSED, Stage.ENDED)
-_LASTING = (*GONE_BACK, *GONE_ON)
+_DURABLE_STAGES = (*GONE_BACK, *GONE_ON)
 """Stages that survive a restart; others start again."""
-_WORDS = {
+_GATE_REASONS = {
     Gate.NONE: "it went back",
     Gate.REFUSED: "it cannot be served, or answers its golden question or hold-out wrongly",
     Gate.CRASH: "it crashed the model worker",
@@ -241,8 +241,8 @@ class SiteRollout:
     ) -> RolloutState:
         if self.state.stage in GONE_BACK:
             return self.state
-        if (heard := self._failure(peers.values())) is not None:
-            return RolloutState(Stage.STOPPED, reason=heard[:REASON_CHARS_MAX])
+        if (failure := self._failure(peers.values())) is not None:
+            return RolloutState(Stage.STOPPED, reason=failure[:REASON_CHARS_MAX])
         if self.state.stage is Stage.ENDED:
             return self.state
         if here.state == "unable":
@@ -251,22 +251,22 @@ class SiteRollout:
         if self.state.stage in (Stage.WAITING, Stage.UNABLE):
             self.why_waiting = self._why_not_yet(terms, peers)
             return RolloutState(Stage.WAITING if self.why_waiting else Stage.TRYING)
-        return self._begun(terms, peers, here, now)
+        return self._next_after_start(terms, peers, here, now)
 
     def _failure(self, peers: Iterable[RolloutPeer]) -> str | None:
         """Return the first reported failure, preferably from the site where it happened."""
-        heard = None
+        failure = None
         for peer in peers:
             if peer.trial is not None and peer.stage is Stage.FAILED:
                 return self._failed_at(peer.name, peer.trial.gate)
             if peer.stage is Stage.STOPPED:
-                heard = f"{peer.name} has heard that it failed elsewhere"
-        return heard
+                failure = f"{peer.name} has heard that it failed elsewhere"
+        return failure
 
     def _failed_at(self, name: str, gate: Gate) -> str:
-        return f"at {name} {_WORDS[gate]}"
+        return f"at {name} {_GATE_REASONS[gate]}"
 
-    def _begun(
+    def _next_after_start(
         self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], here: LocalVersion, now: float
     ) -> RolloutState:
         """Update a site that is trying or has passed."""
@@ -275,11 +275,11 @@ class SiteRollout:
             failed = Stage.ALONE if _has_ended(peers.values()) else Stage.FAILED
             return RolloutState(failed, gate, reason[:REASON_CHARS_MAX])
         if self.state.stage is Stage.TRYING:
-            return self._observed(terms, here, now)
+            return self._next_while_trying(terms, here, now)
         living = [peer for peer in peers.values() if _is_awaited(peer)]
         return RolloutState(Stage.ENDED) if all(p.stage in GONE_ON for p in living) else self.state
 
-    def _observed(self, terms: Rollout, here: LocalVersion, now: float) -> RolloutState:
+    def _next_while_trying(self, terms: Rollout, here: LocalVersion, now: float) -> RolloutState:
         if here.state != "ready":
             self.observed_since = None
             return self.state
@@ -337,7 +337,7 @@ class SiteRollout:
 def restored(id_: bytes, stored: Mapping[bytes, RolloutState]) -> RolloutState:
     """Restore the state after a restart; an unfinished one starts again."""
     found = stored.get(id_, RolloutState())
-    return found if found.stage in _LASTING else RolloutState()
+    return found if found.stage in _DURABLE_STAGES else RolloutState()
 
 
 def has_ended_elsewhere(trials: Iterable[RolloutProgress]) -> bool:

@@ -104,7 +104,7 @@ def evaluate_gates(terms: Rollout, tried: RequestCounts, former: RequestCounts) 
     """
     if tried.errors > terms.error_rate_max * max(tried.requests, ERRORS_OF_MIN):
         return Gate.ERRORS, (
-            f"{tried.errors} of {tried.requests} requests failed; {terms.error_rate_max:.2%} may"
+            f"{tried.errors} of {tried.requests} requests failed; {terms.error_rate_max:.2%} are allowed"
         )
     if former.all >= ERRORS_OF_MIN:
         share = former.invalid / former.all
@@ -127,5 +127,5 @@ def evaluate_gates(terms: Rollout, tried: RequestCounts, former: RequestCounts) 
 
 def rounded(number: float) -> int:
     """Round down to a power of two, so that reported numbers change rarely."""
-    whole = int(number)
-    return 0 if whole < 1 else min(REPORTED_MAX, 1 << (whole.bit_length() - 1))
+    integer = int(number)
+    return 0 if integer < 1 else min(REPORTED_MAX, 1 << (integer.bit_length() - 1))

@@ -24,9 +24,9 @@ Jobs are not part of it: each is submitted once with its own id (``atoll job sub
 import json
 import re
 from collections.abc import Mapping
-from dataclasses import MISSING, dataclass, field, fields
+from dataclasses import dataclass, field, fields
 from types import MappingProxyType
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 from agent.foundation.ids import Digest
 from agent.foundation.toml_reading import Between, Each, Keys, LengthLimit, Matches, read_toml
@@ -39,11 +39,9 @@ from agent.wire.catalog_documents import (
     ModelVersion,
     Policy,
     Region,
-    Release,
     Rollout,
     Scope,
     Submitter,
-    UnknownDocument,
     key_of,
 )
 from agent.wire.limits import BLOB_BYTES_MAX, DOCUMENTS_MAX, GOLDEN_CHARS_MAX, UPSTREAM_CHARS_MAX
@@ -72,6 +70,9 @@ _IS_PATTERN = Matches(
 )
 
 _IS_SCOPE = Matches(SCOPE, "it must be infer:MODEL, infer:* (any model), read or repository")
+
+
+Places = Annotated[tuple[str, ...], LengthLimit(64), Each(_IS_PLACE)]
 
 
 def golden_question(value: object) -> str | None:
@@ -105,7 +106,7 @@ class ModelTable:
     digest: Annotated[str, _IS_DIGEST]
     bytes: Annotated[int, Between(1, BLOB_BYTES_MAX)]
     format: Literal["onnx"] = "onnx"
-    residency: Annotated[tuple[str, ...], LengthLimit(64), Each(_IS_PLACE)] = ()
+    residency: Places = ()
     source: str = ""
     golden: Annotated[str, golden_question] = ""
     is_retired: bool = False
@@ -140,7 +141,7 @@ class DeploymentTable:
     sites: Annotated[tuple[str, ...], LengthLimit(1024), Each(_IS_NAME)] = ()
     tiers: Annotated[tuple[Literal["edge", "regional", "core"], ...], LengthLimit(3)] = ()
     regions: Annotated[tuple[str, ...], LengthLimit(64), Each(_IS_NAME)] = ()
-    jurisdictions: Annotated[tuple[str, ...], LengthLimit(64), Each(_IS_PLACE)] = ()
+    jurisdictions: Places = ()
     replicas: Annotated[int, Between(0, 10_000)] = 0
     accelerator: Literal["", "gpu"] = ""
     memory_bytes_min: Annotated[int, Between(0, 2**62)] = 0
@@ -153,9 +154,9 @@ class DeploymentTable:
 class PolicyTable:
     """``[policy.NAME]``."""
 
-    answer_in: Annotated[tuple[str, ...], LengthLimit(64), Each(_IS_PLACE)] = ()
+    answer_in: Places = ()
     models: Annotated[tuple[str, ...], LengthLimit(64), Each(_IS_PATTERN)] = ()
-    origins: Annotated[tuple[str, ...], LengthLimit(64), Each(_IS_PLACE)] = ()
+    origins: Places = ()
     applications: Annotated[tuple[str, ...], LengthLimit(64), Each(_IS_PATTERN)] = ()
     needs_label: bool = False
     is_active: bool = True
@@ -168,7 +169,7 @@ class ScopeTable:
     tokens: Annotated[tuple[str, ...], LengthLimit(4), Each(_IS_DIGEST)]
     scopes: Annotated[tuple[str, ...], LengthLimit(64), Each(_IS_SCOPE)]
     expires_at_s: Annotated[int, Between(0, 2**62)] = 0
-    jurisdictions: Annotated[tuple[str, ...], LengthLimit(64), Each(_IS_PLACE)] = ()
+    jurisdictions: Places = ()
     is_active: bool = True
 
 
@@ -222,32 +223,17 @@ def read(text: str, source: str) -> dict[Key, Body]:
     for named, model in file.model.items():
         name, _, version = named.partition(":")
         digest = Digest(bytes.fromhex(model.digest))
-        bodies.append(
-            ModelVersion(
-                name,
-                version,
-                digest,
-                model.bytes,
-                model.format,
-                model.residency,
-                model.source,
-                model.golden,
-                model.is_retired,
-                weights=bytes.fromhex(model.weights),
-                is_code=model.is_code,
-                is_language=model.is_language,
-                upstream=model.upstream,
-            )
-        )
+        values = _values(model, ModelTable) | {"weights": bytes.fromhex(model.weights)}
+        del values["digest"]
+        bodies.append(ModelVersion(name, version, digest, **values))
     for name, one in file.deployment.items():
-        values = {each.name: getattr(one, each.name) for each in fields(one)}
+        values = _values(one, DeploymentTable)
         if one.rollout is not None:
-            terms = {each.name: getattr(one.rollout, each.name) for each in fields(one.rollout)}
-            values["rollout"] = Rollout(**terms)
+            values["rollout"] = Rollout(**_values(one.rollout, RolloutTable))
         bodies.append(Deployment(model=name, **values))
     bodies += policies_of(file.policy)
     for name, scope in file.scope.items():
-        values = {each.name: getattr(scope, each.name) for each in fields(scope)}
+        values = _values(scope, ScopeTable)
         values["tokens"] = tuple(map(bytes.fromhex, scope.tokens))
         bodies.append(Scope("scope", name, **values))
     for name, who in file.submitter.items():
@@ -257,10 +243,7 @@ def read(text: str, source: str) -> dict[Key, Body]:
 
 def policies_of(tables: Mapping[str, PolicyTable]) -> list[Policy]:
     """Convert ``[policy.NAME]`` tables."""
-    return [
-        Policy("policy", name, **{each.name: getattr(one, each.name) for each in fields(one)})
-        for name, one in tables.items()
-    ]
+    return [Policy("policy", name, **_values(one, PolicyTable)) for name, one in tables.items()]
 
 
 def write(body: Body) -> str:
@@ -270,46 +253,33 @@ def write(body: Body) -> str:
     """
     key, table = key_of(body), table_of(body)
     lines = [f"[{key.kind}.{_toml_key(key.name)}]"]
-    inner = [name for name, value in table.items() if isinstance(value, dict)]
+    inner = {name: value for name, value in table.items() if isinstance(value, dict)}
     lines += [f"{name} = {_toml(value)}" for name, value in table.items() if name not in inner]
-    for name in inner:
+    for name, parts in inner.items():
         lines += ["", f"[{key.kind}.{_toml_key(key.name)}.{name}]"]
-        lines += [f"{part} = {_toml(value)}" for part, value in _parts(table[name])]
+        lines += [f"{part} = {_toml(value)}" for part, value in parts.items()]
     return "\n".join(lines) + "\n"
 
 
 def table_of(body: Body) -> dict[str, object]:
     """Return the keys of a document's table that differ from their default; none of a release or an unknown kind."""
-    if isinstance(body, ModelVersion):
-        plain = {
-            "digest": body.manifest.hex(), "bytes": body.bytes, "format": body.format,
-            "residency": body.residency, "source": body.source,
-            "golden": body.golden, "is_retired": body.is_retired, "weights": body.weights.hex(),
-            "is_code": body.is_code, "is_language": body.is_language,
-            "upstream": body.upstream,
-        }  # fmt: skip
-        return _without_defaults(plain, ModelTable)
-    if isinstance(body, Deployment):
-        plain = {one.name: getattr(body, one.name) for one in fields(DeploymentTable)}
-        if body.rollout is not None:
-            terms = {one.name: getattr(body.rollout, one.name) for one in fields(RolloutTable)}
-            plain["rollout"] = _without_defaults(terms, RolloutTable)
-        return _without_defaults(plain, DeploymentTable)
-    if isinstance(body, Policy):
-        plain = {one.name: getattr(body, one.name) for one in fields(PolicyTable)}
-        return _without_defaults(plain, PolicyTable)
-    if isinstance(body, Scope):
-        plain = {one.name: getattr(body, one.name) for one in fields(ScopeTable)}
-        plain["tokens"] = tuple(one.hex() for one in body.tokens)
-        return _without_defaults(plain, ScopeTable)
-    if isinstance(body, Submitter | Release | UnknownDocument):
-        plain = (
-            {"key": body.key.hex(), "is_active": body.is_active}
-            if isinstance(body, Submitter)
-            else {}
-        )
-        return _without_defaults(plain, SubmitterTable)
-    assert isinstance(body, Job)
+    match body:
+        case ModelVersion():
+            return _table(body, ModelTable, digest=body.manifest.hex(), weights=body.weights.hex())
+        case Deployment():
+            rollout = None if body.rollout is None else _table(body.rollout, RolloutTable)
+            return _table(body, DeploymentTable, rollout=rollout)
+        case Policy():
+            return _table(body, PolicyTable)
+        case Scope():
+            return _table(body, ScopeTable, tokens=tuple(one.hex() for one in body.tokens))
+        case Submitter():
+            return _table(body, SubmitterTable, key=body.key.hex())
+        case _:
+            return _job_table(body) if isinstance(body, Job) else {}
+
+
+def _job_table(body: Job) -> dict[str, object]:
     found: dict[str, object] = {}
     for one in fields(body):
         value = getattr(body, one.name)
@@ -342,13 +312,16 @@ def changes(former: Body | None, body: Body) -> list[str]:
     ]
 
 
-def _without_defaults(plain: dict[str, object], table: type) -> dict[str, object]:
-    defaults = {one.name: one.default for one in fields(table) if one.default is not MISSING}
-    return {
-        name: value
-        for name, value in plain.items()
-        if name not in defaults or value != defaults[name]
-    }
+def _values(source: object, table: type, **given: object) -> dict[str, Any]:
+    """Return a value for each field of ``table``: the given one, else that of ``source``."""
+    names = (one.name for one in fields(table))
+    return {name: given[name] if name in given else getattr(source, name) for name in names}
+
+
+def _table(source: object, table: type, **given: object) -> dict[str, object]:
+    """As ``_values``, without those that have their default."""
+    values = _values(source, table, **given)
+    return {one.name: values[one.name] for one in fields(table) if values[one.name] != one.default}
 
 
 def _shown(value: object) -> str:
@@ -366,11 +339,6 @@ def _toml(value: object) -> str:
     if isinstance(value, str):
         return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
     return str(value)
-
-
-def _parts(value: object) -> list[tuple[str, object]]:
-    assert isinstance(value, dict)
-    return list(value.items())
 
 
 def _toml_key(name: str) -> str:

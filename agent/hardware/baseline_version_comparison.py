@@ -24,7 +24,7 @@ class Drift:
 
 
 def drift(profile: Profile, facts: Facts) -> tuple[Drift, ...]:
-    """Every entry of the baseline, judged; blocked counts before older."""
+    """Compare each entry of the baseline with the version found; blocked takes precedence over older."""
     return tuple(
         Drift(
             name,

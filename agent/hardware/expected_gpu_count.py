@@ -4,7 +4,7 @@ from dataclasses import dataclass, replace
 from typing import Final, Self
 
 FORGOTTEN_S: Final = 7 * 86_400.0
-"""A GPU that was taken out on purpose is missed no longer than this."""
+"""A missing GPU is reported for this long; it may have been removed on purpose."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -13,10 +13,10 @@ class KnownGpus:
 
     count: int = 0
     missing_since_s: float = 0.0
-    """Unix time since when there are fewer; 0: there are not."""
+    """Unix time since which a GPU is missing; 0: none is."""
 
     def seen(self, count: int, wall_s: float) -> Self:
-        """Take the number that there is now."""
+        """Return the expectation after ``count`` GPUs were found."""
         if count >= self.count or (
             self.missing_since_s and wall_s - self.missing_since_s > FORGOTTEN_S
         ):

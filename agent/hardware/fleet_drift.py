@@ -13,7 +13,7 @@ from agent.hardware.machine_type_profiles import GENERIC
 UNPROFILED: Final = "unprofiled"
 """Shown for machines that no profile describes."""
 VERSIONS_MAX: Final = 40
-"""As many as a profile may have in its baseline, and those that every site tells."""
+"""As many as a profile may have in its baseline, and those that every site reports."""
 TEXT_CHARS_MAX: Final = 300
 
 
@@ -32,13 +32,13 @@ class SiteHardware:
 
 
 def read_report(site: str, hardware: object) -> SiteHardware:
-    """Read the part ``hardware`` of a site's report; sites of older versions tell only their profile."""
-    told = hardware if isinstance(hardware, dict) else {}
-    profile = _text(told.get("profile", ""))
-    versions, drift = told.get("versions"), told.get("drift")
+    """Read the part ``hardware`` of a site's report; sites of older versions report only their profile."""
+    reported = hardware if isinstance(hardware, dict) else {}
+    profile = _text(reported.get("profile", ""))
+    versions, drift = reported.get("versions"), reported.get("drift")
     return SiteHardware(
         site,
-        _text(told.get("machine", "")),
+        _text(reported.get("machine", "")),
         UNPROFILED if profile == GENERIC else profile,
         {_text(name): _text(found) for name, found in [*versions.items()][:VERSIONS_MAX] if found}
         if isinstance(versions, dict)

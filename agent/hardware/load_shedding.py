@@ -9,12 +9,10 @@ from typing import Final, NamedTuple
 
 from agent.hardware.machine_type_profiles import ThermalPart
 
-REMOTE: Final = 1
-"""The site takes no requests from other sites."""
 TRAINING: Final = 2
-"""Nor does it train."""
+"""From this step on the site does not train."""
 ALL: Final = 3
-"""It takes no requests at all."""
+"""At this step it takes no requests at all."""
 SHED: Final = (
     "",
     "takes no requests from other sites",
@@ -27,25 +25,25 @@ BUDGET_SHARES: Final = (0.9, 0.95, 1.0)
 """Parts of the power budget at which the steps begin."""
 BUDGET_HYSTERESIS: Final = 0.1
 POWER_REST_S: Final = 60.0
-"""Giving up work lowers the draw at once, so that it would rise and fall in turns without a rest."""
+"""Wait before each step back. Giving up work lowers the draw at once, so without it the steps would oscillate."""
 UNKNOWN_S: Final = 30.0
 """After so long without a reading the sensor counts as gone, and limits nothing; a single reading may fail."""
 
 
-class _Words(NamedTuple):
+class _Wording(NamedTuple):
     present: str
     past: str
     unit: str
 
 
-_HEAT: Final = _Words("the machine is too hot", "the machine was too hot", "°C")
-_RELATIVE_HEAT: Final = _Words(
+_HEAT: Final = _Wording("the machine is too hot", "the machine was too hot", "°C")
+_RELATIVE_HEAT: Final = _Wording(
     "the machine reaches its own limit", "the machine came near its own limit", "°C from it"
 )
-_POWER: Final = _Words("the machine draws too much power", "the machine drew too much power", "W")
+_POWER: Final = _Wording("the machine draws too much power", "the machine drew too much power", "W")
 
 
-class Ladder:
+class StepLimits:
     """Finds the step for one measured quantity. A step ends only well below the limit at which it began."""
 
     def __init__(
@@ -75,7 +73,7 @@ class Ladder:
         elif now - self._low_since >= self._rest_s:
             self.step, self._low_since = self.step - 1, now
 
-    def reason(self, value: float | None, words: _Words) -> str:
+    def reason(self, value: float | None, words: _Wording) -> str:
         """Why the present step holds; below its limit, what ends it."""
         limit, unit = self.limits[self.step - 1], words.unit
         if value is None or value >= limit:
@@ -101,7 +99,7 @@ class Throttling:
 
 
 class Throttle:
-    """Combines the ladders of temperature and power: the higher step counts."""
+    """Combines the limits of temperature and power: the higher step counts."""
 
     def __init__(self, thermal: ThermalPart | None, budget_w: float) -> None:
         """``budget_w``: watts that the machine may draw; 0 = any."""
@@ -109,10 +107,12 @@ class Throttle:
         self._heat_words = _RELATIVE_HEAT if thermal and thermal.is_relative else _HEAT
         if thermal is not None:
             limits = (thermal.warn_c, thermal.throttle_c, thermal.stop_c)
-            self._heat = Ladder(limits, thermal.hysteresis_c)
+            self._heat = StepLimits(limits, thermal.hysteresis_c)
         if budget_w:
             first, second, third = (share * budget_w for share in BUDGET_SHARES)
-            self._power = Ladder((first, second, third), BUDGET_HYSTERESIS * budget_w, POWER_REST_S)
+            self._power = StepLimits(
+                (first, second, third), BUDGET_HYSTERESIS * budget_w, POWER_REST_S
+            )
         self.now = Throttling()
 
     @property
@@ -123,15 +123,15 @@ class Throttle:
     def measured(self, temperature_c: float | None, power_w: float | None, now: float) -> bool:
         """Take readings; returns whether the step has changed."""
         found = Throttling()
-        for ladder, value, words in (
+        for limits, value, words in (
             (self._heat, temperature_c, self._heat_words),
             (self._power, power_w, _POWER),
         ):
-            if ladder is None:
+            if limits is None:
                 continue
-            ladder.measured(value, now)
-            if ladder.step > found.step:
-                found = Throttling(ladder.step, ladder.reason(value, words))
+            limits.measured(value, now)
+            if limits.step > found.step:
+                found = Throttling(limits.step, limits.reason(value, words))
         has_changed = found.step != self.now.step
         self.now = found
         return has_changed

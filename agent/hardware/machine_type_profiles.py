@@ -44,7 +44,7 @@ Celsius = Annotated[float, Between(-40.0, 200.0)]
 
 @dataclass(frozen=True, slots=True)
 class MatchPart:
-    """``[match]``: all given must hold; of a list one element is enough, but for ``cpu_flags``.
+    """``[match]``: all given conditions must hold. One element of a list is enough, except for ``cpu_flags``.
 
     Texts are shell patterns (``*``, ``?``), compared without case.
     """
@@ -60,7 +60,7 @@ class MatchPart:
     gpu_names: Texts = ()
     gpus_min: Annotated[int, Between(0, 64)] = 0
     has_no_gpu: bool = False
-    """The driver of no NVIDIA GPU answers."""
+    """No NVIDIA GPU with a working driver is present."""
     memory_min_gib: Annotated[float, Between(0.0, 1e6)] = 0.0
     memory_max_gib: Annotated[float, Between(0.0, 1e6)] = 0.0
 
@@ -101,7 +101,7 @@ class ThermalPart:
     stop_c: Celsius
     """It takes no requests at all."""
     hysteresis_c: Annotated[float, Between(0.5, 50.0)] = 5.0
-    """Each ends so far below its limit."""
+    """Each step ends this many degrees below its limit."""
     is_relative: bool = False
     """Whether the limits count from the temperature at which each part slows itself down, as its driver tells: -5 is five
     degrees below."""
@@ -153,7 +153,7 @@ def shipped_dir() -> Path:
 
 
 def load_profiles(folders: Sequence[Path]) -> tuple[Profile, ...]:
-    """The profiles of the folders; of two with one name that of the later folder.
+    """Read the profiles in the folders; a later folder replaces profiles of the same name.
 
     Raises:
         ConfigError: a folder cannot be listed, a profile is wrong, or a folder names one twice.

@@ -2,7 +2,7 @@
 
 Draw is read from what the machine has: a meter of the whole machine (ACPI ``power_meter``, the input rail of a
 Jetson's INA3221), else the energy counters of the processors (RAPL), which leave out disks and fans, with the
-meters of graphics cards added. What is free is the supply that the operator has told, less the draw; without
+meters of graphics cards added. What is free is the supply that the operator has set, less the draw; without
 either nothing is known, and a deployment that asks for power is not served.
 
 Sources: Linux Documentation/hwmon/sysfs-interface.rst, acpi_power_meter.rst, amdgpu's "HWMON Interfaces",
@@ -45,7 +45,7 @@ class PowerReader:
         self._read_at = 0.0
 
     def draw_w(self, now: float) -> float | None:
-        """Watts drawn now (meters) or on average since the last call (counters); None if nothing tells."""
+        """Watts drawn now (meters) or on average since the last call (counters); None if unknown."""
         metered = [*_machine_meters(self._root)]
         drawn = max(metered) if metered else self._counted_w(now)
         return drawn if drawn is not None and 0.0 <= drawn <= DRAW_W_MAX else None
@@ -69,7 +69,7 @@ class PowerReader:
 
 
 def why_unknown(root: Path = Path("/")) -> str:
-    """Why nothing tells this user what the machine draws; empty if something does.
+    """Return why this user cannot read the machine's power draw; empty if it can be read.
 
     Since Linux 5.10 only root may read energy counters, because they reveal what a processor computes.
     """
@@ -91,7 +91,7 @@ class FreePower:
     """
 
     def __init__(self, supply_w: float) -> None:
-        """``supply_w``: what the machine may draw; 0 = not told."""
+        """``supply_w``: what the machine may draw; 0 = unknown."""
         self._supply_w = supply_w
         self.free_w: float | None = None
         self._least_w: float | None = None
@@ -107,14 +107,14 @@ class FreePower:
             return now - self._known_at > UNKNOWN_S and self._set(None)
         self._known_at = now
         free_w = max(0.0, self._supply_w - draw_w)
-        told = self.free_w
-        if told is None:
+        former_w = self.free_w
+        if former_w is None:
             return self._set(free_w)
-        if free_w < told - STEP * self._supply_w:
+        if free_w < former_w - STEP * self._supply_w:
             is_soon = now - self._rose_at < 10 * self._rise_s
             self._rise_s = min(RISE_S_MAX, 2 * self._rise_s) if is_soon else RISE_S
             return self._set(free_w)
-        if free_w <= told + STEP * self._supply_w:
+        if free_w <= former_w + STEP * self._supply_w:
             self._least_w = None
             return False
         if self._least_w is None:

@@ -1,9 +1,8 @@
 """Which profile describes this machine.
 
-All criteria of a profile must hold; the most specific profile wins. A criterion weighs what it tells:
-a board's own name more than a GPU, a GPU more than a vendor, a vendor more than an amount of memory.
-Of two that hold with equal weight the one for the stronger machine wins, as a server may have GPUs of two kinds. If both
-have the same ``capacity``, that is an operator's error, told with both names.
+All criteria of a profile must hold, and the most specific profile wins: a board's name weighs more than a GPU, a GPU more
+than a vendor, and a vendor more than an amount of memory. Of two profiles with equal weight the one for the stronger machine
+wins, as a server may have GPUs of two kinds. If their ``capacity`` is also equal, the error names both.
 """
 
 from collections.abc import Sequence
@@ -33,9 +32,9 @@ _MEMORY_WEIGHT = 1
 
 @dataclass(frozen=True, slots=True)
 class Criterion:
-    """One condition of a profile, judged."""
+    """One condition of a profile, and whether this machine meets it."""
 
-    told: str
+    text: str
     """For a person: ``gpu_names "NVIDIA L4"``."""
     weight: int
     holds: bool
@@ -64,17 +63,20 @@ def recognise(facts: Facts, profiles: Sequence[Profile], wanted: str = "auto") -
                 mend="change hardware.profile or add the profile to hardware.profiles_dir",
             )
         return Recognition(by_name[wanted], "hardware.profile names it")
-    holding: list[tuple[tuple[int, float], Profile, str]] = []
+    matching: list[tuple[tuple[int, float], Profile, str]] = []
     for profile in profiles:
-        judged = judge(profile.match, facts)
-        if all(criterion.holds for criterion in judged):
-            why = ", ".join(criterion.told for criterion in judged)
-            weight = sum(criterion.weight for criterion in judged)
-            holding.append(((weight, profile.capacity), profile, why))
-    if not holding:
-        return Recognition(_unprofiled(), "no profile matches")
-    best = max(weight for weight, _, _ in holding)
-    winners = [(profile, why) for weight, profile, why in holding if weight == best]
+        criteria = _criteria(profile.match, facts)
+        if all(criterion.holds for criterion in criteria):
+            why = ", ".join(criterion.text for criterion in criteria)
+            weight = sum(criterion.weight for criterion in criteria)
+            matching.append(((weight, profile.capacity), profile, why))
+    if not matching:
+        # Not even the file of the generic profile is there.
+        return Recognition(
+            Profile(schema=1, name=GENERIC, title="Any machine"), "no profile matches"
+        )
+    best = max(weight for weight, _, _ in matching)
+    winners = [(profile, why) for weight, profile, why in matching if weight == best]
     if len(winners) > 1:
         both = " and ".join(f"{profile.name} ({why})" for profile, why in winners)
         raise ConfigError(
@@ -86,42 +88,37 @@ def recognise(facts: Facts, profiles: Sequence[Profile], wanted: str = "auto") -
     return Recognition(profile, why or "no other profile matches")
 
 
-def judge(match: MatchPart, facts: Facts) -> list[Criterion]:
-    """Every condition that ``match`` gives, the weightiest first."""
-    judged: list[Criterion] = []
+def _criteria(match: MatchPart, facts: Facts) -> list[Criterion]:
+    """Evaluate every condition of ``match``, the most specific first."""
+    criteria: list[Criterion] = []
     for key, fact, weight in _PATTERNS:
         patterns: tuple[str, ...] = getattr(match, key)
         if patterns:
-            hit = _hit(patterns, facts.texts(fact))
-            told = f"{key} {hit!r}" if hit else f"{key} {' or '.join(map(repr, patterns))}"
-            judged.append(Criterion(told, weight, hit is not None))
+            hit = _first_match(patterns, facts.texts(fact))
+            text = f"{key} {hit!r}" if hit else f"{key} {' or '.join(map(repr, patterns))}"
+            criteria.append(Criterion(text, weight, hit is not None))
     if match.gpus_min:
         count = facts.number("gpu.count") or 0
-        told = f"gpus_min {match.gpus_min} (there are {count:g})"
-        judged.append(Criterion(told, _GPUS_WEIGHT, count >= match.gpus_min))
+        text = f"gpus_min {match.gpus_min} (there are {count:g})"
+        criteria.append(Criterion(text, _GPUS_WEIGHT, count >= match.gpus_min))
     if match.has_no_gpu:
-        judged.append(Criterion("has_no_gpu", _MEMORY_WEIGHT, not facts.number("gpu.count")))
+        criteria.append(Criterion("has_no_gpu", _MEMORY_WEIGHT, not facts.number("gpu.count")))
     if match.cpu_flags:
         holds = set(match.cpu_flags) <= set(facts.texts("cpu.flags"))
-        judged.append(Criterion(f"cpu_flags {' '.join(match.cpu_flags)}", _FLAGS_WEIGHT, holds))
+        criteria.append(Criterion(f"cpu_flags {' '.join(match.cpu_flags)}", _FLAGS_WEIGHT, holds))
     memory_gib = (facts.number("memory.bytes") or 0.0) / GIB
     if match.memory_min_gib:
-        told = f"memory_min_gib {match.memory_min_gib:g} (it is {memory_gib:.1f})"
-        judged.append(Criterion(told, _MEMORY_WEIGHT, memory_gib >= match.memory_min_gib))
+        text = f"memory_min_gib {match.memory_min_gib:g} (it is {memory_gib:.1f})"
+        criteria.append(Criterion(text, _MEMORY_WEIGHT, memory_gib >= match.memory_min_gib))
     if match.memory_max_gib:
-        told = f"memory_max_gib {match.memory_max_gib:g} (it is {memory_gib:.1f})"
-        judged.append(Criterion(told, _MEMORY_WEIGHT, 0 < memory_gib <= match.memory_max_gib))
-    return judged
+        text = f"memory_max_gib {match.memory_max_gib:g} (it is {memory_gib:.1f})"
+        criteria.append(Criterion(text, _MEMORY_WEIGHT, 0 < memory_gib <= match.memory_max_gib))
+    return criteria
 
 
-def _hit(patterns: tuple[str, ...], values: tuple[str, ...]) -> str | None:
+def _first_match(patterns: tuple[str, ...], values: tuple[str, ...]) -> str | None:
     """The first value that one of the patterns matches, without case."""
     for value in values:
         if any(fnmatchcase(value.lower(), pattern.lower()) for pattern in patterns):
             return value
     return None
-
-
-def _unprofiled() -> Profile:
-    """What holds where not even the file of the generic profile is there."""
-    return Profile(schema=1, name=GENERIC, title="Any machine")

@@ -92,7 +92,7 @@ def judge_hardware(
     profile = recognised.profile
     cores = usable_cores(facts)
     drifted = drift(profile, facts)
-    told = [
+    deviations = [
         f"{entry.name} is {entry.state}: found {entry.found or 'nothing'}, expected {entry.expected}"
         for entry in drifted
         if entry.state != "ok"
@@ -116,7 +116,7 @@ def judge_hardware(
         versions={name: found for name, fact in VERSIONS.items() if (found := facts.text(fact))}
         | {one.name: one.found for one in drifted if one.found},
         drift=drifted,
-        findings=(*findings, *told),
+        findings=(*findings, *deviations),
     )
 
 

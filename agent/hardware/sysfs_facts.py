@@ -145,7 +145,7 @@ def children(folder: Path, pattern: str) -> list[Path]:
 
 
 def number(path: Path) -> int | None:
-    """The whole number that a file says; None if it says none."""
+    """Read an integer from a file; None if it contains none."""
     text = text_of(path) or ""
     return int(text) if re.fullmatch(r"-?\d{1,18}", text) else None
 

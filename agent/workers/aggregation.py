@@ -25,25 +25,25 @@ from agent.training.trainer_messages import (
 from agent.training.update_ranges import cut
 from agent.wire.catalog_documents import RANGES_MAX
 from agent.workers.mean import (
+    BlockHandler,
     Blocks,
     FloatMean,
+    InvalidUpdates,
     Mean,
     Place,
     Ranges,
-    Spoiled,
-    Taker,
     blocks,
     make_all,
     make_range,
     within,
 )
-from agent.workers.outer_optimizer import Stepper, state_outline
+from agent.workers.outer_optimizer import OuterOptimizer, state_outline
 from agent.workers.parameter_files import (
     Floats,
     Parameters,
     Stored,
+    create,
     head_of,
-    make,
     mapped,
     read,
     with_controls,
@@ -55,9 +55,9 @@ from agent.workers.training_request_loop import serve_requests
 class MeanWriter:
     """Receives the blocks of a mean that also has control variates or an outer optimizer."""
 
-    def __init__(self, made: Stored, after: Stored, stepper: Stepper | None) -> None:
+    def __init__(self, made: Stored, after: Stored, optimizer: OuterOptimizer | None) -> None:
         """``made`` receives the parameters, ``after`` the state for the next round; both are writable."""
-        self._made, self._after, self._stepper = made, after, stepper
+        self._made, self._after, self._optimizer = made, after, optimizer
 
     def take(self, at: slice, block: Floats) -> None:
         """Apply the outer step to the parameters; copy the mean control variate unchanged."""
@@ -65,8 +65,8 @@ class MeanWriter:
         ours = block[: max(0, end - at.start)]
         if ours.size:
             here = slice(at.start, at.start + ours.size)
-            if self._stepper is not None:
-                self._stepper.step(here, ours)
+            if self._optimizer is not None:
+                self._optimizer.step(here, ours)
             self._made.values[here] = ours
         if (controls := block[ours.size :]).size:
             # Control variates are at the end of the state, as they are in updates.
@@ -95,7 +95,7 @@ class AggregationWorker:
         """
         try:
             return self._answer(message, descriptors)
-        except Spoiled as error:
+        except InvalidUpdates as error:
             return Averaged(0, error.updates, str(error)[:1000])
 
     def _answer(self, message: object, descriptors: list[int]) -> object:
@@ -117,11 +117,11 @@ class AggregationWorker:
                     raise UsageError(f"more than {RANGES_MAX} ranges")
                 self._ranges.append(mapped(part))
             case FinishMean(outer=outer), [out, *state]:
-                return self._finish(self._taken(), outer, out, state)
+                return self._finish(self._take_mean(), outer, out, state)
             case FinishRange(), [out] if self._chunks is not None:
-                return Averaged(make_range(self._taken(), self._chunks, out, self._threads))
+                return Averaged(make_range(self._take_mean(), self._chunks, out, self._threads))
             case JoinRanges(outer=outer), [out, *state]:
-                self._taken()
+                self._take_mean()
                 like = self._like()
                 assert like is not None, "ranges are of the base's layout"
                 return self._finish(Ranges(like, self._ranges), outer, out, state)
@@ -141,20 +141,20 @@ class AggregationWorker:
         self, mean: Blocks, outer: OuterOptimizerSettings | None, out: int, state: list[int]
     ) -> Averaged:
         base = self._base
-        made = make(mean.like if base is None else base, out)
+        made = create(mean.like if base is None else base, out)
         place: Place | None = within(made.values)
-        take: Taker | None = None
+        take: BlockHandler | None = None
         if outer is not None or self._has_controls:
             assert base is not None, "a step starts from the round's parameters"
             outline = state_outline(outer, base, has_controls=self._has_controls)
             carried, *before = state
-            after = make(outline, carried)
+            after = create(outline, carried)
             left = read(before[0]) if before else None
-            stepper = None if outer is None else Stepper(outer, base, left, after)
+            optimizer = None if outer is None else OuterOptimizer(outer, base, left, after)
             if self._has_controls:  # a block may belong to both files
-                place, take = None, MeanWriter(made, after, stepper).take
-            elif stepper is not None:
-                take = stepper.step
+                place, take = None, MeanWriter(made, after, optimizer).take
+            elif optimizer is not None:
+                take = optimizer.step
         make_all(mean, blocks(mean.like), self._threads, place=place, take=take)
         return Averaged(len(made.content))
 
@@ -172,7 +172,7 @@ class AggregationWorker:
             raise UsageError("no mean was begun")
         return self._mean
 
-    def _taken(self) -> Mean:
+    def _take_mean(self) -> Mean:
         mean, self._mean = self._current(), None
         return mean
 

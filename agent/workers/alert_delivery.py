@@ -1,7 +1,7 @@
 """Sends one message to the operator, by webhook or e-mail, in a process of its own.
 
 So neither a slow server nor a name that does not resolve can hold up the site, which ends the process when it takes too
-long. It reads an ``Order`` as JSON from standard input and prints an ``DeliveryResult``. It connects only to the server that the
+long. It reads an ``Order`` as JSON from standard input and prints a ``DeliveryResult``. It connects only to the server that the
 operator has named, follows no redirect and uses no proxy.
 
 Sources: RFC 5321 and RFC 3207 (SMTP, STARTTLS), RFC 3834, section 5 (``Auto-Submitted``), RFC 2104 (HMAC).
@@ -32,7 +32,7 @@ from agent.foundation.text_file_encoding import decode_text
 TIMEOUT_S: Final = 10.0
 """For each answer of the server."""
 SECRET_BYTES_MAX: Final = 4096
-SAID_CHARS_MAX: Final = 200
+REPLY_CHARS_MAX: Final = 200
 """What is shown of a server's answer."""
 TITLE_CHARS_MAX: Final = 150
 SIGNED_IN: Final = 235
@@ -95,7 +95,7 @@ def _explained(error: Exception, name: str) -> tuple[str, str]:
         case ConnectionRefusedError():
             why, mend = f"the {name} accepts no connection", "does it run, and at this port?"
         case _:
-            why, mend = f"the {name} broke off: {_plain(error)}", "look at its log"
+            why, mend = f"the {name} broke off: {_one_line(error)}", "look at its log"
     return why, mend
 
 
@@ -116,10 +116,10 @@ def _secret(path: str) -> str:
     return found
 
 
-def _plain(text: object) -> str:
+def _one_line(text: object) -> str:
     """One line of printable text."""
     shown = "".join(one if one.isprintable() else " " for one in str(text))
-    return " ".join(shown.split())[:SAID_CHARS_MAX]
+    return " ".join(shown.split())[:REPLY_CHARS_MAX]
 
 
 # --- webhook -------------------------------------------------------------------------------------
@@ -141,17 +141,17 @@ def _post(order: Order) -> DeliveryResult:
             "POST", (url.path or "/") + (f"?{url.query}" if url.query else ""), body, headers
         )
         response = connection.getresponse()
-        status, said = response.status, response.read(4 * SAID_CHARS_MAX).decode(errors="replace")
+        status, reply = response.status, response.read(4 * REPLY_CHARS_MAX).decode(errors="replace")
     if status // 100 == 2:  # noqa: PLR2004 - success
         return DeliveryResult(True)
     if status // 100 == 3:  # noqa: PLR2004 - redirects
         where = urlsplit(response.headers.get("Location", "")).netloc or host
         return DeliveryResult(
-            False, f"the webhook redirects to {_plain(where)}, which is not followed ({status})",
+            False, f"the webhook redirects to {_one_line(where)}, which is not followed ({status})",
             "if that is right, write the address there into [alerts] webhook",
         )  # fmt: skip
     return DeliveryResult(
-        False, f"the webhook answers {status} {_plain(response.reason)}: {_plain(said) or 'nothing more'}",
+        False, f"the webhook answers {status} {_one_line(response.reason)}: {_one_line(reply) or 'nothing more'}",
         "make a new webhook there, or correct its address" if status in (401, 403, 404, 410) else "look at its log",
     )  # fmt: skip
 
@@ -191,14 +191,14 @@ def _sign_in(server: smtplib.SMTP, user: str, password: str) -> None:
     if "PLAIN" not in server.esmtp_features.get("auth", "").upper().split():
         raise smtplib.SMTPAuthenticationError(504, "without AUTH PLAIN it must be ASCII")
     credentials = base64.b64encode(f"\0{user}\0{password}".encode()).decode()
-    code, said = server.docmd("AUTH", f"PLAIN {credentials}")
+    code, reply = server.docmd("AUTH", f"PLAIN {credentials}")
     if code != SIGNED_IN:
-        raise smtplib.SMTPAuthenticationError(code, said)
+        raise smtplib.SMTPAuthenticationError(code, reply)
 
 
 def _composed(message: Mapping[str, Any], sender: str, to: list[str]) -> EmailMessage:
     mail = EmailMessage()
-    title = " ".join("".join(one if one.isprintable() else " " for one in message["title"]).split())
+    title = _one_line(message["title"])
     mail["Subject"] = title if len(title) <= TITLE_CHARS_MAX else f"{title[:TITLE_CHARS_MAX]}..."
     mail["From"], mail["To"] = sender, ", ".join(to)
     mail["Date"] = formatdate(message["at"])
@@ -233,18 +233,18 @@ def _refused_mail(error: smtplib.SMTPException) -> DeliveryResult:
                 "does not take the mail",
                 "check mail_server and mail_tls, and look at its log",
             )
-    return DeliveryResult(False, f"the mail server {why}: {_said(error)}", mend)
+    return DeliveryResult(False, f"the mail server {why}: {_server_reply(error)}", mend)
 
 
-def _said(error: smtplib.SMTPException) -> str:
+def _server_reply(error: smtplib.SMTPException) -> str:
     match error:
         case smtplib.SMTPRecipientsRefused(recipients=dict() as refused) if refused:
             code, text = next(iter(refused.values()))
         case smtplib.SMTPResponseException(smtp_code=code, smtp_error=text):
             pass
         case _:
-            return _plain(error)
-    return _plain(f"{code} {text.decode(errors='replace') if isinstance(text, bytes) else text}")
+            return _one_line(error)
+    return _one_line(f"{code} {text.decode(errors='replace') if isinstance(text, bytes) else text}")
 
 
 def main() -> None:

@@ -1,9 +1,8 @@
 """Loads the fixed part of a job's model from a safetensors file, as Hugging Face publishes it.
 
-Such a file often describes a part of the model, or has tensors for another task. So its names fit if they do without
-their common start, or below one of the model's attributes, and tensors that the model lacks are left out. What must not
-happen is that a part of the model stays random because of a wrong name. So each parameter has to be in the file or to
-travel.
+Such a file often describes only a part of the model, or has tensors for another task. So its names also match without
+their common prefix, or below one of the model's attributes, and tensors that the model lacks are ignored. A wrong name must
+not leave a part of the model random, so each parameter must either be in the file or be shared between the sites.
 """
 
 import warnings
@@ -30,13 +29,13 @@ SHOWN = 3
 
 
 class BaseModel:
-    """The file's tensors."""
+    """The tensors of a job's base file."""
 
     def __init__(self, content: memoryview) -> None:
         """``content``: the mapped file.
 
         Raises:
-            Malformed: it is no safetensors file.
+            Malformed: it is not a safetensors file.
         """
         self._content = content
         found = parse_tensor_file(content)

@@ -12,7 +12,7 @@ import numpy as np
 from agent.serving.datatypes import Datatype
 from agent.serving.request import InferRequest
 from agent.serving.row_independence import why_rows_depend
-from agent.workers.inference_session import WARM_UP_SIZES, ModelSession, zeros_for
+from agent.workers.inference_session import ModelSession, zero_inputs
 from agent.workers.inference_tensors import Array, numpy_type
 
 NOISE_MAX = 1e-2
@@ -35,13 +35,9 @@ def why_not_batched(session: ModelSession, content: bytes, trusted: Collection[s
 
 def _compare_batch(session: ModelSession) -> str:
     """Run two rows together and apart; return the difference, or empty if there is none or no size runs."""
-    for size in WARM_UP_SIZES:
-        zeros = zeros_for(session.signature.inputs, size)
-        if zeros is None:
-            return ""
-        shapes = {name: array.shape for name, array in zeros.items()}
+    for zeros in zero_inputs(session.signature.inputs):
         random = np.random.default_rng(20)
-        feeds = [random_inputs(session, shapes, random) for _ in range(2)]
+        feeds = [random_inputs(session, zeros, random) for _ in range(2)]
         try:
             apart = [session.run_plain(one) for one in feeds]
         except Exception:  # noqa: BLE001, S112 - ONNX Runtime's exceptions share no base; another size may do
@@ -55,23 +51,25 @@ def _compare_batch(session: ModelSession) -> str:
     return ""
 
 
-def _differ(one: Array, other: Array, whole: Array) -> bool:
-    """Whether ``whole`` differs from ``one`` followed by ``other``."""
+def _differ(one: Array, other: Array, together: Array) -> bool:
+    """Whether ``together`` differs from ``one`` followed by ``other``."""
     if one.shape != other.shape:
         return True
     expected = np.concatenate([one, other])
-    if expected.shape != whole.shape or expected.dtype.kind != "f":
-        return not np.array_equal(expected, whole)
+    if expected.shape != together.shape or expected.dtype.kind != "f":
+        return not np.array_equal(expected, together)
     largest = np.abs(expected[np.isfinite(expected)]).max(initial=0.0)
-    return not np.allclose(whole, expected, rtol=0, atol=NOISE_MAX * float(largest), equal_nan=True)
+    return not np.allclose(
+        together, expected, rtol=0, atol=NOISE_MAX * float(largest), equal_nan=True
+    )
 
 
 def random_inputs(
-    session: ModelSession, shapes: dict[str, tuple[int, ...]], random: np.random.Generator
+    session: ModelSession, like: dict[str, Array], random: np.random.Generator
 ) -> dict[str, Array]:
-    """Return random inputs with small values, which every model accepts."""
+    """Return inputs of the shapes of ``like`` with small random values, which every model accepts."""
     return {
-        spec.name: _random(spec.datatype, shapes[spec.name], random)
+        spec.name: _random(spec.datatype, like[spec.name].shape, random)
         for spec in session.signature.inputs
     }
 

@@ -28,11 +28,11 @@ KIND: Final = f"{CHECKPOINT}-"
 EVERY_S: Final = 60.0
 """Shortest time between two checkpoints. Most rounds are over before the first."""
 RESULTS: Final = 4
-"""Room for so many checkpoints is left to the update, and to what stays here for the next round."""
+"""Disk space for this many checkpoints is reserved for the update and for the tensors that are kept for the next round."""
 
 
-def place_of(folder: Path, *start: object) -> Path:
-    """Where the checkpoint of an attempt is or will be; deletes those of all others.
+def path_for(folder: Path, *start: object) -> Path:
+    """Return the path of an attempt's checkpoint, and delete those of all other attempts.
 
     ``start`` names all that the attempt starts from.
     """
@@ -68,7 +68,7 @@ def removed_after(place: Path) -> Iterator[None]:
 
 
 class Checkpoints:
-    """Those of the default training."""
+    """Writes and restores the checkpoints of the default training loop."""
 
     def __init__(self, place: Path, model: nn.Module, room_bytes: int) -> None:
         """``room_bytes``: how much may be written until the round is over."""
@@ -105,7 +105,7 @@ class Checkpoints:
         self._first = done
         return done, steps
 
-    def passed(self, done: int, steps: int, batches: int) -> None:
+    def save_if_due(self, done: int, steps: int, batches: int) -> None:
         """Write a checkpoint if it is time: ``done`` of all ``batches`` are done, in so many ``steps``."""
         now = time.monotonic()
         if now < self._due_at or self._left <= 0:

@@ -46,8 +46,8 @@ _CONFINED = (
     "The code of models has no network, starts no programs and processes, and writes no files."
 )
 _END = object()
-_PASSED_ON = (429, 503, 504)
-"""Statuses of a called model with which the client may try again."""
+_RETRYABLE = (429, 503, 504)
+"""Statuses of a called model that are passed on, because the client may try again."""
 _WITHOUT_DATA = (403, 404)
 """Statuses of a called model whose texts only name the model and what forbids it."""
 
@@ -83,7 +83,7 @@ class CodeModel:
         try:
             interruption.run(module.run)
         except BaseException as error:  # noqa: BLE001 - also SystemExit, which would end the process
-            where = self._logged(error)
+            where = self._log(error)
             if is_out_of_memory(error):
                 raise MemoryError from None
             why = f"{type(error).__name__}: {error}"
@@ -100,7 +100,7 @@ class CodeModel:
                 mend=f"define it, such as def {FUNCTION}(image: Image, models) -> list[str]",
             )
         try:
-            self._found = read_signature(answer, name, version)
+            self._declared = read_signature(answer, name, version)
         except UsageError as error:
             raise LoadRefused(f"{module.main}: {error}") from None
         self._answer: Callable[..., Any] = answer
@@ -111,18 +111,18 @@ class CodeModel:
     @property
     def signature(self) -> Signature:
         """Its inputs and outputs."""
-        return self._found.signature
+        return self._declared.signature
 
     @property
     def is_stream(self) -> bool:
         """Whether a request gets several answers."""
-        return self._found.kinds.is_stream
+        return self._declared.kinds.is_stream
 
     def run_plain(self, feeds: dict[str, Array]) -> list[Array]:
         """Return all outputs for the golden question, as they stand in JSON."""
         arguments = {
             name: array
-            if self._found.kinds.inputs[name] == "tensor"
+            if self._declared.kinds.inputs[name] == "tensor"
             else self._value(name, array.item())
             for name, array in feeds.items()
         }
@@ -148,7 +148,7 @@ class CodeModel:
 
     def _argument(self, tensor: InputTensor, body: memoryview) -> Any:
         name = tensor.spec.name
-        if self._found.kinds.inputs[name] == "tensor":
+        if self._declared.kinds.inputs[name] == "tensor":
             array = array_of(tensor, body)
             return array.copy() if tensor.data is None else array
         if tensor.data is not None:
@@ -157,11 +157,11 @@ class CodeModel:
         return self._value(name, element)
 
     def _value(self, name: str, element: memoryview | str) -> Any:
-        kind = self._found.kinds.inputs[name]
+        kind = self._declared.kinds.inputs[name]
         if isinstance(element, str):
             content = read_base64(element, name) if kind in FILES else element.encode()
-            return read_value(kind, content, name, self._found.json_types.get(name))
-        return read_value(kind, element, name, self._found.json_types.get(name))
+            return read_value(kind, content, name, self._declared.json_types.get(name))
+        return read_value(kind, element, name, self._declared.json_types.get(name))
 
     def answers(self, arguments: Mapping[str, Any]) -> Generator[Any]:
         """Call the function; yield what it returns, or each answer of a generator.
@@ -171,17 +171,17 @@ class CodeModel:
         """
         over = threading.Event()
         models = Models(self._calls, over.is_set)
-        more = {MODELS: models} if self._found.takes_models else {}
+        more = {MODELS: models} if self._declared.takes_models else {}
         try:
             found = self.run(partial(self._answer, **arguments, **more))
             if self.is_stream:
-                yield from self._several(iter(found))
+                yield from self._stream(iter(found))
                 return
         finally:
             over.set()
         yield found
 
-    def _several(self, rest: Iterator[Any]) -> Generator[Any]:
+    def _stream(self, rest: Iterator[Any]) -> Generator[Any]:
         try:
             while (one := self.run(partial(next, rest, _END))) is not _END:
                 yield one
@@ -209,21 +209,21 @@ class CodeModel:
                 raise UsageError(
                     str(error)[:WHY_CHARS_MAX] or "the model refuses the input"
                 ) from None
-            where = self._logged(error)
+            where = self._log(error)
             if isinstance(error, RequestOver):
                 raise DeadlineExceeded(
                     f"the deadline passed while the code of model {self._name!r} ran{where}"
                 ) from None
             if is_out_of_memory(error):
                 raise MemoryError from None
-            if isinstance(error, ModelCallFailed) and error.status in _PASSED_ON:
+            if isinstance(error, ModelCallFailed) and error.status in _RETRYABLE:
                 raise error_of(error.status, str(error)) from None
             what = f"the code of model {self._name!r} failed{where}: {type(error).__name__}"
             if isinstance(error, ModelCallFailed) and error.status in _WITHOUT_DATA:
                 what = f"the code of model {self._name!r} failed{where}: {error}"
             raise CodeFailed(what, error) from None
 
-    def _logged(self, error: BaseException) -> str:
+    def _log(self, error: BaseException) -> str:
         """Print an exception of the code; return where it happened."""
         # The log may be full, or closed by the code.
         with suppress(OSError, ValueError, MemoryError):
@@ -245,21 +245,21 @@ class CodeModel:
         except (UsageError, MemoryError):
             raise
         except Exception as error:  # noqa: BLE001 - a returned object may do anything when it is read
-            what = f"the code of model {self._name!r} returned something else than it declares"
+            what = f"the code of model {self._name!r} returned something other than it declares"
             if isinstance(error, NotAsDeclared):
                 with suppress(OSError, ValueError):
                     sys.stderr.write(f"{what}: {error}\n")
                 raise RunFailed(what, why=str(error)) from None
-            self._logged(error)
+            self._log(error)
             raise RunFailed(what, why=type(error).__name__) from None
 
     def _output(self, found: Any, wanted: WantedOutput) -> Array:
         spec = wanted.spec
-        if self._found.is_typed_dict:
+        if self._declared.is_typed_dict:
             if not isinstance(found, Mapping) or spec.name not in found:
                 raise NotAsDeclared(f"it lacks {spec.name!r}")
             found = found[spec.name]
-        kind = self._found.kinds.outputs[spec.name]
+        kind = self._declared.kinds.outputs[spec.name]
         if wanted.classes:
             return _classes(found, wanted)
         if kind == "tensor":

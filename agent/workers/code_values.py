@@ -5,7 +5,6 @@ are base64 text. Pillow is imported when a value needs it.
 """
 
 import base64
-import binascii
 import io
 import wave
 from collections.abc import Callable, Iterable, Mapping
@@ -68,7 +67,7 @@ def read_base64(text: str, name: str) -> bytes:
     """
     try:
         return base64.b64decode(text, validate=True)
-    except (binascii.Error, ValueError):
+    except ValueError:
         raise UsageError(
             f"input {name!r} takes a file, and its text is not base64",
             mend="send the file's bytes in binary, or as base64 in JSON",

@@ -38,7 +38,7 @@ class Completion:
             self.prompt, self.grammar = language.prompt(request, context), language.grammar(request)
         else:
             self.prompt, self.grammar = like.prompt, like.grammar and like.grammar.copy()
-        self.known = 0
+        self.cached_tokens = 0
         """Number of the prompt's tokens that were not computed again."""
         self.finish = ""
         """Why the answer is complete, in the API's words: ``stop`` or ``length``; empty if it is not."""
@@ -79,7 +79,7 @@ class Completion:
         )
 
     @property
-    def sign_of_life(self) -> dict[str, Any]:
+    def keepalive(self) -> dict[str, Any]:
         """An answer without text, which says that more will follow."""
         return {"text": ""}
 
@@ -136,7 +136,7 @@ class Completion:
             found["usage"] = {
                 "prompt_tokens": len(self.prompt), "completion_tokens": self.tokens,
                 "total_tokens": len(self.prompt) + self.tokens,
-                "prompt_tokens_details": {"cached_tokens": self.known},
+                "prompt_tokens_details": {"cached_tokens": self.cached_tokens},
             }  # fmt: skip
         return found
 

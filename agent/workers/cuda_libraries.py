@@ -23,10 +23,9 @@ _MISSING: Final = re.compile(r"(\S+): cannot open shared object file")
 
 @functools.cache
 def load() -> None:
-    """Load what is there."""
-    with contextlib.redirect_stdout(
-        io.StringIO()
-    ):  # it prints what is missing, and ``missing`` tells it
+    """Load the libraries that are installed."""
+    # It prints what is missing, which ``missing`` reports instead.
+    with contextlib.redirect_stdout(io.StringIO()):
         ort.preload_dlls()
 
 

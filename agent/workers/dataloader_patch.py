@@ -8,7 +8,7 @@ from functools import wraps
 
 from torch.utils.data import DataLoader
 
-OF_WORKERS = (
+WORKER_ARGUMENTS = (
     "num_workers", "prefetch_factor", "persistent_workers", "multiprocessing_context", "timeout",
     "worker_init_fn",
 )  # fmt: skip
@@ -23,7 +23,7 @@ def load_without_workers() -> None:
     @wraps(original)
     def initialise(*args: object, **kwargs: object) -> None:
         given = signature.bind(*args, **kwargs)
-        for name in OF_WORKERS:
+        for name in WORKER_ARGUMENTS:
             given.arguments.pop(name, None)
         original(*given.args, **given.kwargs)
 

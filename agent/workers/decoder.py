@@ -22,15 +22,13 @@ import numpy as np
 import numpy.typing as npt
 import onnxruntime as ort
 
-from agent.foundation.errors import Malformed, Refused
-from agent.serving.onnx_external_data import weights_file
 from agent.serving.onnx_graph import Unreadable, read_graph
 from agent.serving.onnx_half_attention import ATTENTION, with_half_attention
 from agent.serving.token_cost import ANSWER_TOKENS, PROMPT_TOKENS
 from agent.workers.gpu_cache import GpuCache
 from agent.workers.gpu_memory import GpuMemory
 from agent.workers.inference_exceptions import LoadRefused
-from agent.workers.inference_session import CPU_PROVIDER, session_providers
+from agent.workers.inference_session import CPU_PROVIDER, add_weights, session_providers
 from agent.workers.kv_cache_storage import CacheMemory, page_tokens
 
 CONTEXT_MIN = 512
@@ -138,7 +136,7 @@ class Decoder:
         self._options = ort.RunOptions()
 
     def _memory(self, heads: int, head_size: int) -> CacheMemory:
-        """Return the memory; with fewer ``rows`` if the process may not have as many addresses."""
+        """Reserve the cache, with fewer ``rows`` if the address space is too small."""
         while True:
             try:
                 return CacheMemory(
@@ -150,7 +148,7 @@ class Decoder:
                 self.rows //= 2
 
     def _gpu_memory(self, gpu: GpuMemory, heads: int, head_size: int) -> GpuCache:
-        """Return the memory; each row has room for the longest text, so both may be fewer and shorter."""
+        """Allocate the cache. Each row has room for the longest text, so ``rows`` and ``context`` may shrink."""
         self.rows = min(self.rows, max(1, self.tokens_max // min(self.context, ROW_TOKENS)))
         self.context = min(self.context, self.tokens_max // self.rows)
         shape = len(self._past), self.rows, heads, self.context, head_size
@@ -231,31 +229,22 @@ def _check_gpu(session: Any, provider: str) -> None:
         raise LoadRefused(
             f"ONNX Runtime {ort.__version__} is too old", mend="install 1.30 or newer"
         )
-    elsewhere = {
+    on_cpu = {
         node.op_type
         for part in session.get_provider_graph_assignment_info()
         if part.ep_name != provider
         for node in part.get_nodes()
     }
-    if missing := sorted(elsewhere & _LARGE):
+    if missing := sorted(on_cpu & _LARGE):
         raise LoadRefused(f"it has no {' and no '.join(missing)} for this model")
 
 
 def _session(model: bytes, weights: mmap.mmap | None, threads: int, gpu: GpuMemory | None) -> Any:
-    try:
-        needed = weights_file(model)
-    except (Malformed, Refused) as error:
-        raise LoadRefused(str(error)) from None
     options = ort.SessionOptions()
     options.intra_op_num_threads = threads
     options.log_severity_level = 4
     options.add_session_config_entry("session.intra_op.allow_spinning", "0")
-    if needed is not None:
-        if weights is None:
-            raise LoadRefused("the file with the model's weights was not published")
-        options.add_external_initializers_from_files_in_memory(
-            [needed.name], [weights], [len(weights)]
-        )
+    add_weights(options, model, weights)
     providers: Sequence[Any] = [CPU_PROVIDER]
     if gpu is not None:
         options.add_session_config_entry("session.record_ep_graph_assignment_info", "1")

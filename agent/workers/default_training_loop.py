@@ -25,8 +25,8 @@ BLOCK_BATCHES = 64
 """Batches converted to floats at a time: 6 MiB at batch 32 of 28 x 28."""
 EVALUATION_BATCH = 2048
 PARTS_CHECKED_MAX = 100
-"""More parts than that are samples."""
-FULL = 255.0
+"""A longer list holds samples, of which only the first ones are checked."""
+PIXEL_MAX = 255.0
 
 
 def train_locally(
@@ -46,7 +46,7 @@ def train_locally(
     ``checkpoints``: where to begin, and where to note how far the training is. ``processes``: that train together.
 
     Raises:
-        AttemptFailed: the data are no pairs.
+        AttemptFailed: the data are not ``(inputs, targets)``.
 
     Source: McMahan et al. 2017, Algorithm 1, ClientUpdate.
     """
@@ -71,18 +71,18 @@ def train_locally(
             rows, sizes = torch.cat(own), [len(one) for one in own]
             batches = torch.split(scaled(inputs[rows].to(device)), sizes)
             wanted = torch.split(targets[rows].to(device), sizes)
-            for whole, batch, answers in zip(every, batches, wanted, strict=True):
+            for all_rows, batch, answers in zip(every, batches, wanted, strict=True):
                 done += 1
                 if done <= begun:
                     continue
-                if len(whole) >= least:
-                    factor = processes.begin_batch(len(whole), len(batch))
+                if len(all_rows) >= least:
+                    factor = processes.begin_batch(len(all_rows), len(batch))
                     gradients = _gradients(model, trained, batch, answers, job, factor)
                     _step(trained, processes.mean(gradients), job, correction)
                     steps += 1
                 advanced(done / batches_all)
                 if checkpoints is not None:
-                    checkpoints.passed(done, steps, batches_all)
+                    checkpoints.save_if_due(done, steps, batches_all)
     return steps
 
 
@@ -95,7 +95,7 @@ def evaluate(model: nn.Module, data: object) -> dict[str, float]:
         the classes are. For values ``mae`` and ``mse``.
 
     Raises:
-        AttemptFailed: the loss is not finite, or the data are no pairs.
+        AttemptFailed: the loss is not finite, or the data are not ``(inputs, targets)``.
     """
     inputs, targets = _pairs(data)
     device = device_of(model)
@@ -126,7 +126,7 @@ def check_complete(data: object) -> None:
 
 def scaled(inputs: Tensor) -> Tensor:
     """Turn pixels from 0 to 255 into floats from 0 to 1; other tensors stay as they are."""
-    return inputs.float().div_(FULL) if inputs.dtype == torch.uint8 else inputs
+    return inputs.float().div_(PIXEL_MAX) if inputs.dtype == torch.uint8 else inputs
 
 
 def device_of(model: nn.Module) -> torch.device:

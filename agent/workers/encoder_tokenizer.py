@@ -41,7 +41,7 @@ class EncoderTokenizer:
 
         Raises:
             PromptTooLong: one has more tokens than the model takes.
-            UsageError: a text has no tokens, or one that is none of the model's.
+            UsageError: a text has no tokens, or one that the model does not have.
         """
         names = (f"input[{index}]" if len(texts) > 1 else "input" for index in range(len(texts)))
         return [

@@ -1,7 +1,7 @@
 """Overwrites memory that is freed, so that later code in this process finds nothing there.
 
 The GNU C library does that for all blocks (``M_PERTURB`` of mallopt(3)) but the few of each small size that a thread
-keeps at hand. These are allocated once more. Other C libraries overwrite nothing.
+keeps in its cache (tcache). These are allocated once more. Other C libraries overwrite nothing.
 """
 
 import ctypes
@@ -10,8 +10,8 @@ from contextlib import contextmanager
 
 _M_PERTURB = -6
 _PATTERN = 0xFF
-_SIZES_AT_HAND = range(24, 1033, 16)
-_COUNT_AT_HAND = 32
+_TCACHE_SIZES = range(24, 1033, 16)
+_TCACHE_BLOCKS = 32
 """Of each size; the library keeps 7, or 16 since 2.42."""
 
 
@@ -25,8 +25,8 @@ def overwritten() -> Iterator[None]:
     try:
         yield
     finally:
-        for size in _SIZES_AT_HAND:
-            blocks = [libc.malloc(size) for _ in range(_COUNT_AT_HAND)]
+        for size in _TCACHE_SIZES:
+            blocks = [libc.malloc(size) for _ in range(_TCACHE_BLOCKS)]
             for block in filter(None, blocks):
                 ctypes.memset(block, _PATTERN, size)
                 libc.free(block)

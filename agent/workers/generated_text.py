@@ -2,6 +2,7 @@
 
 import codecs
 from collections.abc import Sequence
+from typing import AnyStr
 
 
 class GeneratedText:
@@ -27,7 +28,8 @@ class GeneratedText:
         if ends:
             self.is_stopped = True
             return self._release(min(ends))
-        return self._release(len(self._held) - self._open_length())
+        partial = max((partial_match_length(self._held, one) for one in self._stop), default=0)
+        return self._release(len(self._held) - partial)
 
     def finish(self) -> str:
         """Return what was held back, when no more tokens follow."""
@@ -40,14 +42,8 @@ class GeneratedText:
         found, self._held = self._held[:length], self._held[length:]
         return found
 
-    def _open_length(self) -> int:
-        """Length of the longest end of the text with which a stop text begins."""
-        longest = max(map(len, self._stop), default=1) - 1
-        return next(
-            (
-                length
-                for length in range(min(longest, len(self._held)), 0, -1)
-                if any(text.startswith(self._held[-length:]) for text in self._stop)
-            ),
-            0,
-        )
+
+def partial_match_length(text: AnyStr, marker: AnyStr) -> int:
+    """Return the length of the longest end of ``text`` that is the beginning of ``marker``, but not all of it."""
+    lengths = range(min(len(marker) - 1, len(text)), 0, -1)
+    return next((length for length in lengths if text.endswith(marker[:length])), 0)

@@ -11,8 +11,14 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-_OF_ALL: Final = ("nvidiactl", "nvidia-uvm", "nvidia-uvm-tools", "nvidia-modeset", "nvidia-caps")
-_OF_JETSON: Final = ("nvmap", "nvgpu", "nvhost-*", "host1x-fence", "nvsciipc", "dri/renderD*")
+_COMMON_DEVICES: Final = (
+    "nvidiactl",
+    "nvidia-uvm",
+    "nvidia-uvm-tools",
+    "nvidia-modeset",
+    "nvidia-caps",
+)
+_JETSON_DEVICES: Final = ("nvmap", "nvgpu", "nvhost-*", "host1x-fence", "nvsciipc", "dri/renderD*")
 _READ: Final = ("proc/driver/nvidia", "proc/driver/nvidia-uvm", "usr/local/cuda*")
 """The last is where NVIDIA's installers put CUDA, and the only place on a Jetson."""
 
@@ -28,11 +34,13 @@ def gpu_devices(number: int | None = None, folder: Path = Path("/dev")) -> Seque
         folder: ``/dev``.
     """
     if (folder / "nvmap").exists() and number in (None, 0):
-        names: tuple[str, ...] = ("nvidia0", *_OF_ALL, *_OF_JETSON)
+        names: tuple[str, ...] = ("nvidia0", *_COMMON_DEVICES, *_JETSON_DEVICES)
     elif number is None:
-        names = ("nvidia[0-9]*", *_OF_ALL) if (folder / "nvidiactl").exists() else ()
+        names = ("nvidia[0-9]*", *_COMMON_DEVICES) if (folder / "nvidiactl").exists() else ()
     else:
-        names = (f"nvidia{number}", *_OF_ALL) if (folder / f"nvidia{number}").exists() else ()
+        names = (
+            (f"nvidia{number}", *_COMMON_DEVICES) if (folder / f"nvidia{number}").exists() else ()
+        )
     return tuple(path for name in names for path in sorted(folder.glob(name)))
 
 

@@ -39,11 +39,11 @@ def check_accuracy(session: ModelSession, images: int, labels: int, accuracy_min
             raise LoadRefused(f"it fails on this site's hold-out: {str(error)[:300]}") from None
         classes = found.reshape(batch, -1).argmax(axis=1)
         right += int((classes == wanted[start : start + batch]).sum())
-    judged = count - count % batch
-    if not judged or right < accuracy_min * judged:
+    checked = count - count % batch
+    if not checked or right < accuracy_min * checked:
         raise LoadRefused(
-            f"its accuracy on {judged} images of this site's hold-out is"
-            f" {right / max(1, judged):.3f}; {accuracy_min:g} is asked for"
+            f"its accuracy on {checked} images of this site's hold-out is"
+            f" {right / max(1, checked):.3f}; {accuracy_min:g} is asked for"
         )
 
 
@@ -53,9 +53,9 @@ def _input(session: ModelSession, pixels: int) -> tuple[tuple[int, ...], int]:
     spec = inputs[0]
     first, rest = spec.shape[:1], spec.shape[1:]
     if len(inputs) != 1 or spec.datatype.name != "FP32" or prod(rest) != pixels or -1 in rest:
-        told = ", ".join(f"{one.name} {list(one.shape)} {one.datatype.name}" for one in inputs)
+        described = ", ".join(f"{one.name} {list(one.shape)} {one.datatype.name}" for one in inputs)
         raise LoadRefused(
-            f"it cannot be judged by this site's hold-out: it takes {told}, an image has {pixels} pixels"
+            f"it cannot be judged by this site's hold-out: it takes {described}, an image has {pixels} pixels"
         )
     return rest, first[0] if first[0] > 0 else BATCH
 

@@ -65,7 +65,7 @@ def check_golden(model: Model, text: str) -> None:
 
 def _read(golden: Any, signature: Signature) -> tuple[dict[str, Array], dict[str, Array], float]:
     if not isinstance(golden, dict):
-        raise TypeError("it is no JSON object")
+        raise TypeError("it is not a JSON object")
     tolerance = float(golden.get("tolerance", TOLERANCE))
     given = _tensors(golden["inputs"], signature)
     named = {item["name"] for item in golden["outputs"]}
@@ -107,7 +107,7 @@ def _json_differs(found: Array, wanted: Array, tolerance: float) -> str:
     try:
         is_same = _is_like(json.loads(found.item()), json.loads(wanted.item()), tolerance)
     except ValueError:
-        return "is compared with what is not JSON"
+        return "cannot be compared, because it or the expected value is not JSON"
     return "" if is_same else f"is {found.item():.200}"
 
 

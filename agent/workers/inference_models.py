@@ -43,9 +43,9 @@ FILES_MAX = 8000
 fleets have 500 models."""
 IDLE_AFTER_S = 60.0
 """Time without requests after which a session counts as idle."""
-SHORT_PART = 0.05
+LOW_MEMORY_SHARE = 0.05
 """Share of the machine's memory; with less available it is short of memory."""
-REVIEW_S = 30.0
+MEMORY_CHECK_EVERY_S = 30.0
 """Interval of checking the machine's memory."""
 
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
@@ -118,7 +118,7 @@ class Source:
             if len(content) > size:
                 raise Malformed("the model's file grows while it is read")
         if hashlib.sha256(content).digest() != self.sha256:
-            raise Malformed("the model's bytes are not those of its digest")
+            raise Malformed("the model's file does not match its digest")
         return bytes(content)
 
     @contextlib.contextmanager
@@ -135,7 +135,7 @@ class Source:
             raise Malformed("the file with the model's weights is empty")
         with mmap.mmap(self.weights.descriptor, 0, prot=mmap.PROT_READ) as content:
             if hashlib.sha256(content).digest() != self.weights.sha256:
-                raise Malformed("the bytes of the model's weights are not those of their digest")
+                raise Malformed("the file with the model's weights does not match its digest")
             yield content
 
 
@@ -152,7 +152,7 @@ class Opened:
 
 
 @dataclass(slots=True)
-class _Known:
+class _KnownModel:
     source: Source
     may_batch: bool
     cost_bytes: int = 0
@@ -217,7 +217,7 @@ class ModelLoader:
         )
         self._runner, self._memory, self._budget_bytes = runner, memory, budget_bytes
         self._rows_max, self._trusted = rows_max, trusted
-        self._known: dict[bytes, _Known] = {}
+        self._known: dict[bytes, _KnownModel] = {}
         self._lock = threading.Lock()
         self._tasks: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
         self.on_unreadable: Callable[[bytes], object] = lambda _: None
@@ -249,11 +249,11 @@ class ModelLoader:
             raise
         with self._lock:
             former = self._known.get(key)
-            self._known[key] = known = _Known(source, not opened.alone, opened.cost_bytes)
+            self._known[key] = known = _KnownModel(source, not opened.alone, opened.cost_bytes)
             if former is not None:
                 known.waiting = former.waiting
                 former.source.close()
-        self._publish(key, known, opened.session)
+        self._start_serving(key, known, opened.session)
         self._make_room(key)
         return opened
 
@@ -287,9 +287,11 @@ class ModelLoader:
     def _work_forever(self) -> None:
         while True:
             try:
-                task = self._tasks.get(timeout=REVIEW_S if self._runner.models else None)
+                task = self._tasks.get(
+                    timeout=MEMORY_CHECK_EVERY_S if self._runner.models else None
+                )
             except queue.Empty:
-                self._review()
+                self._evict_idle()
             else:
                 task()
                 self._runner.trim_soon()
@@ -306,7 +308,7 @@ class ModelLoader:
         try:
             opened = self._open(known.source)
             known.cost_bytes = opened.cost_bytes
-            self._publish(key, known, opened.session)
+            self._start_serving(key, known, opened.session)
             self._make_room(key)
         except AtollError as refused:
             error = Busy("the model cannot be loaded again now", why=str(refused))
@@ -351,7 +353,7 @@ class ModelLoader:
         cost_bytes = max(size, self._memory.held_bytes() - before - size)
         return Opened(session, passed, cost_bytes, alone)
 
-    def _publish(self, key: bytes, known: _Known, session: ModelSession) -> None:
+    def _start_serving(self, key: bytes, known: _KnownModel, session: ModelSession) -> None:
         sizes = BatchSizes(self._rows_max if known.may_batch else 1)
         loaded = ScheduledModel(session, known.source.site, sizes, time.monotonic())
         with self._lock:
@@ -377,9 +379,9 @@ class ModelLoader:
         known = self._known.get(key)
         return 0 if known is None else known.cost_bytes
 
-    def _review(self) -> None:
+    def _evict_idle(self) -> None:
         """Evict idle sessions if the machine is short of memory."""
-        if self._memory.available_share() > SHORT_PART:
+        if self._memory.available_share() > LOW_MEMORY_SHARE:
             return
         idle_since = time.monotonic() - IDLE_AFTER_S
         with self._lock:

@@ -6,7 +6,7 @@ wrong numbers instead of an error. Each skipped provider is reported with the re
 notices when a GPU site runs on its CPU.
 """
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 
 import numpy as np
 import onnxruntime as ort
@@ -18,9 +18,8 @@ from agent.workers.inference_session import (
     CPU_PROVIDER,
     CUDA_PROVIDER,
     TENSORRT_PROVIDER,
-    WARM_UP_SIZES,
     ModelSession,
-    zeros_for,
+    zero_inputs,
 )
 from agent.workers.inference_tensors import Array
 
@@ -38,7 +37,6 @@ def open_session(
     wanted: Sequence[str],
     *,
     build: Build = ModelSession,
-    available: Collection[str] | None = None,
 ) -> tuple[ModelSession, tuple[str, ...]]:
     """Load a model; return the session, and why preferred providers were skipped.
 
@@ -47,20 +45,17 @@ def open_session(
         name: of the model.
         version: of the model.
         wanted: providers in order of preference; the CPU is always last.
-        build: creates a session (tests pass another one).
-        available: providers of this build of ONNX Runtime.
+        build: creates a session.
 
     Raises:
         LoadRefused: the model does not load on the CPU either.
     """
-    if available is None:
-        available = ort.get_available_providers()
     on_cpu: ModelSession | None = None
     skipped: list[str] = []
     for provider in dict.fromkeys(wanted):
         if provider == CPU_PROVIDER:
             break
-        if provider not in available:
+        if provider not in ort.get_available_providers():
             skipped.append(f"{provider}: this build of ONNX Runtime has none")
             continue
         try:
@@ -93,12 +88,8 @@ def missing_library(provider: str) -> str:
 
 def _differ(session: ModelSession, reference: ModelSession) -> str:
     """Compare outputs for random inputs; empty if they agree or the model takes no trial size."""
-    for size in WARM_UP_SIZES:
-        zeros = zeros_for(reference.signature.inputs, size)
-        if zeros is None:
-            return ""
-        shapes = {spec: array.shape for spec, array in zeros.items()}
-        feeds = random_inputs(reference, shapes, np.random.default_rng(21))
+    for zeros in zero_inputs(reference.signature.inputs):
+        feeds = random_inputs(reference, zeros, np.random.default_rng(21))
         expected = _answers(reference, feeds)
         if isinstance(expected, str):
             continue  # the model does not accept this size

@@ -12,7 +12,7 @@ import mmap
 import re
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from types import MappingProxyType
 from typing import Any
@@ -36,7 +36,7 @@ CUDA_PROVIDER, TENSORRT_PROVIDER = "CUDAExecutionProvider", "TensorrtExecutionPr
 RUNTIME = f"onnxruntime {ort.__version__}"
 TENSORS_MAX = 256
 """Most inputs or outputs of a model."""
-CLOCKED_RUNS, CLOCK_S = 3, 0.1
+TIMED_RUNS, TIMING_S = 3, 0.1
 """Number and total time of timed runs at load; a slow model is timed once."""
 WARM_UP_SIZES = (1, 8, 32, 64, 224)
 """Sizes tried for free dimensions until the model runs: image models refuse images of one pixel."""
@@ -54,7 +54,7 @@ _OPTIONS = {CUDA_PROVIDER: {"arena_extend_strategy": "kSameAsRequested"}}
 _MEMORY_OPTIONS = {CUDA_PROVIDER: "gpu_mem_limit", TENSORRT_PROVIDER: "trt_max_workspace_size"}
 """Provider options that limit a session's device memory (TensorRT: its workspace)."""
 _IN_A_NODE = "returned while running"
-_OF_THE_MACHINE = ("allocate memory", "bad_alloc", "CUDA", "CUDNN", "CUBLAS", "TensorRT", "TRT")
+_MACHINE_FAULTS = ("allocate memory", "bad_alloc", "CUDA", "CUDNN", "CUBLAS", "TensorRT", "TRT")
 """Words in the errors of failed nodes that mean a lack of memory or a failing accelerator, whatever the input."""
 _SOURCE = re.compile(r"/onnxruntime_src/\S+:\d+ .*?\) (?=[A-Z])")
 """Source location at the start of ONNX Runtime's messages."""
@@ -98,24 +98,8 @@ class ModelSession:
             LoadRefused: not an ONNX model, other external data, unsupported types, a run without end, or a model
                 without free dimensions that fails on zeros.
         """
-        try:
-            needed = weights_file(model)
-        except (Malformed, Refused) as error:
-            if (mistaken := wrong_file_type(io.BytesIO(model))) is not None:
-                raise LoadRefused(
-                    f"the file is no ONNX model: it is {mistaken.kind}", mend=mistaken.mend
-                ) from None
-            raise LoadRefused(str(error)) from None
         options = _options(threads_per_run)
-        if needed is not None:
-            if weights is None:
-                raise LoadRefused(
-                    f"the model has its weights in a second file, {needed.name!r:.80}, that was not published",
-                    mend="push both with atoll model push, which finds the second file beside the first",
-                )
-            options.add_external_initializers_from_files_in_memory(
-                [needed.name], [weights], [len(weights)]
-            )
+        add_weights(options, model, weights)
         try:
             if extensions:
                 options.register_custom_ops_library(extensions)
@@ -127,7 +111,7 @@ class ModelSession:
             )
         except Exception as error:  # noqa: BLE001 - ONNX Runtime's exceptions share no base
             raise LoadRefused(
-                f"ONNX Runtime refuses the model: {_clean(error)}", mend=advice(str(error))
+                f"ONNX Runtime refuses the model: {_first_line(error)}", mend=advice(str(error))
             ) from None
         self.name, self.version = name, version
         self.providers: tuple[str, ...] = tuple(self._session.get_providers())
@@ -189,17 +173,17 @@ class ModelSession:
         except Exception as error:  # noqa: BLE001 - as above
             if options.terminate:
                 raise Terminated("the run was stopped") from None
-            if self._is_of_the_input(error, feeds):
+            if self._is_caused_by_input(error, feeds):
                 raise UsageError(
-                    f"model {self.name!r} does not take this input", why=_clean(error)
+                    f"model {self.name!r} does not take this input", why=_first_line(error)
                 ) from None
             raise RunFailed(
-                f"model {self.name!r} failed on this input", why=_clean(error)
+                f"model {self.name!r} failed on this input", why=_first_line(error)
             ) from None
         self._has_run = True
         return found
 
-    def _is_of_the_input(self, error: Exception, feeds: dict[str, Array]) -> bool:
+    def _is_caused_by_input(self, error: Exception, feeds: dict[str, Array]) -> bool:
         """Whether the input caused the error, judged by its type.
 
         Kernels report unsuitable shapes or values as ``INVALID_ARGUMENT``, ``FAIL`` or ``RUNTIME_EXCEPTION``.
@@ -207,13 +191,13 @@ class ModelSession:
         model.
         """
         kind, text = type(error).__name__, str(error)
-        if kind == "InvalidArgument" or _has_empty(feeds.values()):
+        if kind == "InvalidArgument" or any(array.size == 0 for array in feeds.values()):
             return True
         return (
             self._has_run
             and kind in ("Fail", "RuntimeException")
             and _IN_A_NODE in text
-            and not any(word in text for word in _OF_THE_MACHINE)
+            and not any(word in text for word in _MACHINE_FAULTS)
         )
 
     def run_plain(self, feeds: dict[str, Array]) -> list[Array]:
@@ -262,16 +246,13 @@ class ModelSession:
         is_fixed = all(FREE not in spec.shape for spec in specs)
         reason = "its inputs are too large"
         with self._trial() as options:
-            for size in WARM_UP_SIZES[:1] if is_fixed else WARM_UP_SIZES:
-                feeds = zeros_for(specs, size)
-                if feeds is None:
-                    break
+            for feeds in zero_inputs(specs):
                 try:
                     self._run_all(feeds, options)
                     self._smallest = None if is_fixed else feeds
-                    return _clocked(partial(self._run_all, feeds, options))
+                    return _fastest_us(partial(self._run_all, feeds, options))
                 except Exception as error:  # noqa: BLE001 - as above
-                    reason = _clean(error)
+                    reason = _first_line(error)
                 if options.terminate:
                     raise LoadRefused(f"the model does not end on zeros within {self._trial_s:g} s")
         if is_fixed:
@@ -307,6 +288,30 @@ def run_options(*, is_shrinking: bool = False) -> Any:
     if is_shrinking:
         options.add_run_config_entry("memory.enable_memory_arena_shrinkage", "cpu:0")
     return options
+
+
+def add_weights(options: Any, model: bytes, weights: mmap.mmap | None) -> None:
+    """Add the model's second file to the options of its session, if it has one.
+
+    Raises:
+        LoadRefused: not an ONNX model, other external data, or the second file is missing.
+    """
+    try:
+        needed = weights_file(model)
+    except (Malformed, Refused) as error:
+        if (mistaken := wrong_file_type(io.BytesIO(model))) is not None:
+            raise LoadRefused(
+                f"the file is no ONNX model: it is {mistaken.kind}", mend=mistaken.mend
+            ) from None
+        raise LoadRefused(str(error)) from None
+    if needed is None:
+        return
+    if weights is None:
+        raise LoadRefused(
+            f"the model has its weights in a second file, {needed.name!r:.80}, that was not published",
+            mend="push both with atoll model push, which finds the second file beside the first",
+        )
+    options.add_external_initializers_from_files_in_memory([needed.name], [weights], [len(weights)])
 
 
 def _options(threads_per_run: int) -> Any:
@@ -357,7 +362,11 @@ def _specs(arguments: Sequence[Any], role: str) -> tuple[TensorSpec, ...]:
     for argument in arguments:
         datatype = datatype_of_onnx(argument.type)
         if datatype is None:
-            raise _unknown_type(argument, role)
+            raise LoadRefused(
+                f"{role} {argument.name!r} is a {argument.type}",
+                why="the Open Inference Protocol has no such type",
+                mend=advice(argument.type),
+            )
         shape = tuple(
             dimension if isinstance(dimension, int) and dimension >= 0 else FREE
             for dimension in argument.shape
@@ -381,51 +390,38 @@ def _notes(session: Any) -> tuple[tuple[str, str], ...]:
     return tuple(sorted(notes))
 
 
-def _unknown_type(argument: Any, role: str) -> LoadRefused:
-    return LoadRefused(
-        f"{role} {argument.name!r} is a {argument.type}",
-        why="the Open Inference Protocol has no such type",
-        mend=advice(argument.type),
-    )
-
-
-def zeros_for(specs: Sequence[TensorSpec], size: int) -> dict[str, Array] | None:
-    """Return inputs of zeros with one row; None if larger than ``WARM_UP_BYTES_MAX``."""
-    feeds = {}
-    total = 0
-    for spec in specs:
-        shape = [size if dimension == FREE else dimension for dimension in spec.shape]
-        if shape and spec.shape[0] == FREE:
-            shape[0] = 1  # the batch, by convention
-        total += int(np.prod(shape, dtype=np.float64)) * max(spec.datatype.element_bytes, 16)
-        if total > WARM_UP_BYTES_MAX:
-            return None
-        if spec.datatype.kind == "bytes":
-            feeds[spec.name] = np.full(shape, "", dtype=object)
-        else:
-            feeds[spec.name] = np.zeros(shape, numpy_type(spec.datatype))
-    return feeds
+def zero_inputs(specs: Sequence[TensorSpec]) -> Iterator[dict[str, Array]]:
+    """Yield inputs of zeros with one row for each of ``WARM_UP_SIZES``, up to ``WARM_UP_BYTES_MAX``."""
+    is_fixed = all(FREE not in spec.shape for spec in specs)
+    for size in WARM_UP_SIZES[:1] if is_fixed else WARM_UP_SIZES:
+        feeds, total = {}, 0
+        for spec in specs:
+            shape = [size if dimension == FREE else dimension for dimension in spec.shape]
+            if shape and spec.shape[0] == FREE:
+                shape[0] = 1  # the batch, by convention
+            total += math.prod(shape) * max(spec.datatype.element_bytes, 16)
+            if total > WARM_UP_BYTES_MAX:
+                return
+            zero = "" if spec.datatype.kind == "bytes" else 0
+            feeds[spec.name] = np.full(shape, zero, numpy_type(spec.datatype))
+        yield feeds
 
 
 def _bits(value: Any) -> Array:
     """Copy the bits of a BF16 tensor."""
     shape = value.shape()
-    count = int(np.prod(shape, dtype=np.int64))
+    count = math.prod(shape)
     bits = (ctypes.c_uint16 * count).from_address(value.data_ptr()) if count else ()
     return np.array(bits, dtype="<u2").reshape(shape)
 
 
-def _has_empty(inputs: Iterable[Array]) -> bool:
-    return any(array.size == 0 for array in inputs)
-
-
-def _clocked(run: Callable[[], object]) -> int:
+def _fastest_us(run: Callable[[], object]) -> int:
     """Return the duration of the fastest of a few runs, microseconds.
 
     Other requests may slow down a single run, and a model that seems slow has its first requests refused.
     """
-    best_s, until = math.inf, time.perf_counter() + CLOCK_S
-    for _ in range(CLOCKED_RUNS):
+    best_s, until = math.inf, time.perf_counter() + TIMING_S
+    for _ in range(TIMED_RUNS):
         begun = time.perf_counter()
         run()
         now = time.perf_counter()
@@ -435,7 +431,7 @@ def _clocked(run: Callable[[], object]) -> int:
     return max(1, round(best_s * 1e6))
 
 
-def _clean(error: Exception) -> str:
+def _first_line(error: Exception) -> str:
     """Return the first line of ONNX Runtime's error, without its source location."""
     text = _SOURCE.sub("", str(error).strip())
     head = text.splitlines()[0] if text else type(error).__name__

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-from agent.workers.kv_cache_storage import whole
+from agent.workers.kv_cache_storage import round_up
 
 TOKENS_MIN = 16
 """Shorter prefixes are computed faster than they are looked for."""
@@ -41,7 +41,7 @@ class KeptPrefixes(Generic[Content]):
     @property
     def tokens(self) -> int:
         """Number of tokens for which memory is taken."""
-        return sum(whole(len(one.tokens), self._step) for one in self._kept)
+        return sum(round_up(len(one.tokens), self._step) for one in self._kept)
 
     def limit(self, tokens_max: int) -> None:
         """Forget the conversations used the longest time ago if all together have more tokens."""
@@ -66,7 +66,7 @@ class KeptPrefixes(Generic[Content]):
 
     def keep(self, owner: int, tokens: Sequence[int], read: Callable[[], Content]) -> None:
         """Keep what ``read`` returns, in the place of the beginnings of the same conversation."""
-        needed = whole(len(tokens), self._step)
+        needed = round_up(len(tokens), self._step)
         if len(tokens) < TOKENS_MIN or needed > self._tokens_max:
             return
         own = [one for one in self._kept if one.owner == owner]

@@ -21,9 +21,9 @@ Place = tuple[str, int, np.dtype[Any], list[int], int]
 """Device, its number, datatype, shape and address of a tensor, as ONNX Runtime's bindings take them."""
 
 
-def whole(tokens: int, step: int) -> int:
+def round_up(number: int, step: int) -> int:
     """Return the next multiple of ``step``."""
-    return -(-tokens // step) * step
+    return -(-number // step) * step
 
 
 def page_tokens(size: int, dtype: np.dtype[Any]) -> int:
@@ -44,7 +44,7 @@ class CacheMemory:
         """
         self._token_bytes = size * dtype.itemsize
         # Each head begins with a page, so that whole pages can be returned.
-        shape = layers, rows, heads, whole(tokens, page_tokens(size, dtype)), size
+        shape = layers, rows, heads, round_up(tokens, page_tokens(size, dtype)), size
         flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | UNRESERVED
         try:
             self._memory = mmap.mmap(-1, prod(shape) * dtype.itemsize, flags)
@@ -100,7 +100,7 @@ class CacheMemory:
         if not first:
             self._memory.madvise(mmap.MADV_DONTNEED, begin, heads * head_bytes)
             return
-        kept = -(-first * self._token_bytes // mmap.PAGESIZE) * mmap.PAGESIZE
+        kept = round_up(first * self._token_bytes, mmap.PAGESIZE)
         if kept < head_bytes:
             for start in range(begin, begin + heads * head_bytes, head_bytes):
                 self._memory.madvise(mmap.MADV_DONTNEED, start + kept, head_bytes - kept)

@@ -60,7 +60,7 @@ class _Answer:
         prompt_s = max(0.0, self.first_at - self.work.run_at)
         return replace(
             ran,
-            prompt_tokens=len(completion.prompt) - completion.known,
+            prompt_tokens=len(completion.prompt) - completion.cached_tokens,
             prompt_us=round(prompt_s * 1e6),
             answer_tokens=completion.tokens,
         )
@@ -195,7 +195,7 @@ class LanguageRequests:
     def _begin(self, one: _Answer) -> None:
         one.work.begin_run()
         self._join(one)
-        one.completion.known = one.sequences[0].cached
+        one.completion.cached_tokens = one.sequences[0].cached
         self._answers.append(one)
 
     def _join(self, one: _Answer) -> None:
@@ -253,6 +253,8 @@ class LanguageRequests:
         is_last = bool(completion.finish)
         if work.is_paused and not work.link.is_over:
             return False
+        if one.error is None and work.is_cancelled:  # while the model ran
+            self._end(one, Terminated("the request is over"))
         is_text = is_last or (completion.has_news and completion.is_stream)
         if one.error is None and not is_text and not work.needs_keepalive:
             return False
@@ -261,7 +263,7 @@ class LanguageRequests:
         if one.error is not None:
             work.fail(one.error)
             return True
-        output = element(completion.response() if is_text else completion.sign_of_life)
+        output = element(completion.response() if is_text else completion.keepalive)
         try:
             send_answer(
                 work,

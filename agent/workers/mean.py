@@ -40,9 +40,9 @@ from agent.workers.parameter_files import (
     ParameterSpan,
     Stored,
     check_like,
+    create_bytes,
     head_of,
-    largest_of,
-    make_bytes,
+    max_magnitude,
     name_at,
     not_finite,
 )
@@ -57,7 +57,7 @@ THREADS_MAX = 4
 """More threads do not help: memory bandwidth is the limit."""
 
 
-class Spoiled(Malformed):
+class InvalidUpdates(Malformed):
     """Some updates contain NaN, infinity or diverged values."""
 
     def __init__(self, fault: Malformed, updates: tuple[int, ...]) -> None:
@@ -71,7 +71,7 @@ class Buffers:
 
     def __init__(self) -> None:
         self.real = np.empty(BLOCK_VALUES, np.float64)
-        self.whole = np.empty(BLOCK_VALUES, np.int64)
+        self.integers = np.empty(BLOCK_VALUES, np.int64)
         self.total = np.empty(BLOCK_VALUES, np.int64)
         self.share = np.empty(BLOCK_VALUES, np.float32)
         self.mean = np.empty(BLOCK_VALUES, np.float32)
@@ -99,7 +99,7 @@ class Blocks(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class _Counted:
+class _WeightedUpdate:
     update: ParameterSpan
     weight: int
     started_from: ParameterSpan | None
@@ -134,7 +134,7 @@ class Mean:
         """
         self._base = base
         self._like = base if like is None else like
-        self._counted: list[_Counted] = []
+        self._updates: list[_WeightedUpdate] = []
         self._weight = 0
 
     @property
@@ -144,7 +144,7 @@ class Mean:
         Raises:
             UsageError: there are no updates.
         """
-        if self._like is None or not self._counted:
+        if self._like is None or not self._updates:
             raise UsageError("a round without updates has no mean")
         return self._like
 
@@ -196,12 +196,12 @@ class Mean:
             )
         older = None if started_from is None else started_from.row
         base = None if self._base is None else self._base.row
-        self._counted.append(_Counted(update, samples, older, base))
+        self._updates.append(_WeightedUpdate(update, samples, older, base))
         self._weight += samples
 
     def prefetch(self, at: slice) -> None:
         """Prefetch values that are needed next."""
-        for one in self._counted:
+        for one in self._updates:
             one.prefetch(at)
 
     def mean(self, at: slice, out: Floats, buffer: Buffers) -> None:
@@ -210,39 +210,39 @@ class Mean:
         Raises:
             Spoiled: NaN or infinity in some updates.
         """
-        blocks = [one.values(at) for one in self._counted]
-        sizes = [largest_of(block) for block in blocks]
+        blocks = [one.values(at) for one in self._updates]
+        sizes = [max_magnitude(block) for block in blocks]
         most = max(sizes)
         if not np.isfinite(most):
-            raise self._spoiled(at, [size == np.inf for size in sizes])
+            raise self._not_finite(at, [size == np.inf for size in sizes])
         size = at.stop - at.start
         scale = SUM_BITS - self._weight.bit_length() - frexp(most)[1]
-        real, whole, total = buffer.real[:size], buffer.whole[:size], buffer.total[:size]
+        real, integers, total = buffer.real[:size], buffer.integers[:size], buffer.total[:size]
         factor = np.ldexp(1.0, scale)
         total[:] = 0
-        for one, block in zip(self._counted, blocks, strict=True):
+        for one, block in zip(self._updates, blocks, strict=True):
             np.multiply(block, factor, out=real, dtype=np.float64)
             np.rint(real, out=real)
-            np.copyto(whole, real, casting="unsafe")  # |value| <= 2^62: the conversion is exact
-            np.multiply(whole, one.weight, out=whole)
-            np.add(total, whole, out=total)
+            np.copyto(integers, real, casting="unsafe")  # |value| <= 2^62: the conversion is exact
+            np.multiply(integers, one.weight, out=integers)
+            np.add(total, integers, out=total)
         np.divide(total, self._weight, out=real)
         np.ldexp(real, -scale, out=real)
         np.copyto(out, real, casting="same_kind")
 
     def blame(self, at: slice, fault: Malformed) -> Malformed:
         """Blame the update that is furthest from the median."""
-        middle = np.median([one.values(at) for one in self._counted], axis=0)
-        far = [float(np.abs(one.values(at) - middle).max()) for one in self._counted]
-        return Spoiled(fault, (int(np.argmax(far)),))
+        middle = np.median([one.values(at) for one in self._updates], axis=0)
+        far = [float(np.abs(one.values(at) - middle).max()) for one in self._updates]
+        return InvalidUpdates(fault, (int(np.argmax(far)),))
 
-    def _spoiled(self, at: slice, are_bad: Sequence[bool]) -> Malformed:
+    def _not_finite(self, at: slice, are_bad: Sequence[bool]) -> Malformed:
         bad_updates = tuple(number for number, is_bad in enumerate(are_bad) if is_bad)
         if not bad_updates:
             return not_finite(name_at(self.like, at.start))
-        block = self._counted[bad_updates[0]].values(at)
+        block = self._updates[bad_updates[0]].values(at)
         first = at.start + int(np.argmax(~(np.abs(block) <= VALUE_MAX)))
-        return Spoiled(not_finite(name_at(self.like, first)), bad_updates)
+        return InvalidUpdates(not_finite(name_at(self.like, first)), bad_updates)
 
 
 class FloatMean(Mean):
@@ -253,13 +253,13 @@ class FloatMean(Mean):
         out[:] = 0
         share = buffer.share[: out.size]
         # Process the whole block in each step: the threads compete for the interpreter lock.
-        for one in self._counted:
+        for one in self._updates:
             np.multiply(one.values(at), np.float32(one.weight / self._weight), out=share)
             np.add(out, share, out=out)
         # Rounding may exceed the limit slightly.
         if not float(np.abs(out).max()) <= 2 * VALUE_MAX:
-            found = [largest_of(one.values(at)) for one in self._counted]
-            raise self._spoiled(at, [one == np.inf for one in found])
+            found = [max_magnitude(one.values(at)) for one in self._updates]
+            raise self._not_finite(at, [one == np.inf for one in found])
 
 
 class Ranges:
@@ -324,7 +324,7 @@ def blocks(like: Parameters, chunks: range | None = None) -> Iterator[slice]:
     return (slice(start, stop) for start, stop in pairwise(borders) if start < stop)
 
 
-Taker = Callable[[slice, Floats], None]
+BlockHandler = Callable[[slice, Floats], None]
 """Receives the mean of a block; the memory is reused unless ``place`` provided it."""
 Place = Callable[[slice], Floats]
 """Returns the memory for the mean of a block."""
@@ -332,7 +332,7 @@ Place = Callable[[slice], Floats]
 
 def make_all(
     of: Blocks, wanted: Iterator[slice], threads: int, *, place: Place | None = None,
-    take: Taker | None = None,
+    take: BlockHandler | None = None,
 ) -> None:  # fmt: skip
     """Compute every block of ``wanted`` in several threads.
 
@@ -356,7 +356,7 @@ def make_all(
                 block = buffer.mean[: at.stop - at.start] if place is None else place(at)
                 of.mean(at, block, buffer)
                 if take is not None:
-                    _pass_on(of, take, at, block)
+                    _hand_over(of, take, at, block)
         finally:
             buffers.append(buffer)
 
@@ -367,7 +367,7 @@ def make_all(
             pass
 
 
-def _pass_on(of: Blocks, take: Taker, at: slice, block: Floats) -> None:
+def _hand_over(of: Blocks, take: BlockHandler, at: slice, block: Floats) -> None:
     try:
         take(at, block)
     except Malformed as fault:
@@ -389,7 +389,7 @@ def make_range(of: Blocks, chunks: range, descriptor: int, threads: int) -> int:
     start, stop = chunks.start * CHUNK_BYTES, min(chunks.stop * CHUNK_BYTES, len(head) + size)
     if not start < stop or chunks.stop * CHUNK_BYTES >= len(head) + size + CHUNK_BYTES:
         raise Malformed(f"{chunks} of the chunks of parameters of {len(head) + size} bytes")
-    content = make_bytes(descriptor, stop - start)
+    content = create_bytes(descriptor, stop - start)
     before = head[start:stop]
     content[: len(before)] = before
     values = np.frombuffer(content[len(before) :], "<f4")

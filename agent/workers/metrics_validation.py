@@ -14,7 +14,7 @@ def numbers(found: object) -> Metrics:
     """Return names and numbers; those that are not finite, as the AUC of a single class, are left out.
 
     Raises:
-        AttemptFailed: ``found`` is no dict of a few names and numbers.
+        AttemptFailed: ``found`` is not a dict of a few names and numbers.
     """
     if not isinstance(found, Mapping):
         raise _refused(f"evaluate returns {_kind(found)}")
@@ -24,7 +24,7 @@ def numbers(found: object) -> Metrics:
     for name, value in found.items():
         if not isinstance(name, str) or not 0 < len(name) <= WORD_CHARS_MAX:
             raise _refused(
-                f"{name!r} is no name of a metric: it needs 1 to {WORD_CHARS_MAX} letters"
+                f"{name!r} is not a valid name for a metric: it needs 1 to {WORD_CHARS_MAX} letters"
             )
         try:
             number = float(value)

@@ -41,7 +41,7 @@ class Interruption:
         """Take over the timer signal; only the main thread can."""
         self._deadline, self._is_running = math.inf, False
         self._is_cancelled: Callable[[], bool] = lambda: False
-        signal.signal(signal.SIGALRM, self._ring)
+        signal.signal(signal.SIGALRM, self._on_timer)
 
     def begin(self, deadline: float, is_cancelled: Callable[[], bool] = lambda: False) -> None:
         """Set the end of the request that begins; ``deadline``: monotonic seconds."""
@@ -81,17 +81,17 @@ class Interruption:
         after_s = min(left, CHECK_EVERY_S) if left > 0 else CHECK_EVERY_S
         signal.setitimer(signal.ITIMER_REAL, max(after_s, SHORTEST_S))
 
-    def _ring(self, _signal: int, frame: FrameType | None) -> None:
+    def _on_timer(self, _signal: int, frame: FrameType | None) -> None:
         if self._is_running:  # not a signal that came just before the timer was turned off
             self._set_timer()
-            if frame is not None and _is_of_code(frame):
+            if frame is not None and _is_in_model_code(frame):
                 self.check()
 
 
 _CALLERS = (Interruption.run.__code__, BundleModule.run.__code__)
 
 
-def _is_of_code(frame: FrameType) -> bool:
+def _is_in_model_code(frame: FrameType) -> bool:
     """Whether the model's code runs, or a library for it.
 
     This package's own functions are not interrupted: calls of other models check the end themselves, and an answer that

@@ -70,7 +70,7 @@ class ModelServerWorker:
         content = os.pread(descriptor, UPSTREAM_CHARS_MAX, 0)
         os.close(descriptor)
         if hashlib.sha256(content).digest() != message.sha256:
-            raise Malformed("the model's bytes are not those of its digest")
+            raise Malformed("the model's file does not match its digest")
         upstream, _, model = content.decode().partition("/")
         signature = language_signature(
             message.name, message.version, ((UPSTREAM, upstream), (SERVER_MODEL, model))

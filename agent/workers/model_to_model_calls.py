@@ -64,7 +64,7 @@ class ModelCallFailed(RuntimeError):
 
 
 @dataclass(frozen=True, slots=True)
-class _Called:
+class _CalledModel:
     """What a called model takes and gives."""
 
     signature: Signature
@@ -105,7 +105,7 @@ class ModelCallClient:
         """``check`` is called while a call waits, and raises when the request is over."""
         self._check = check
         self._link: _Link | None = None
-        self._known: dict[str, _Called] = {}
+        self._known: dict[str, _CalledModel] = {}
 
     def attach(self, doorbell: socket.socket, slots: SharedSlots) -> None:
         """Use a new gateway; calls that wait for the former one fail."""
@@ -123,26 +123,26 @@ class ModelCallClient:
         """
         called = self._known.get(name)
         if called is None:
-            called = self._known[name] = self._learn(name)
+            called = self._known[name] = self._fetch_signature(name)
             return self._run(name, called, inputs)
         try:
             return self._run(name, called, inputs)
         except (TypeError, ValueError, ModelCallFailed) as error:
             if getattr(error, "status", _OUTDATED[0]) not in _OUTDATED:
                 raise
-            newer = self._known[name] = self._learn(name)
+            newer = self._known[name] = self._fetch_signature(name)
             if newer == called:
                 raise
             return self._run(name, newer, inputs)
 
-    def _learn(self, name: str) -> _Called:
+    def _fetch_signature(self, name: str) -> _CalledModel:
         """Ask for the model's metadata."""
         signature = signature_of_metadata(
             self._exchange(name, b"", (), lambda body, _: bytes(body))
         )
-        return _Called(signature, kinds_of(signature))
+        return _CalledModel(signature, kinds_of(signature))
 
-    def _run(self, name: str, called: _Called, inputs: Mapping[str, Any]) -> Mapping[str, Any]:
+    def _run(self, name: str, called: _CalledModel, inputs: Mapping[str, Any]) -> Mapping[str, Any]:
         if called.kinds.is_stream:
             raise TypeError(f"model {name!r} gives several answers, and a call takes one")
         specs = {spec.name: spec for spec in called.signature.inputs}
@@ -263,7 +263,7 @@ class _Link:
     def ask(
         self, slot: int, name_bytes: int, offset: int, body_bytes: int, header_bytes: int
     ) -> AnswerRing:
-        """Ring for the request in a slot and wait for the answer."""
+        """Tell the gateway of the request in a slot, and wait for the answer."""
         with self._changed:
             self._number = number = self._number + 1
             self._waiting[number] = None
@@ -305,7 +305,7 @@ class _Link:
                 self._is_reading = False
                 self._changed.notify_all()
             if packet is not None:
-                self._take(packet)
+                self._handle(packet)
 
     def _receive(self) -> bytes | None:
         """Return the next message, None if there is none yet; empty if the gateway has ended."""
@@ -316,13 +316,13 @@ class _Link:
         except OSError:
             return b""
 
-    def _take(self, packet: bytes) -> None:
+    def _handle(self, packet: bytes) -> None:
         if not packet:
             self._is_over = True
             return
         ring = unpack_ring(packet)
         if not isinstance(ring, AnswerRing):
-            raise Malformed("a gateway rang something else than the answer to a call")
+            raise Malformed("the gateway sent a message that is not the answer to a call")
         if ring.number in self._given_up:
             self._free.append(self._given_up.pop(ring.number))
         elif ring.number in self._waiting:

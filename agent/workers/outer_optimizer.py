@@ -25,7 +25,7 @@ from agent.workers.parameter_files import (
     Parameters,
     Stored,
     check_like,
-    largest_of,
+    max_magnitude,
     name_at,
     not_finite,
 )
@@ -64,7 +64,7 @@ def state_outline(
     )
 
 
-class Stepper:
+class OuterOptimizer:
     """Applies one round's outer step, block by block."""
 
     def __init__(
@@ -116,7 +116,7 @@ class Stepper:
         self._after.values[at] = m
         move *= np.float32(outer.rate)
         move += base
-        if not (largest_of(move) < np.inf and largest_of(m) < np.inf):
+        if not (max_magnitude(move) < np.inf and max_magnitude(m) < np.inf):
             raise not_finite(name_at(self._base, at.start))
         for place in self._statistics:
             inside = slice(

@@ -74,13 +74,13 @@ class ParameterSpan:
 
     def prefetch(self, at: slice) -> None:
         """Prefetch the pages of these values: a page fault for each costs more than the sum."""
-        whole = self.content.obj
-        if isinstance(whole, mmap.mmap):
+        mapping = self.content.obj
+        if isinstance(mapping, mmap.mmap):
             before = len(self.content) - self.values.nbytes - 4 * self.start
             first = (before + 4 * at.start) // mmap.PAGESIZE * mmap.PAGESIZE
             end = min(before + 4 * at.stop, len(self.content))
             with contextlib.suppress(OSError):  # not supported before Linux 5.14
-                whole.madvise(_MADV_POPULATE_READ, first, end - first)
+                mapping.madvise(_MADV_POPULATE_READ, first, end - first)
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,23 +190,20 @@ def check_like(given: Parameters, wanted: Parameters) -> None:
         raise Malformed(f"tensor {extra[0]!r} is not part of {wanted.label!r}")
 
 
-def largest(parameters: Parameters) -> dict[str, float]:
-    """Return the largest magnitude in each tensor (0 if empty).
+def check_finite(parameters: Parameters) -> None:
+    """Check all values.
 
     Raises:
         Malformed: a tensor contains NaN, infinity or diverged values; the text names it.
     """
-    found = {}
     for name, tensor in parameters.tensors.items():
         flat = tensor.reshape(-1)
-        blocks = (flat[at : at + CHECK_ELEMENTS] for at in range(0, flat.size, CHECK_ELEMENTS))
-        found[name] = max((largest_of(block) for block in blocks), default=0.0)
-        if not np.isfinite(found[name]):
-            raise not_finite(name)
-    return found
+        for at in range(0, flat.size, CHECK_ELEMENTS):
+            if max_magnitude(flat[at : at + CHECK_ELEMENTS]) == np.inf:
+                raise not_finite(name)
 
 
-def largest_of(values: Floats) -> float:
+def max_magnitude(values: Floats) -> float:
     """Return the largest magnitude; infinity if a value is NaN or exceeds ``VALUE_MAX``."""
     most = max(float(values.max()), -float(values.min()))  # NaN, if any is
     return most if most <= VALUE_MAX else float("inf")
@@ -214,7 +211,9 @@ def largest_of(values: Floats) -> float:
 
 def not_finite(name: str) -> Malformed:
     """Return the error for a tensor with NaN or infinity."""
-    return Malformed(f"tensor {name!r} is not finite", why="training diverged, or was made to")
+    return Malformed(
+        f"tensor {name!r} is not finite", why="training diverged, or the values were tampered with"
+    )
 
 
 def write(parameters: Parameters, file: BinaryIO) -> int:
@@ -227,7 +226,7 @@ def write(parameters: Parameters, file: BinaryIO) -> int:
     return len(head) + size
 
 
-def make(outline: Parameters, descriptor: int) -> Stored:
+def create(outline: Parameters, descriptor: int) -> Stored:
     """Create a file of zeros with the layout of ``outline``; its tensors are writable views.
 
     The data stays in the page cache and does not count as memory of the process.
@@ -236,12 +235,12 @@ def make(outline: Parameters, descriptor: int) -> Stored:
         OSError: the disk is full.
     """
     head, size = head_of(outline)
-    content = make_bytes(descriptor, len(head) + size)
+    content = create_bytes(descriptor, len(head) + size)
     content[: len(head)] = head
     return parse(content)
 
 
-def make_bytes(descriptor: int, size: int) -> memoryview:
+def create_bytes(descriptor: int, size: int) -> memoryview:
     """Create a file of ``size`` zero bytes and map it writable.
 
     Raises:
@@ -273,11 +272,11 @@ def _checked(name: str, place: Mapping[str, object], start: int) -> tuple[tuple[
             pass
         case _:
             raise Malformed(f"tensor {name[:80]!r} is not float32")
-    sizes_are_sound = len(shape) <= DIMENSIONS_MAX and all(
+    are_valid = len(shape) <= DIMENSIONS_MAX and all(
         type(size) is int and 0 <= size <= FILE_BYTES_MAX for size in shape
     )
     # Zeros are left out, since numpy multiplies the other dimensions too.
-    if not sizes_are_sound or prod(size for size in shape if size) > FILE_BYTES_MAX:
+    if not are_valid or prod(size for size in shape if size) > FILE_BYTES_MAX:
         raise Malformed(f"tensor {name[:80]!r} has an impossible shape")
     if begin != start or end - start != 4 * prod(shape):
         raise Malformed(f"tensor {name[:80]!r} overlaps another, leaves a gap, or misses bytes")

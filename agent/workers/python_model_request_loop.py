@@ -45,9 +45,7 @@ class CodeRequests:
             except Exception as error:  # noqa: BLE001 - what the code has returned or raised may fail when it is read
                 with suppress(OSError, ValueError):  # the code may have closed the log
                     traceback.print_exc()
-                what = (
-                    f"the code of model {self._model.signature.name!r} gave what cannot be answered"
-                )
+                what = f"the code of model {self._model.signature.name!r} gave a result that cannot be sent"
                 work.fail(RunFailed(what, why=type(error).__name__))
         link.leave()
 

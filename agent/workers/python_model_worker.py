@@ -95,7 +95,7 @@ class CodeWorker:
         """Write the bundle's files, then give up the right to write."""
         content = os.pread(descriptor, BUNDLE_BYTES_MAX + 1, 0)
         if hashlib.sha256(content).digest() != message.sha256:
-            raise Malformed("the model's bytes are not those of its digest")
+            raise Malformed("the model's file does not match its digest")
         module = BundleModule(parse_bundle(content), self._folder)
         packages = (Path(message.packages),) if message.packages else ()
         for one in packages:

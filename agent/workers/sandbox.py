@@ -35,10 +35,10 @@ from agent.foundation.errors import ConfigError
 from agent.workers import gpu_files
 from agent.workers.system_call_filter import (
     AUDIT_ARCH,
+    CUDA_CALL,
     DENIED,
-    OF_CUDA,
-    OF_TCP,
     SECCOMP,
+    TCP_CALLS,
     filter_program,
 )
 
@@ -67,7 +67,7 @@ _WRITE = (
 )
 """No symbolic links, devices or sockets: they could mislead the process that reads the folder later."""
 _DEVICE = _READ_FILE | _WRITE_FILE | _IOCTL_DEV
-_OF_A_FILE = _WRITE_FILE | _READ_FILE | _TRUNCATE | _IOCTL_DEV
+_FILE_RIGHTS = _WRITE_FILE | _READ_FILE | _TRUNCATE | _IOCTL_DEV
 """The rights that a rule about a single file may name."""
 
 _SYSTEM_READ = (
@@ -139,9 +139,9 @@ def confine(
     if _libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) != 0:
         gaps.append(f"no_new_privs: {os.strerror(ctypes.get_errno())}")
     if has_own_network:
-        denied = {name: numbers for name, numbers in denied.items() if name not in OF_TCP}
+        denied = {name: numbers for name, numbers in denied.items() if name not in TCP_CALLS}
     if devices:
-        denied = {name: numbers for name, numbers in denied.items() if name != OF_CUDA}
+        denied = {name: numbers for name, numbers in denied.items() if name != CUDA_CALL}
     landlock = _restrict(_rights(read, write, devices), gaps, has_own_network=has_own_network)
     is_filtered = _filter_calls(gaps, denied, has_devices=bool(devices))
     return Confinement(landlock, is_filtered, tuple(gaps)).describe()
@@ -239,7 +239,7 @@ def _allow(rules: int, path: Path, rights: int) -> None:
         ) from None
     try:
         if not path.is_dir():
-            rights &= _OF_A_FILE
+            rights &= _FILE_RIGHTS
         beneath = struct.pack("<Qi", rights, place)
         kind = _LANDLOCK_RULE_PATH_BENEATH
         outcome = _libc.syscall(_LANDLOCK_ADD_RULE, rules, kind, beneath, 0)

@@ -22,7 +22,7 @@ import torch
 from torch import Tensor, nn
 
 from agent.training.parameter_header import CONTROL
-from agent.workers.parameter_files import Parameters, check_like, largest
+from agent.workers.parameter_files import Parameters, check_finite, check_like
 from agent.workers.tensors_kept_between_rounds import KeptTensors
 
 KIND = "control"
@@ -112,5 +112,5 @@ def _controls(carried: Parameters, like: Parameters) -> Controls:
 
 def _checked(controls: Parameters, like: Parameters) -> Controls:
     check_like(controls, like)
-    largest(controls)
+    check_finite(controls)
     return {name: torch.from_numpy(one.copy()) for name, one in controls.tensors.items()}

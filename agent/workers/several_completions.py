@@ -28,7 +28,7 @@ class SeveralCompletions:
         self._writing: dict[TokenSequence, Completion] = {}
         self._ended: set[int] = set()
         """Indexes of answers of which the client has got the end."""
-        self.prompt, self.known = first.prompt, 0
+        self.prompt, self.cached_tokens = first.prompt, 0
 
     @property
     def unfinished(self) -> int:
@@ -56,7 +56,7 @@ class SeveralCompletions:
         return any(self._is_new(index) for index in range(len(self._all)))
 
     @property
-    def sign_of_life(self) -> dict[str, Any]:
+    def keepalive(self) -> dict[str, Any]:
         """An answer without text, which says that more will follow."""
         index = next(index for index, one in enumerate(self._all) if one.unfinished)
         return {"choices": [{"index": index, "text": ""}]}
@@ -87,7 +87,7 @@ class SeveralCompletions:
             return {"choices": parts}
         usage |= {
             "completion_tokens": self.tokens, "total_tokens": len(self.prompt) + self.tokens,
-            "prompt_tokens_details": {"cached_tokens": self.known},
+            "prompt_tokens_details": {"cached_tokens": self.cached_tokens},
         }  # fmt: skip
         return {"choices": parts, "usage": usage}
 

@@ -12,7 +12,7 @@ from torch import Tensor, nn
 
 from agent.training.code_report_filter import CANNOT_TRAVEL, NOTHING_SHARED
 from agent.training.trainer_messages import AttemptFailed
-from agent.workers.parameter_files import Floats, Parameters, check_like, largest
+from agent.workers.parameter_files import Floats, Parameters, check_finite, check_like
 
 
 def parameters_of(model: nn.Module, label: str, share: Sequence[str] = ()) -> Parameters:
@@ -21,12 +21,12 @@ def parameters_of(model: nn.Module, label: str, share: Sequence[str] = ()) -> Pa
     Raises:
         AttemptFailed: float32 cannot hold a tensor, or nothing is shared; the text names it.
     """
-    shared = {name: one for name, one in _state(model).items() if is_shared(name, share)}
+    shared = {name: one for name, one in model.state_dict().items() if is_shared(name, share)}
     if not shared:
         raise AttemptFailed(
-            NOTHING_SHARED, why=f"it has {', '.join(_state(model))}", summary=NOTHING_SHARED
+            NOTHING_SHARED, why=f"it has {', '.join(model.state_dict())}", summary=NOTHING_SHARED
         )
-    return Parameters(label, {name: _travelling(name, one) for name, one in shared.items()})
+    return Parameters(label, {name: _as_float32(name, one) for name, one in shared.items()})
 
 
 def personal_of(model: nn.Module, label: str, share: Sequence[str]) -> Parameters:
@@ -35,8 +35,8 @@ def personal_of(model: nn.Module, label: str, share: Sequence[str]) -> Parameter
     return Parameters(
         label,
         {
-            name: _travelling(name, one)
-            for name, one in _state(model).items()
+            name: _as_float32(name, one)
+            for name, one in model.state_dict().items()
             if not is_shared(name, share) and name not in frozen
         },
     )
@@ -51,13 +51,13 @@ def set_parameters(
         Malformed: wrong layout, or not finite.
     """
     check_like(parameters, parameters_of(model, label, share))
-    largest(parameters)
+    check_finite(parameters)
     fill(model, parameters)
 
 
 def fill(model: nn.Module, parameters: Parameters) -> None:
     """Copy these tensors into the model."""
-    state = _state(model)
+    state = model.state_dict()
     with torch.no_grad():
         for name, tensor in parameters.tensors.items():
             value, place = torch.from_numpy(tensor.copy()), state[name]
@@ -75,14 +75,10 @@ def is_shared(name: str, share: Sequence[str]) -> bool:
     return not share or any(fnmatchcase(name, pattern) for pattern in share)
 
 
-def _state(model: nn.Module) -> dict[str, Tensor]:
-    return model.state_dict()
-
-
-def _travelling(name: str, tensor: object) -> Floats:
+def _as_float32(name: str, tensor: object) -> Floats:
     if not isinstance(tensor, Tensor) or tensor.is_complex() or tensor.layout != torch.strided:
         kind = getattr(tensor, "dtype", type(tensor).__name__)
-        raise _unfit(name, f"it is no dense tensor of real numbers, but {kind}")
+        raise _unfit(name, f"it is {kind}, not a dense tensor of real numbers")
     values = tensor.detach().cpu().to(torch.float32, copy=True)
     if not tensor.is_floating_point() and not torch.equal(values.to(tensor.dtype), tensor.cpu()):
         raise _unfit(name, "its integers are too large for float32")

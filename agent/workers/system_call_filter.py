@@ -81,11 +81,11 @@ UNCOUNTED: Mapping[str, tuple[int, int]] = {
 }  # fmt: skip
 """They take memory and disk space that the limits of a process do not count."""
 
-OF_TCP = frozenset({"socket", "connect", "bind", "listen", "accept", "accept4"})
+TCP_CALLS = frozenset({"socket", "connect", "bind", "listen", "accept", "accept4"})
 """Calls that a process needs for TCP. Without them in ``denied``, sockets of other protocols are still refused, except one
 kind that lists the network's interfaces (getifaddrs(3))."""
 
-OF_CUDA = "memfd_create"
+CUDA_CALL = "memfd_create"
 """``cuInit`` fails without it."""
 
 SOCKET: Mapping[str, int] = {"x86_64": 41, "aarch64": 198}

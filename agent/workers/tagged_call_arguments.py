@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from agent.serving.requested_tools import Function
+from agent.workers.generated_text import partial_match_length
 from agent.workers.json_schema_integer_bounds import bounded
 
 _KEYS: Final = frozenset({
@@ -147,8 +148,7 @@ class TaggedArguments:
         end = self._tags.end.encode()
         value, found, rest = held.partition(end)
         if not found:  # a part of the end may be there
-            lengths = range(min(len(end) - 1, len(held)), 0, -1)
-            part = next((length for length in lengths if held.endswith(end[:length])), 0)
+            part = partial_match_length(held, end)
             value, rest = held[: len(held) - part], held[len(held) - part :]
         text = self._decoder.decode(value)
         self._json += json.dumps(text, ensure_ascii=False)[1:-1] if self._is_text else text

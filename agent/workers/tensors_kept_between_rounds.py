@@ -4,10 +4,10 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from agent.foundation.errors import Malformed
-from agent.workers.parameter_files import Parameters, largest, parse, write
+from agent.workers.parameter_files import Parameters, check_finite, parse, write
 
 KEPT = 2
-"""Rounds of which they are kept, so that a repeated attempt starts from the same ones."""
+"""Number of rounds whose tensors are kept, so that a repeated attempt starts from the same ones."""
 
 
 class KeptTensors:
@@ -18,21 +18,21 @@ class KeptTensors:
         self._folder, self._kind = folder, kind
 
     def newest(self, round_: int) -> Parameters | None:
-        """Read those of the last round before ``round_``."""
+        """Read the tensors of the last round before ``round_``."""
         kept = [number for number in self._rounds() if number < round_]
         if not kept:
             return None
         try:
             found = parse(self._path(max(kept)).read_bytes())
-            largest(found)
+            check_finite(found)
         except Malformed:
             return None  # damaged by a crash, or of a diverged round: treated as missing
         return found
 
     def keep(self, round_: int, tensors: Parameters) -> None:
-        """Store them for later rounds.
+        """Store the tensors for later rounds.
 
-        Those of later rounds are obsolete after a recovery and are deleted.
+        Files of later rounds are obsolete after a recovery and are deleted.
         """
         for number in self._rounds():
             if number > round_:

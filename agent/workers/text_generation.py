@@ -15,7 +15,7 @@ import numpy.typing as npt
 from agent.workers.generation_schedule import Move, Schedule, TokenSequence
 from agent.workers.inference_exceptions import RunFailed
 from agent.workers.kept_prefixes import TOKENS_MIN, KeptPrefixes, common_length
-from agent.workers.kv_cache_storage import whole
+from agent.workers.kv_cache_storage import round_up
 
 Tensor = npt.NDArray[Any]
 REASON_CHARS_MAX = 300
@@ -142,7 +142,7 @@ class TextGeneration:
 
     def _size(self, tokens: int) -> int:
         """Return for how many tokens a text takes memory."""
-        return whole(tokens, self._model.page_tokens)
+        return round_up(tokens, self._model.page_tokens)
 
     def _taken(self) -> int:
         """Return for how many tokens the texts under way take memory."""

@@ -2,6 +2,8 @@
 
 from typing import Final, Literal
 
+from agent.workers.generated_text import partial_match_length
+
 BEGIN: Final = "<think>"
 END: Final = "</think>"
 """Tags of Qwen, DeepSeek and most others. Some chat templates write the first one."""
@@ -30,7 +32,7 @@ class ThinkingText:
         if self._part == "thoughts":
             thoughts, tag, rest = self._held.partition(END)
             if not tag:
-                open_length = 0 if is_last else _open_length(thoughts)
+                open_length = 0 if is_last else partial_match_length(thoughts, END)
                 self._held = thoughts[len(thoughts) - open_length :]
                 return thoughts[: len(thoughts) - open_length], ""
             self._part, self._held = "blanks", rest
@@ -39,8 +41,3 @@ class ThinkingText:
             self._part = "answer" if self._held else "blanks"
         answer, self._held = self._held, ""
         return thoughts, answer
-
-
-def _open_length(text: str) -> int:
-    """Length of the end of the text with which the last tag may begin."""
-    return next((n for n in range(len(END) - 1, 0, -1) if text.endswith(END[:n])), 0)

@@ -1,4 +1,4 @@
-"""What a language model's file says beside the decoder: its tokenizer, its chat template and its limits.
+"""The tokenizer, the chat template and the limits of a language model, from the metadata of its file.
 
 The tokenizer is Hugging Face's ``tokenizer.json``. llguidance reads it, and also confines answers to a JSON schema.
 """
@@ -36,7 +36,7 @@ from agent.workers.tool_call_format import (
 from agent.workers.tool_call_reader import ToolCallReader
 
 PREFIX: Final = "atoll.language."
-"""Of the keys in the file's metadata."""
+"""Start of the keys in the file's metadata."""
 TOKEN_CHARS_MAX: Final = 32
 """A prompt with more characters for each token of the context is refused before it is tokenized, which takes long."""
 
@@ -97,7 +97,7 @@ class Language:
         except KeyError as error:
             raise LoadRefused(
                 f"the file lacks {error} in its metadata",
-                why="it is no language model",
+                why="it is not a language model",
                 mend="push the folder that it was converted from",
             ) from None
         except (TypeError, ValueError, jinja2.TemplateError) as error:
@@ -131,10 +131,7 @@ class Language:
 
     def content(self, token: int) -> bytes:
         """Return the bytes of a token, which may be a part of a character; none of a special token."""
-        if self._tokens.is_special_token(token):
-            return b""
-        found: bytes = self._tokens.decode_bytes([token])
-        return found
+        return b"" if self._tokens.is_special_token(token) else self.written(token)
 
     def written(self, token: int) -> bytes:
         """Return the bytes of a token, also of a special one: some models mark calls with them."""
@@ -249,7 +246,7 @@ class Grammar:
         self._check()
 
     def copy(self) -> "Grammar":
-        """Return one for another answer, if this one has taken no token."""
+        """Return a copy for another answer; call it before the first token."""
         return Grammar(self._matcher.deep_copy())
 
     def _check(self) -> None:

@@ -70,6 +70,7 @@ To call one, write its name and its arguments:
 _SEPARATORS = {"whitespace_flexible": False, "item_separator": ", ", "key_separator": ": "}
 """As templates write arguments; free blanks would let a weak model write nothing else."""
 _NAMES, _IDS, _ARGUMENTS = ("function_a", "function_b"), ("aaaaaaaa1", "aaaaaaaa2"), {"key": 7}
+_QUESTION = {"role": "user", "content": "?"}
 _PLAIN = {"argument_a": 7, "argument_b": "word"}
 """Arguments that show how they are tagged."""
 _ID = re.compile(r',\s*"id":\s*"aaaaaaaa\d"')
@@ -108,8 +109,7 @@ def format_of(render: Render, ends: Collection[str]) -> CallFormat | None:
             ends,
         )
     begin, middle, rest = found.groups()
-    lengths = [at for end in ends if end and (at := rest.find(end)) >= 0]
-    if not lengths:
+    if (end := _until_end(rest, ends)) == rest:
         return None
     try:
         twice = _calls(
@@ -120,21 +120,16 @@ def format_of(render: Render, ends: Collection[str]) -> CallFormat | None:
     if not begin.lstrip().startswith(("<", "[", "{")):  # text could begin like that, too
         return None
     other = re.match(f"{call}(.+?){_NAMES[1]}{re.escape(middle)}", twice)
-    return CallFormat(begin.lstrip(), middle, other[3] if other else "", rest[: min(lengths)])
+    return CallFormat(begin.lstrip(), middle, other[3] if other else "", end)
 
 
 def _tagged_format(written: Callable[..., str], ends: Collection[str]) -> CallFormat | None:
     """Return the form of a template that writes arguments between tags; ``written`` returns calls as it writes them."""
-
-    def until_end(text: str) -> str:
-        lengths = [at for end in ends if end and (at := text.find(end)) >= 0]
-        return text[: min(lengths, default=len(text))]
-
     call = rf"(?s)(.+?){_NAMES[0]}(.+?)argument_a(.+?)7(.+?)argument_b(.+?)word(.*)"
     try:
-        found = re.match(call, until_end(written(_PLAIN)))
-        empty = until_end(written({})).partition(_NAMES[0])[2]
-        twice = until_end(written(_PLAIN, _PLAIN))
+        found = re.match(call, _until_end(written(_PLAIN), ends))
+        empty = _until_end(written({}), ends).partition(_NAMES[0])[2]
+        twice = _until_end(written(_PLAIN, _PLAIN), ends)
     except UsageError:
         return None
     if found is None:
@@ -152,11 +147,14 @@ def _tagged_format(written: Callable[..., str], ends: Collection[str]) -> CallFo
     return CallFormat(begin.lstrip(), "", following, end, tags)
 
 
-_QUESTION = {"role": "user", "content": "?"}
+def _until_end(text: str, ends: Collection[str]) -> str:
+    """Return the text before the first token that ends an answer."""
+    lengths = [at for end in ends if end and (at := text.find(end)) >= 0]
+    return text[: min(lengths, default=len(text))]
 
 
 def _conversation(*arguments: Mapping[str, Any]) -> Messages:
-    """Return one with a call for each of the arguments."""
+    """Return a conversation with a call for each of the arguments."""
     known = list(zip(_NAMES, _IDS, strict=True))[: len(arguments)]
     called = [
         {"type": "function", "id": one, "function": {"name": name, "arguments": given}}
@@ -170,8 +168,7 @@ def _conversation(*arguments: Mapping[str, Any]) -> Messages:
 
 def _calls(prompt: str, text: str) -> str:
     """Return what follows the prompt, from the first tag on in which they differ."""
-    pairs = enumerate(zip(prompt, text, strict=False))
-    begin = next((at for at, (one, other) in pairs if one != other), len(prompt))
+    begin = common_length(prompt, text)
     if found := re.search(r"[<\[][^<>\[\]\s]*$", text[:begin]):
         begin = found.start()
     return _ID.sub("", text[begin:])
@@ -209,7 +206,7 @@ def grammar_of(
         form: how the model writes calls.
         tools: which ones.
         special: the special tokens, by their text.
-        schema: JSON schema of an answer that is none; None: any text.
+        schema: JSON schema of an answer without calls; None: any text.
     """
 
     def literal(text: str) -> str:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from agent.serving.requested_tools import Function
+from agent.workers.generated_text import partial_match_length
 from agent.workers.tagged_call_arguments import TaggedArguments, texts_of
 from agent.workers.tool_call_format import CallFormat
 
@@ -76,8 +77,8 @@ class ToolCallReader:
 
     def _open_length(self) -> int:
         """Length of the end of the text that may belong to a call: a part of the mark, and blanks before it."""
-        held, mark = self._held, self._mark
-        part = next((n for n in range(len(mark) - 1, 0, -1) if held.endswith(mark[:n])), 0)
+        held = self._held
+        part = partial_match_length(held, self._mark)
         if self._may_follow_text:
             return len(held) - len(held[: len(held) - part].rstrip())
         if part < len(held):

@@ -75,7 +75,7 @@ from agent.workers.package_path import add_packages
 from agent.workers.parameter_files import (
     FILE_BYTES_MAX,
     Parameters,
-    largest,
+    check_finite,
     mapped,
     read,
     write,
@@ -93,10 +93,10 @@ ROUNDS_MAX = 10_000
 NICENESS = 10
 """Serving and gossip have priority when the CPU is busy. It counts only among processes of one session where Linux divides
 CPU time by session (sched(7), "The autogroup feature"), so no process of a site starts one."""
-ALONE = Rank()
+SINGLE_PROCESS = Rank()
 PROGRESS_EVERY_S = 1.0
 """Interval of progress reports, seconds; far below any time-out."""
-CODE = "code-"
+CODE_PREFIX = "code-"
 """Start of the name of the source files' folder; the process id follows, since an export is a second process."""
 
 
@@ -106,17 +106,22 @@ class Trainer:
     def __init__(
         self,
         folder: Path,
-        tell: Callable[[TrainProgress], object] = lambda _: None,
+        on_progress: Callable[[TrainProgress], object] = lambda _: None,
         seal: Callable[[], object] = lambda: None,
         threads: int = 1,
-        rank: Rank = ALONE,
+        rank: Rank = SINGLE_PROCESS,
     ) -> None:
         """``folder``: the job's.
 
-        ``tell`` is called with the progress of training. ``seal`` is called between reading the data and running a
+        ``on_progress`` is called with the progress of training. ``seal`` is called between reading the data and running a
         job's own code. ``threads``: of PyTorch. ``rank``: of several processes that train together, the first writes the results.
         """
-        self._folder, self._tell, self._seal, self._threads = folder, tell, seal, threads
+        self._folder, self._on_progress, self._seal, self._threads = (
+            folder,
+            on_progress,
+            seal,
+            threads,
+        )
         self._rank, self._is_first = rank, rank.number == 0
         self._reported_at = 0.0
         self._job: Job | None = None
@@ -125,7 +130,7 @@ class Trainer:
         self._base: BaseModel | None = None
         """The fixed part of the model."""
         self._unused: Sequence[str] = ()
-        """Tensors of it that the model lacks."""
+        """Tensors of the base that the model lacks."""
         self._share: tuple[str, ...] = ()
         """Patterns of the parameters that travel; empty: all."""
         self._personal = KeptTensors(folder, "personal")
@@ -145,7 +150,7 @@ class Trainer:
         try:
             return self._answer(message, descriptors)
         except BaseException as error:
-            if self._code is not None and self._prepared().code:
+            if self._code is not None and self._prepared_job().code:
                 with self._code.reported():  # also methods of the model run anywhere
                     raise
             if is_out_of_memory(error):  # PyTorch has no specific exception for it
@@ -192,7 +197,7 @@ class Trainer:
         return PrepareReply(*(one.count for one in self._tables))
 
     def _load(self) -> LoadReply:
-        job = self._prepared()
+        job = self._prepared_job()
         assert self._bundle is not None, "prepared together with the job"
         if job.code:
             self._seal()
@@ -201,7 +206,7 @@ class Trainer:
             torch.set_deterministic_debug_mode("warn")
             torch.utils.deterministic.fill_uninitialized_memory = False  # type: ignore[attr-defined]
         torch.set_num_threads(self._threads)
-        code = JobCode(self._bundle, self._folder / f"{CODE}{os.getpid()}")
+        code = JobCode(self._bundle, self._folder / f"{CODE_PREFIX}{os.getpid()}")
         if job.correction == "scaffold" and code.function("train"):
             raise AttemptFailed(OWN_LOOP, mend="leave out correction, or train", summary=OWN_LOOP)
         if self._tables is not None:
@@ -220,7 +225,7 @@ class Trainer:
         if self._unused:
             print(f"the model lacks these tensors of the base: {', '.join(self._unused)}")  # noqa: T201 - into the job's log
         if self._tables and job.code and code.builder and not takes_table(code.builder):
-            # The code has made of them what it needs.
+            # Free the columns: ``load`` has taken what the code needs.
             self._tables = (
                 ColumnTable({}, self._tables[0].count),
                 ColumnTable({}, self._tables[1].count),
@@ -229,7 +234,7 @@ class Trainer:
 
     def _initial(self) -> tuple[nn.Module, str]:
         """Build the model with its initial parameters; return it with their label."""
-        job, table = self._prepared(), self._tables and self._tables[0]
+        job, table = self._prepared_job(), self._tables and self._tables[0]
         if job.code:
             return self._build(table), f"{job.recipe}/{job.code.hex()}"
         label = recipes.label_of(job.recipe, table)
@@ -237,7 +242,7 @@ class Trainer:
 
     def _model(self, parameters: Parameters, before: int = ROUNDS_MAX + 1) -> nn.Module:
         """Build the model with these parameters, and those that stayed here in the last round ``before``."""
-        job, table = self._prepared(), self._tables and self._tables[0]
+        job, table = self._prepared_job(), self._tables and self._tables[0]
         label = f"{job.recipe}/{job.code.hex()}"
         if not job.code:
             label = parameters.label
@@ -249,32 +254,32 @@ class Trainer:
         return model
 
     def _build(self, table: ColumnTable | None) -> nn.Module:
-        seed_everything("initial", self._prepared().seed)
-        model = self._ready().model(table)
+        seed_everything("initial", self._prepared_job().seed)
+        model = self._loaded_code().model(table)
         if any(map(is_lazy, (*model.parameters(), *model.buffers()))):
-            self._give_shape(model)
+            self._materialize_lazy_layers(model)
         if self._base is not None:
             self._unused = self._base.load(model, self._share)
         return model
 
-    def _give_shape(self, model: nn.Module) -> None:
+    def _materialize_lazy_layers(self, model: nn.Module) -> None:
         """Run a model with lazy layers once: the first input gives them their shape."""
-        code = self._ready()
+        code = self._loaded_code()
         if self._tables is None and code.function("example") is None:
             raise AttemptFailed(NEEDS_DATA, summary=NEEDS_DATA)
         inputs = self._example(model, NO_SHAPE)
-        seed_everything("initial", self._prepared().seed)
+        seed_everything("initial", self._prepared_job().seed)
         with code.reported(), torch.no_grad():
             model.eval()(*inputs.values())  # BatchNorm does not count it
         model.train()
 
     def _initialise(self, file: str) -> Written:
         parameters = parameters_of(*self._initial(), self._share)
-        largest(parameters)
+        check_finite(parameters)
         return self._write(parameters, file)
 
     def _train(self, train: TrainRequest, base: int, carried: list[int]) -> TrainReply:
-        job, code = self._prepared(), self._ready()
+        job, code = self._prepared_job(), self._loaded_code()
         if self._tables is None:
             raise UsageError("this trainer was given no data")
         parameters = read(base)
@@ -291,7 +296,7 @@ class Trainer:
         model.train()
         seed = seed_everything("round", job.seed, train.round, train.site_seed)
         began, steps = time.monotonic(), 0
-        checkpoint = checkpoints.place_of(
+        checkpoint = checkpoints.path_for(
             self._folder, train.round, train.start, train.site_seed, self._tables[0].count
         )
         with (
@@ -312,14 +317,21 @@ class Trainer:
                 processes = Processes(self._rank.number, self._rank.processes)
                 with processes.connected(model):
                     steps = train_locally(
-                        model, self._loaded[0], job, seed, extra, self._advanced, kept, processes
+                        model,
+                        self._loaded[0],
+                        job,
+                        seed,
+                        extra,
+                        self._report_progress,
+                        kept,
+                        processes,
                     )
         train_s = time.monotonic() - began
         update = parameters_of(model, parameters.label, self._share)
         personal = personal_of(model, parameters.label, self._share)
         try:
-            largest(update)
-            largest(personal)
+            check_finite(update)
+            check_finite(personal)
         except Malformed as error:
             check_complete(self._loaded[0])
             raise AttemptFailed(
@@ -338,7 +350,7 @@ class Trainer:
 
     def _evaluate(self, model: nn.Module) -> Metrics:
         """Evaluate the model on the hold-out, with the code's function or the default one."""
-        code, (_, held_out) = self._ready(), self._loaded
+        code, (_, held_out) = self._loaded_code(), self._loaded
         if self._tables is None:
             raise UsageError("this trainer was given no data")
         own = code.function("evaluate")
@@ -352,19 +364,19 @@ class Trainer:
             return torch.device("cpu")
         return torch.device("cuda", self._rank.number)
 
-    def _advanced(self, done: float) -> None:
+    def _report_progress(self, done: float) -> None:
         if self._tables and (now := time.monotonic()) - self._reported_at >= PROGRESS_EVERY_S:
             self._reported_at = now
-            self._tell(TrainProgress(done, self._tables[0].count))
+            self._on_progress(TrainProgress(done, self._tables[0].count))
 
     def _export(self, file: str, descriptor: int) -> Written:
         parameters = read(descriptor)
         model = self._model(parameters, before=0)  # others may get it: without what stays here
-        if self._prepared().code:
+        if self._prepared_job().code:
             content, error_max = to_onnx(model, self._example(model), "output")
         else:
-            table = recipes.table_for(parameters.label, self._prepared().recipe, None)
-            load = self._ready().function("load")
+            table = recipes.table_for(parameters.label, self._prepared_job().recipe, None)
+            load = self._loaded_code().function("load")
             assert load is not None, "every recipe has one"
             images, _ = load(table)
             content, error_max = to_onnx(model, {"image": images.float()}, "logits")
@@ -377,7 +389,7 @@ class Trainer:
         Raises:
             AttemptFailed: there is none; the text is ``missing``.
         """
-        code = self._ready()
+        code = self._loaded_code()
         with code.reported():
             if (example := code.function("example")) is not None:
                 found = example()
@@ -404,12 +416,12 @@ class Trainer:
         assert Path(file).name == file, "files are named by the control process, in one folder"
         return self._folder / file
 
-    def _prepared(self) -> Job:
+    def _prepared_job(self) -> Job:
         if self._job is None:
             raise UsageError("no job was prepared")
         return self._job
 
-    def _ready(self) -> JobCode:
+    def _loaded_code(self) -> JobCode:
         if self._code is None:
             raise UsageError("the job's code was not loaded")
         return self._code
@@ -417,10 +429,10 @@ class Trainer:
 
 def _explain_classes(table: ColumnTable, declared: Sequence[str]) -> None:
     """Print into the job's log what the author of a ``load`` that failed may have overlooked."""
-    if missing := [name for name in declared if name not in table]:
-        print(f"classes in the job file names what is no column here: {', '.join(missing)}")  # noqa: T201 - into the log
-    if texts := sorted(table.texts_used):
-        print(f"text, because classes in the job file does not name it: {', '.join(texts)}")  # noqa: T201 - into the log
+    if missing := ", ".join(name for name in declared if name not in table):
+        print(f"classes in the job file names columns that this site lacks: {missing}")  # noqa: T201 - into the log
+    if texts := ", ".join(sorted(table.texts_used)):
+        print(f"read as text, because classes in the job file does not name it: {texts}")  # noqa: T201 - into the log
 
 
 def _has_rows(value: object) -> bool:
@@ -435,7 +447,7 @@ def _base(descriptor: int) -> BaseModel:
     try:
         return BaseModel(mapped(descriptor))
     except Malformed as error:
-        what = "the job's base is no safetensors file"
+        what = "the job's base is not a safetensors file"
         raise AttemptFailed(what, why=str(error), summary=BASE_DIFFERS) from None
 
 
@@ -475,10 +487,10 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
                 "own code of jobs is not run at this site", why=f"it cannot be confined: {gap}"
             )
 
-    for old in folder.glob(f"{CODE}*"):
-        if not Path("/proc", old.name.removeprefix(CODE)).exists():
+    for old in folder.glob(f"{CODE_PREFIX}*"):
+        if not Path("/proc", old.name.removeprefix(CODE_PREFIX)).exists():
             shutil.rmtree(old, ignore_errors=True)
-    source = folder / f"{CODE}{os.getpid()}"
+    source = folder / f"{CODE_PREFIX}{os.getpid()}"
     shutil.rmtree(source, ignore_errors=True)
     source.mkdir()
     os.chdir(source)
@@ -487,7 +499,7 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     torch.set_num_threads(1)  # others that ran before ``seal`` would keep their access to files
     channel.send(FROM_TRAINER.pack(TrainerReady(f"torch {torch.__version__}", sandbox)))
     trainer = Trainer(
-        folder, lambda said: channel.send(FROM_TRAINER.pack(said)), seal, wanted.threads,
+        folder, lambda progress: channel.send(FROM_TRAINER.pack(progress)), seal, wanted.threads,
         wanted.rank,
     )  # fmt: skip
     serve_requests(channel, TO_TRAINER, FROM_TRAINER, trainer.answer)

@@ -12,9 +12,8 @@ from collections.abc import Mapping
 from typing import Any
 
 import numpy as np
-import numpy.typing as npt
 
-Array = npt.NDArray[Any]
+from agent.workers.inference_tensors import Array
 
 KEYS = ("labels", "names")
 LABELS_MAX = 1 << 20

@@ -1,8 +1,8 @@
 """Unpacks wheels into a folder for the code that needs them, and runs nothing of them.
 
 ``python -m agent.workers.wheel_unpacking FOLDER WHEELS``: standard input is a file with all wheels, and ``WHEELS`` a JSON
-list of those to unpack, each as ``[name, start, size, sha256]``. If it fails, standard output says why. A stranger has made
-the archives, so the process may write to the folder only, and read nothing else.
+list of those to unpack, each as ``[name, start, size, sha256]``. If it fails, standard output says why. The archives are not
+trusted, so the process may write to the folder only, and read nothing else.
 
 As pip does, it puts the files of ``purelib`` and ``platlib`` beside the others. It leaves out what acts by itself or belongs
 elsewhere: scripts, ``.pth`` files, headers and compiled source. All source is compiled here instead, because processes
@@ -54,7 +54,7 @@ class Unpacking:
         """Unpack one wheel of the common file.
 
         Raises:
-            Malformed: it is not the file that was approved, or has what no package may have.
+            Malformed: it is not the file that was approved, or contains links, unsafe names or too much data.
         """
         name, start, size, sha256 = wheel
         source.seek(start)

@@ -140,7 +140,7 @@ def worker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Worker]:
     assert found.ready.runtime.startswith("onnxruntime ")
     refused = found.load(small_decoder())
     assert isinstance(refused, ModelRefused)
-    assert "no language model" in refused.reason
+    assert "not a language model" in refused.reason
     model = small_decoder(notes=language_notes())
     request = {"name": "request", "datatype": "BYTES", "shape": [1], "data": ['{"prompt": "a"}']}
     golden = json.dumps({"inputs": [request], "outputs": [request | {"name": "response"}]})

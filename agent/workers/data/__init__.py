@@ -1,6 +1,6 @@
 """Reads a site's data set into a table of tensors, whatever program saved it.
 
-Theory of operation. A reader for each format collects the cells of a file (``cells``). What the cells of a column
+Theory of operation. A reader for each format collects the cells of a file (``column_buffer``). What the cells of a column
 mean, numbers, dates or text, is decided afterwards and in one place (``column_type_inference``), from all cells of the
 column. Equal data therefore give equal tensors from every format. Where the cells allow two meanings, the column is
 an error that names a line, raised when the job uses the column.

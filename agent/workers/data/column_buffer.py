@@ -2,7 +2,7 @@
 
 from array import array
 from collections.abc import Sequence
-from math import nan
+from math import isnan, nan
 from typing import cast
 
 import numpy as np
@@ -80,7 +80,7 @@ def _packed(cells: Sequence[Cell]) -> Part:
 
 def written(number: float | None) -> str:
     """Write a number among texts so that it has one meaning: 1.234 could be 1234, 1.2340 could not."""
-    if number is None or number != number:  # noqa: PLR0124 - NaN
+    if number is None or isnan(number):
         return ""
     if float(number).is_integer():
         return str(int(number))

@@ -22,14 +22,14 @@ from agent.workers.data.number_and_date_parsing import (
     READINGS,
     REMEDIES,
     SHORT_YEARS,
-    SURE,
+    UNAMBIGUOUS,
     Reading,
     plain,
 )
 from agent.workers.idx_dataset import DatasetUnreadable
 
 MISFITS_SHARE = 10
-"""A column is text if more than one cell in this many is no number, else unclear."""
+"""A column is text if more than one cell in this many is not a number, else unclear."""
 CELL_CHARS_SHOWN = 40
 ROWS_SUMMED_MIN, COLUMNS_SUMMED_MIN = 4, 2
 """Below that, a sample can be the sum of others by chance."""
@@ -87,7 +87,7 @@ def _check_total(cells: Cells, columns: Mapping[str, Column | ColumnUnclear]) ->
     summed = [one for one in tensors if cells.count >= ROWS_SUMMED_MIN and not one[-1].isnan()]
     if len(summed) >= COLUMNS_SUMMED_MIN and all(_ends_with_sum(one.numpy()) for one in summed):
         raise DatasetUnreadable(
-            f"{cells.place(cells.count - 1)} has the sums of the rows above, and is no sample",
+            f"{cells.place(cells.count - 1)} has the sums of the rows above, and is not a sample",
             mend="delete it",
         )
 
@@ -110,7 +110,7 @@ def _fitting(parts: Sequence[Part]) -> list[Reading]:
                 return []
             text = plain(part)
             fitting = [one for one in fitting if one.cells.fullmatch(text)]
-    return fitting[:1] if set(SURE) & set(fitting) else fitting
+    return fitting[:1] if set(UNAMBIGUOUS) & set(fitting) else fitting
 
 
 def _values(cells: Cells, name: str, parts: Sequence[Part], readings: Sequence[Reading]) -> Column:

@@ -37,17 +37,17 @@ class Layout:
 
 
 def records(
-    lines: Iterable[str], separator: str, *, is_whole: bool = False
+    lines: Iterable[str], separator: str, *, is_strict: bool = False
 ) -> Iterator[tuple[int, list[str]]]:
     """Yield the cells of each record with the number of its last line.
 
     Raises:
-        csv.Error: a cell is too long. If ``lines`` is the whole file, also for a quotation mark that is not closed.
+        csv.Error: a cell is too long. With ``is_strict``, also for a quotation mark that is not closed.
     """
     if separator == " ":  # columns are often aligned with several spaces
         lines = (" ".join(line.split()) for line in lines)
     reader = csv.reader(
-        lines, delimiter=separator, skipinitialspace=separator != " ", strict=is_whole
+        lines, delimiter=separator, skipinitialspace=separator != " ", strict=is_strict
     )
     for cells in reader:
         yield reader.line_num, cells

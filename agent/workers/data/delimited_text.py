@@ -55,7 +55,7 @@ def _first(lines: TextIO) -> list[str]:
 def _cells(name: str, lines: TextIO, layout: Layout) -> Cells:
     cells, width, line = Cells(name, layout.names, "line"), len(layout.names), layout.lines
     try:
-        for last, row in records(lines, layout.separator, is_whole=True):
+        for last, row in records(lines, layout.separator, is_strict=True):
             if len(row) != width and any(map(str.strip, row)):
                 _fit(row, width, f"{name} line {line + 1}")
             if len(row) == width:

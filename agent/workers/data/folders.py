@@ -30,7 +30,7 @@ class Folder:
         """``form``: images, text files or any files.
 
         Raises:
-            ClassUndeclared: a subfolder is no class of the job.
+            ClassUndeclared: a subfolder is not a class of the job.
             ImagesUnsuitable: an image has more than 8 bits a channel.
             DatasetUnreadable: an image is damaged.
         """

@@ -21,7 +21,7 @@ def read_json(path: Path) -> Cells:
     """Return the cells of a JSON file. Lists and objects inside a cell stay JSON text.
 
     Raises:
-        DatasetUnreadable: something is no object; the text names the line.
+        DatasetUnreadable: an item is not an object; the text names the line.
     """
     # Two passes, because a name may first occur in the last object.
     encoding = encoding_of_file(path)
@@ -52,7 +52,7 @@ def _objects(path: Path, encoding: str) -> Iterator[tuple[int, Object]]:
 
 def _object(path: Path, place: str, found: object) -> Object:
     if not isinstance(found, dict):
-        raise _bad(path, place, "it is no object")
+        raise _bad(path, place, "it is not an object")
     return found
 
 

@@ -53,7 +53,7 @@ class LabelEncoder:
             )  # fmt: skip
         names = [*self._names, *cells[:CLASSES_SHOWN]]
         return ClassUndeclared(
-            f"{where} has {cells[0]!r} in column {self._column!r}, which is no class of the job",
+            f"{where} has {cells[0]!r} in column {self._column!r}, which is not a class of the job",
             why="a job declares all classes, because a site does not tell others which values its data have",
             mend=f"correct the data, or have the class added to the job file: {declaration({self._column: names})},"
             f' or "{OTHERS}" for all others',

@@ -82,7 +82,7 @@ def _float_array(cells: Sequence[str]) -> Numbers:
     return np.fromiter(map(float, cells), np.float64, len(cells))
 
 
-WHOLE = _reading(r"[-+]?\d+", partial(_floats, _LEFT_OUT), r"\d+")
+INTEGERS = _reading(r"[-+]?\d+", partial(_floats, _LEFT_OUT), r"\d+")
 POINT = _reading(
     _number_pattern(".", ","), partial(_floats, {**_LEFT_OUT, ",": None}), r"-?\d+(?:\.\d+)?"
 )
@@ -91,7 +91,7 @@ COMMA = _reading(
     partial(_floats, {**_LEFT_OUT, ".": None, ",": "."}),
     r"-?\d+(?:,\d+)?",
 )
-TRUTHS = _reading(
+BOOLEANS = _reading(
     "|".join(TRUTH), lambda joined: [TRUTH.get(cell.strip(), nan) for cell in joined.split(END)]
 )
 
@@ -152,9 +152,9 @@ SHORT_YEARS = _reading(
 )
 """Dates whose century and order are unknown; they have no numbers."""
 
-SURE = (WHOLE, TRUTHS, YEAR_FIRST)
+UNAMBIGUOUS = (INTEGERS, BOOLEANS, YEAR_FIRST)
 """Readings that no other can contradict."""
-READINGS = (*SURE, POINT, COMMA, DAY_FIRST, MONTH_FIRST)
+READINGS = (*UNAMBIGUOUS, POINT, COMMA, DAY_FIRST, MONTH_FIRST)
 REMEDIES: Mapping[Reading, str] = {
     POINT: "save the numbers without thousands separators, and 1.234 as 1.2340",
     COMMA: "save the numbers without thousands separators, and 1,234 as 1,2340",

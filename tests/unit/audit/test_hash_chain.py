@@ -9,8 +9,8 @@ from agent.audit.hash_chain import (
     AuditChain,
     Decision,
     Head,
+    Verifier,
     head_of,
-    verify,
 )
 from agent.foundation.database_write_requests import Delete, Put, Scalar
 from agent.foundation.errors import Corruption
@@ -33,6 +33,13 @@ def build(count: int) -> tuple[list[dict[str, Scalar]], AuditChain]:
         assert head == chain.head
         rows.append(dict(put.row))
     return rows, chain
+
+
+def verify(rows, **options) -> list[str]:
+    verifier = Verifier(**options)
+    for row in rows:
+        verifier.add(row)
+    return verifier.findings()
 
 
 def check(rows: list[dict[str, Scalar]], head: Head | None = None) -> list[str]:

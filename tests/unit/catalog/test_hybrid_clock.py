@@ -23,7 +23,7 @@ def test_a_change_made_after_a_seen_one_is_larger() -> None:
     clock.observe(Stamp(2000, 3), 1000)
     assert clock.tick(1000) == Stamp(2000, 4)
     clock.observe(Stamp(1500, 0), 1000)
-    assert clock.last == Stamp(2000, 4)
+    assert clock.tick(1000) == Stamp(2000, 5)
 
 
 def test_a_stamp_far_in_the_future_is_refused_and_forgotten() -> None:

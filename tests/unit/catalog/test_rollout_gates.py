@@ -51,7 +51,7 @@ def test_one_early_error_is_not_taken_for_a_rate_of_one() -> None:
 
 def test_the_reason_of_errors_tells_the_numbers() -> None:
     _, reason = evaluate_gates(Rollout("1"), counts(50, 5), NOTHING)
-    assert reason == "5 of 50 requests failed; 1.00% may"
+    assert reason == "5 of 50 requests failed; 1.00% are allowed"
 
 
 def test_latency_is_read_between_the_bounds_of_the_histogram() -> None:

@@ -22,7 +22,7 @@ from agent.training.trainer_messages import (
 from agent.wire.catalog_documents import RANGES_MAX
 from agent.wire.limits import CHUNK_BYTES
 from agent.workers.aggregation import AggregationWorker
-from agent.workers.mean import FloatMean, Mean, Ranges, Spoiled, blocks, make_range
+from agent.workers.mean import FloatMean, InvalidUpdates, Mean, Ranges, blocks, make_range
 from agent.workers.parameter_files import Parameters, Stored, head_of, parse, write
 
 BIG = 300_000
@@ -119,7 +119,7 @@ def test_whoever_sent_what_is_no_number_is_named(value: float, kind: type[Mean])
     mean = kind(big(0))
     for one in (big(1), bad, big(3), bad):
         mean.include(one, 5)
-    with pytest.raises(Spoiled, match="tensor 'b' is not finite") as raised:
+    with pytest.raises(InvalidUpdates, match="tensor 'b' is not finite") as raised:
         mean_of([], mean)
     assert raised.value.updates == (1, 3)
 
@@ -265,7 +265,7 @@ def test_the_process_answers_each_message(files: Files) -> None:
         assert worker.answer(IncludeUpdate(1), [one]) == Included()
     spoilt = worker.answer(FinishMean(), [out])
     assert spoilt == Averaged(
-        0, (1,), "tensor 'w' is not finite; training diverged, or was made to"
+        0, (1,), "tensor 'w' is not finite; training diverged, or the values were tampered with"
     )
     with pytest.raises(UsageError, match="no mean was begun"):
         worker.answer(FinishMean(), [out])
@@ -313,7 +313,7 @@ def test_a_late_update_of_other_parameters_is_refused() -> None:
     with pytest.raises(Malformed, match="shape"):
         mean.include(made(1.0, 1.0), 1, made(1.0))
     mean.include(made(3e38, 1.0), 1, made(-3e38, 1.0))
-    with pytest.raises(Spoiled, match="not finite"):
+    with pytest.raises(InvalidUpdates, match="not finite"):
         mean_of([], mean)
 
 

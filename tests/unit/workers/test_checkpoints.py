@@ -12,7 +12,7 @@ from torch import nn
 
 from agent.foundation.errors import Unreachable
 from agent.workers import checkpoints
-from agent.workers.checkpoints import Checkpoints, place_of, removed_after
+from agent.workers.checkpoints import Checkpoints, path_for, removed_after
 from agent.workers.default_training_loop import train_locally
 from agent.workers.seeding import seed_everything
 
@@ -84,19 +84,19 @@ def test_little_room_means_few_checkpoints_spread_over_the_training(tmp_path, mo
     few, none = (Checkpoints(tmp_path, Model(), count * (size + 1)) for count in (7, 4))
     for done in range(1, 3601):
         now += 1.0
-        none.passed(done, done, 3600)
-        few.passed(done, done, 3600)
+        none.save_if_due(done, done, 3600)
+        few.save_if_due(done, done, 3600)
     assert written == [60, 1240, 2420]
 
 
 def test_only_the_checkpoint_of_the_same_start_stays(tmp_path):
-    first = place_of(tmp_path, 1, "parameters", 7)
+    first = path_for(tmp_path, 1, "parameters", 7)
     first.write_text("x")
-    assert place_of(tmp_path, 1, "parameters", 7) == first
+    assert path_for(tmp_path, 1, "parameters", 7) == first
     assert first.exists()
-    (tmp_path / f"{place_of(tmp_path, 2, 'parameters', 7).name}").mkdir()
+    (tmp_path / f"{path_for(tmp_path, 2, 'parameters', 7).name}").mkdir()
     assert not first.exists()
-    assert place_of(tmp_path, 1, "parameters", 7) == first
+    assert path_for(tmp_path, 1, "parameters", 7) == first
     assert list(tmp_path.iterdir()) == []
 
 

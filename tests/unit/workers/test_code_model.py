@@ -85,7 +85,7 @@ def answer(text: str) -> Found:
     assert ask(model, text="one") == [["one"], ["3"]]
     assert ask(model, {"name": "size"}, text="one") == [["3"]]
     with pytest.raises(
-        RunFailed, match="returned something else than it declares; it lacks 'size'"
+        RunFailed, match="returned something other than it declares; it lacks 'size'"
     ):
         ask(model, text="short")
 

@@ -174,11 +174,11 @@ def test_a_sign_of_life_concerns_the_answer_that_is_being_written() -> None:
     asked = read_text_request({"prompt": "?", "temperature": 0, "n": 2})
     completion = SeveralCompletions(language, asked, 4096)
     sequence = TokenSequence(list(completion.prompt))
-    assert completion.sign_of_life == {"choices": [{"index": 0, "text": ""}]}
+    assert completion.keepalive == {"choices": [{"index": 0, "text": ""}]}
     scores = np.zeros(TOKENS, np.float32)
     scores[END] = 9
     completion.take(sequence, scores)
-    assert completion.sign_of_life == {"choices": [{"index": 1, "text": ""}]}
+    assert completion.keepalive == {"choices": [{"index": 1, "text": ""}]}
 
 
 def test_several_answers_may_be_written_at_the_same_time() -> None:

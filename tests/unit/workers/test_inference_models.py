@@ -244,7 +244,7 @@ def test_weights_that_are_damaged_missing_or_too_short_are_refused(
 ) -> None:
     given = with_weights(tmp_path, bytes(16))
     (tmp_path / "w").write_bytes(bytes(15) + b"x")
-    with pytest.raises(Malformed, match="not those of their digest"):
+    with pytest.raises(Malformed, match="weights does not match its digest"):
         models.add(b"a", given)
     for content, told in ((bytes(15), "out of bounds"), (b"", "is empty")):
         with pytest.raises(AtollError, match=told):
@@ -269,10 +269,10 @@ def test_idle_sessions_go_when_the_machine_is_short_of_memory(
     for name in ("a", "b"):
         models.add(name.encode(), source(tmp_path, name))
     tape.models[b"a"].used_at -= 1000
-    models._review()
+    models._evict_idle()
     assert set(tape.models) == {b"a", b"b"}, "there is room"
     monkeypatch.setattr(Gauge, "left", 0.01)
-    models._review()
+    models._evict_idle()
     assert set(tape.models) == {b"b"}
     assert tape.on_evicted([work(b"a")])
     until(lambda: len(tape.given) == 1)

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from typing import Any, cast
+from unittest.mock import patch
 
 import numpy as np
 import pytest
@@ -61,9 +62,8 @@ class Machine:
         return Accelerated(inner, provider, error)
 
     def open(self, *wanted: str) -> tuple[tuple[str, ...], tuple[str, ...]]:
-        session, passed = open_session(
-            MODEL, "m", "1", wanted, build=self.build, available={*self.errors, CPU_PROVIDER}
-        )
+        with patch("onnxruntime.get_available_providers", lambda: [*self.errors, CPU_PROVIDER]):
+            session, passed = open_session(MODEL, "m", "1", wanted, build=self.build)
         return cast("Any", session).providers, passed
 
 

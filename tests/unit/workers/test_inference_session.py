@@ -236,7 +236,7 @@ def test_a_run_that_was_held_up_does_not_make_a_model_slow(monkeypatch: pytest.M
         now += next(runs)
 
     monkeypatch.setattr("agent.workers.inference_session.time.perf_counter", lambda: now)
-    assert inference_session._clocked(run) == 2000
+    assert inference_session._fastest_us(run) == 2000
 
 
 def test_a_model_that_runs_long_is_clocked_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -247,7 +247,7 @@ def test_a_model_that_runs_long_is_clocked_once(monkeypatch: pytest.MonkeyPatch)
         now += 0.5
 
     monkeypatch.setattr("agent.workers.inference_session.time.perf_counter", lambda: now)
-    assert inference_session._clocked(run) == 500_000
+    assert inference_session._fastest_us(run) == 500_000
     assert now == 0.5
 
 

@@ -29,7 +29,7 @@ from agent.workers.tokenizer_and_chat_template import Language
 def test_a_sign_of_life_before_the_first_token_can_be_sent() -> None:
     """A slow machine may read the prompt for longer than the gateway waits in silence."""
     work = Work(None, None, 0.0, run_at=time.monotonic() - 30)
-    completion: Any = SimpleNamespace(prompt=[1, 2, 3], known=1, tokens=0)
+    completion: Any = SimpleNamespace(prompt=[1, 2, 3], cached_tokens=1, tokens=0)
     wanted: Any = None
     stats = language_request_loop._Answer(work, wanted, completion).stats()
     found = unpack_ring(AnswerRing(1, 0, 200, None, 10, stats, is_last=False).pack())

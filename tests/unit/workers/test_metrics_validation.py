@@ -28,8 +28,8 @@ def test_numbers_of_every_library_pass_and_those_without_a_value_are_left_out():
         ({"auc": "good"}, "evaluate returns a value of type str as 'auc', and not a number"),
         ({"auc": None}, "evaluate returns nothing as 'auc', and not a number"),
         ({"auc": torch.ones(2)}, "evaluate returns a value of type Tensor as 'auc'"),
-        ({1: 0.5}, "1 is no name of a metric"),
-        ({"a" * 33: 0.5}, "is no name of a metric: it needs 1 to 32 letters"),
+        ({1: 0.5}, "1 is not a valid name for a metric"),
+        ({"a" * 33: 0.5}, "is not a valid name for a metric: it needs 1 to 32 letters"),
         ({str(n): n for n in range(METRICS_MAX + 1)}, "evaluate returns 9 metrics; 8 are allowed"),
     ],
 )

@@ -11,13 +11,13 @@ from stored_parameters import stored
 from agent.foundation.errors import Malformed
 from agent.training.trainer_messages import OuterOptimizerSettings
 from agent.workers.mean import BLOCK_VALUES
-from agent.workers.outer_optimizer import Stepper, state_outline
+from agent.workers.outer_optimizer import OuterOptimizer, state_outline
 from agent.workers.parameter_files import (
     VALUE_MAX,
     Floats,
     Parameters,
     Stored,
-    make,
+    create,
     parse,
     read,
     write,
@@ -42,13 +42,13 @@ def stepped(
 ) -> tuple[Floats, Stored]:
     like = parameters(base)
     descriptor = os.memfd_create("after")
-    after = make(state_outline(rule, like, has_controls=False), descriptor)
+    after = create(state_outline(rule, like, has_controls=False), descriptor)
     os.close(descriptor)
     made = mean.copy()
-    stepper = Stepper(rule, like, before, after)
+    optimizer = OuterOptimizer(rule, like, before, after)
     for start in range(0, made.size, BLOCK_VALUES):
         at = slice(start, min(start + BLOCK_VALUES, made.size))
-        stepper.step(at, made[at])
+        optimizer.step(at, made[at])
     return made, after
 
 
@@ -121,7 +121,7 @@ def test_a_file_that_is_made_is_written_through_its_tensors(tmp_path: Path) -> N
         outer("adam"), parameters(np.zeros(SIZE, np.float32)), has_controls=False
     )
     descriptor = os.open(tmp_path / "made", os.O_RDWR | os.O_CREAT)
-    made = make(outline, descriptor)
+    made = create(outline, descriptor)
     os.close(descriptor)
     made.tensors["second/w"].reshape(-1)[7] = 3.5
     found = parse((tmp_path / "made").read_bytes())
@@ -168,11 +168,11 @@ def test_running_statistics_become_their_mean(name: str) -> None:
     base = stored(
         Parameters("r/8", {one: np.ones(shape, np.float32) for one, shape in shapes.items()})
     )
-    after = make(state_outline(outer(name), base, has_controls=True), os.memfd_create("after"))
+    after = create(state_outline(outer(name), base, has_controls=True), os.memfd_create("after"))
     mean = np.full(120_001, 0.01, np.float32)
-    stepper = Stepper(outer(name, rate=1.5), base, None, after)
+    optimizer = OuterOptimizer(outer(name, rate=1.5), base, None, after)
     for start in range(0, mean.size, BLOCK_VALUES):
         at = slice(start, min(start + BLOCK_VALUES, mean.size))
-        stepper.step(at, mean[at])
+        optimizer.step(at, mean[at])
     assert (mean[:80_001] == np.float32(0.01)).all()
     assert not (mean[80_001:] == np.float32(0.01)).any()

@@ -1,21 +1,19 @@
 """Outer optimizers with default settings train a model on real images."""
 
-import io
-from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
 import pytest
-import torch
 from recipes_bench import build, evaluate, train_locally
+from stored_parameters import content
 
 from agent.admin_api.job_spec import parse_job_spec
 from agent.foundation.ids import JobId
 from agent.training.trainer_messages import OuterOptimizerSettings
 from agent.workers.idx_dataset import Dataset, load
-from agent.workers.outer_optimizer import Stepper, state_outline
-from agent.workers.parameter_files import Parameters, Stored, parse, write
+from agent.workers.outer_optimizer import OuterOptimizer, state_outline
+from agent.workers.parameter_files import Parameters, Stored, parse
 from agent.workers.state_dicts import parameters_of, set_parameters
 
 MNIST = Path(__file__).parents[3] / ".cache/mnist"
@@ -35,18 +33,9 @@ def data() -> list[Dataset]:
     ]  # fmt: skip
 
 
-@pytest.fixture(autouse=True)
-def _one_thread() -> Iterator[None]:
-    before = torch.get_num_threads()
-    torch.set_num_threads(1)
-    yield
-    torch.set_num_threads(before)
-
-
 def stored(parameters: Parameters) -> Stored:
-    file = io.BytesIO()
-    write(parameters, file)
-    return parse(bytearray(file.getvalue()))
+    """Writable, unlike ``stored_parameters.stored``."""
+    return parse(bytearray(content(parameters)))
 
 
 def accuracy(data: list[Dataset], outer: str, recipe: str) -> float:
@@ -72,7 +61,7 @@ def accuracy(data: list[Dataset], outer: str, recipe: str) -> float:
             outline = state_outline(rule, now, has_controls=False)
             zeros = {name: np.zeros(t.shape, np.float32) for name, t in outline.tensors.items()}
             after = stored(replace(outline, tensors=zeros))
-            Stepper(rule, now, left, after).step(slice(0, mean.size), mean)
+            OuterOptimizer(rule, now, left, after).step(slice(0, mean.size), mean)
             left = after
         now.values[:] = mean
     set_parameters(model, now, "x")

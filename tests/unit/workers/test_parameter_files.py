@@ -1,12 +1,20 @@
-import io
 import json
 from pathlib import Path
 
 import numpy as np
 import pytest
+from stored_parameters import content
 
 from agent.foundation.errors import Malformed
-from agent.workers.parameter_files import Parameters, check_like, largest, parse, read, write
+from agent.workers.parameter_files import (
+    Parameters,
+    check_finite,
+    check_like,
+    max_magnitude,
+    parse,
+    read,
+    write,
+)
 
 
 def some(label: str = "mnist-2nn/28", **changes: np.ndarray) -> Parameters:
@@ -16,12 +24,6 @@ def some(label: str = "mnist-2nn/28", **changes: np.ndarray) -> Parameters:
         **changes,
     }
     return Parameters(label, tensors)
-
-
-def content(parameters: Parameters) -> bytes:
-    file = io.BytesIO()
-    assert write(parameters, file) == len(file.getvalue())
-    return file.getvalue()
 
 
 def handmade(header: object, data: bytes = b"") -> bytes:
@@ -106,10 +108,14 @@ def test_a_difference_is_named(given: Parameters, what: str) -> None:
 
 
 def test_the_largest_magnitude_counts_either_sign() -> None:
-    assert largest(some()) == {"bias": 2.0, "weight": 5.0}
+    assert {name: max_magnitude(one) for name, one in some().tensors.items()} == {
+        "bias": 2.0,
+        "weight": 5.0,
+    }
+    check_finite(some())
 
 
 @pytest.mark.parametrize("bad", [np.nan, np.inf, -np.inf])
 def test_a_tensor_that_is_not_finite_is_named(bad: float) -> None:
     with pytest.raises(Malformed, match="'bias' is not finite"):
-        largest(some(bias=np.array([1, bad, 2], np.float32)))
+        check_finite(some(bias=np.array([1, bad, 2], np.float32)))

@@ -24,7 +24,7 @@ def test_a_damaged_file_is_refused_and_the_process_stays(tmp_path: Path) -> None
     load = LoadModel(b"12345678", "m", "1", "berlin", bytes(32), ())
     with (tmp_path / "bundle").open("wb+") as file:
         for message, answer in (
-            (load, ModelRefused(load.key, "the model's bytes are not those of its digest")),
+            (load, ModelRefused(load.key, "the model's file does not match its digest")),
             (LivenessCheck(), Pong()),
         ):
             ours.send(TO_WORKER.pack(message), [file.fileno()])

@@ -33,12 +33,12 @@ from agent.workers.system_call_filter import (
     IOCTL,
     KILL,
     NEWEST,
-    OF_TCP,
     OPEN,
     OPENAT2,
     PRLIMIT64,
     SCHED_SETAFFINITY,
     SOCKET,
+    TCP_CALLS,
     TGKILL,
     X32_BIT,
     filter_program,
@@ -173,7 +173,7 @@ def test_a_foreign_calling_convention_kills(machine: str) -> None:
 
 @pytest.mark.parametrize("machine", MACHINES)
 def test_a_process_with_a_network_of_its_own_gets_tcp_and_nothing_else(machine: str) -> None:
-    denied = {name: numbers for name, numbers in DENIED.items() if name not in OF_TCP}
+    denied = {name: numbers for name, numbers in DENIED.items() if name not in TCP_CALLS}
     allowed = [
         (AF_INET, SOCK_STREAM, 0),
         (AF_INET, SOCK_STREAM | SOCK_CLOEXEC, IPPROTO_TCP),

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+import recipes_bench
 
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import JobId
@@ -28,21 +29,7 @@ from agent.workers.data.column_table import ColumnTable
 from agent.workers.parameter_files import parse
 from agent.workers.trainer import Trainer, _explain_classes
 
-JOB = Job(
-    JobId("noise-00000001"),
-    recipe="mnist-2nn",
-    dataset="noise",
-    committee=(),
-    rounds=3,
-    epochs=1,
-    batch=16,
-    learning_rate=0.1,
-    seed=7,
-    sites_min=1,
-    round_timeout_s=60.0,
-    publish="",
-    residency=(),
-)
+JOB = replace(recipes_bench.JOB, id=JobId("noise-00000001"), dataset="noise", epochs=1)
 
 
 @pytest.fixture
@@ -129,5 +116,5 @@ def test_the_log_says_which_columns_classes_should_have_named(capsys):
     assert table["grape"] == ["a", "b"]
     _explain_classes(table, ["Grapes"])
     missing, text = capsys.readouterr().out.splitlines()
-    assert missing.endswith("is no column here: Grapes")
+    assert missing.endswith("this site lacks: Grapes")
     assert text.endswith("does not name it: grape")

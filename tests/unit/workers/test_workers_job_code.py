@@ -27,7 +27,7 @@ from agent.training.trainer_messages import (
     TrainRequest,
 )
 from agent.workers.parameter_files import parse
-from agent.workers.trainer import CODE, Trainer
+from agent.workers.trainer import CODE_PREFIX, Trainer
 
 MAIN = """
 import torch
@@ -70,7 +70,7 @@ OWN = replace(JOB, recipe="code", code=bytes(range(32)), dataset="patients")
 @pytest.fixture(autouse=True)
 def _threads_and_imports(monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
     """As ``agent.workers.trainer.run`` sets the process up; undone afterwards."""
-    source = tmp_path / f"{CODE}{os.getpid()}"
+    source = tmp_path / f"{CODE_PREFIX}{os.getpid()}"
     source.mkdir()
     monkeypatch.syspath_prepend(source)
     monkeypatch.delitem(sys.modules, "layers", raising=False)
