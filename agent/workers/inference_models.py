@@ -5,24 +5,19 @@ Requests for that model wait meanwhile; others do not. Sessions are evicted, lea
 together exceed their memory budget. When the machine runs short of memory, idle ones are evicted too.
 """
 
-import contextlib
-import hashlib
-import mmap
 import os
 import queue
 import threading
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Self
 
 from agent.foundation.errors import AtollError, Busy, Malformed
 from agent.serving.batch_selection import ROWS_MAX, BatchSizes
 from agent.serving.onnx_map_and_sequence_rewriting import with_tensors_only
 from agent.serving.onnx_operator_fusion import with_fused_operators
-from agent.wire.worker_messages import LoadModel
 from agent.workers.batch_safety import why_not_batched
 from agent.workers.engine_cache import engine_options
 from agent.workers.inference_golden import check_golden
@@ -30,14 +25,13 @@ from agent.workers.inference_providers import open_session
 from agent.workers.inference_request_state import Work
 from agent.workers.inference_scheduler import Runner, ScheduledModel
 from agent.workers.inference_session import CPU_PROVIDER, ModelSession
+from agent.workers.model_files import Source
 from agent.workers.onnx_extensions import (
     NeedsOwnProcess,
     extensions_library,
     uses_extensions,
 )
 
-MODEL_BYTES_MAX = 2 << 30
-"""Size limit of protobuf files."""
 FILES_MAX = 8000
 """Most files of all models of one worker: each needs a descriptor, limited by ``sandbox.OPEN_FILES_MAX``. Large
 fleets have 500 models."""
@@ -49,94 +43,6 @@ MEMORY_CHECK_EVERY_S = 30.0
 """Interval of checking the machine's memory."""
 
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
-
-
-@dataclass(frozen=True, slots=True)
-class Weights:
-    """The second file of a model."""
-
-    descriptor: int
-    sha256: bytes
-
-
-@dataclass(frozen=True, slots=True)
-class Source:
-    """A model's files and how to load it."""
-
-    descriptor: int
-    sha256: bytes
-    name: str
-    version: str
-    site: str
-    providers: tuple[str, ...]
-    golden: str = ""
-    """See ``inference_golden``; empty if it has none."""
-    weights: Weights | None = None
-    """None: the weights are in the model's own file."""
-
-    @classmethod
-    def from_message(cls, message: LoadModel, descriptors: Sequence[int]) -> Self:
-        """Take over the first descriptor, and the second one if the model has a file of weights."""
-        digest = message.weights_sha256
-        return cls(
-            descriptors[0], message.sha256, message.name, message.version, message.site,
-            message.providers, message.golden, Weights(descriptors[1], digest) if digest else None,
-        )  # fmt: skip
-
-    @property
-    def id(self) -> str:
-        """Identifies the content of the files."""
-        weights = b"" if self.weights is None else self.weights.sha256
-        return hashlib.sha256(self.sha256 + weights).hexdigest()[:32]
-
-    @property
-    def descriptors(self) -> tuple[int, ...]:
-        """The open files."""
-        return (
-            (self.descriptor,)
-            if self.weights is None
-            else (self.descriptor, self.weights.descriptor)
-        )
-
-    def close(self) -> None:
-        """Close the files."""
-        for one in self.descriptors:
-            os.close(one)
-
-    def read(self) -> bytes:
-        """Read the model's file and check its digest.
-
-        Raises:
-            Malformed: another digest, or too large.
-        """
-        size = os.fstat(self.descriptor).st_size
-        if size > MODEL_BYTES_MAX:
-            raise Malformed(f"model of {size} bytes", why=f"the limit is {MODEL_BYTES_MAX}")
-        content = bytearray()
-        while piece := os.pread(self.descriptor, 16 << 20, len(content)):
-            content += piece
-            if len(content) > size:
-                raise Malformed("the model's file grows while it is read")
-        if hashlib.sha256(content).digest() != self.sha256:
-            raise Malformed("the model's file does not match its digest")
-        return bytes(content)
-
-    @contextlib.contextmanager
-    def mapped_weights(self) -> Iterator[mmap.mmap | None]:
-        """Map the second file into memory, if there is one, and check its digest.
-
-        Raises:
-            Malformed: another digest.
-        """
-        if self.weights is None:
-            yield None
-            return
-        if not os.fstat(self.weights.descriptor).st_size:
-            raise Malformed("the file with the model's weights is empty")
-        with mmap.mmap(self.weights.descriptor, 0, prot=mmap.PROT_READ) as content:
-            if hashlib.sha256(content).digest() != self.weights.sha256:
-                raise Malformed("the file with the model's weights does not match its digest")
-            yield content
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,12 +42,12 @@ from agent.workers.encoder_tokenizer import EncoderTokenizer
 from agent.workers.gpu_files import gpu_devices
 from agent.workers.gpu_memory import GpuMemory
 from agent.workers.inference_golden import check_golden
-from agent.workers.inference_models import Source
 from agent.workers.inference_request_state import GatewayConnection
 from agent.workers.inference_scheduler import end_process
 from agent.workers.inference_session import CPU_PROVIDER, RUNTIME, ModelSession
 from agent.workers.language_providers import decoders_differ, encoders_differ, open_model
 from agent.workers.language_request_loop import LanguageRequests
+from agent.workers.model_files import Source
 from agent.workers.sandbox import confine
 from agent.workers.text_generation import TextGeneration
 from agent.workers.tokenizer_and_chat_template import Language

@@ -208,7 +208,7 @@ class Mean:
         """Write the mean of the values ``at`` (a block) to ``out``.
 
         Raises:
-            Spoiled: NaN or infinity in some updates.
+            InvalidUpdates: NaN or infinity in some updates.
         """
         blocks = [one.values(at) for one in self._updates]
         sizes = [max_magnitude(block) for block in blocks]

@@ -8,10 +8,10 @@ Whenever the server begins or ceases to have the model, the control process is t
 """
 
 import argparse
-import hashlib
 import os
 import sys
 import threading
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 
@@ -20,7 +20,7 @@ os.environ |= {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
 
 from agent.drivers.blocking_channel import BlockingChannel, exit_with_parent
 from agent.drivers.model_server_client import ModelServer
-from agent.foundation.errors import AtollError, Malformed
+from agent.foundation.errors import AtollError
 from agent.serving.language_model_interface import SERVER_MODEL, UPSTREAM, language_signature
 from agent.wire.limits import UPSTREAM_CHARS_MAX
 from agent.wire.worker_messages import (
@@ -31,6 +31,7 @@ from agent.wire.worker_messages import (
 )
 from agent.workers.control_channel import ControlChannel, refusal, start_thread, unexpected
 from agent.workers.inference_request_state import GatewayConnection
+from agent.workers.model_files import Source
 from agent.workers.model_server_requests import ServerRequests
 
 CHECK_EVERY_S: Final = 10.0
@@ -58,7 +59,7 @@ class ModelServerWorker:
         for message, descriptors in self._control.messages():
             match message:
                 case LoadModel():
-                    self._load(message, descriptors[0])
+                    self._load(message, descriptors)
                 case AttachGateway():
                     self._links.append(GatewayConnection.for_one_request(descriptors))
                 case _:
@@ -66,11 +67,9 @@ class ModelServerWorker:
             while self._requests is not None and self._links:
                 start_thread("gateway", self._requests.serve, self._links.pop())
 
-    def _load(self, message: LoadModel, descriptor: int) -> None:
-        content = os.pread(descriptor, UPSTREAM_CHARS_MAX, 0)
-        os.close(descriptor)
-        if hashlib.sha256(content).digest() != message.sha256:
-            raise Malformed("the model's file does not match its digest")
+    def _load(self, message: LoadModel, descriptors: list[int]) -> None:
+        with closing(Source.from_message(message, descriptors)) as source:
+            content = source.read(UPSTREAM_CHARS_MAX)
         upstream, _, model = content.decode().partition("/")
         signature = language_signature(
             message.name, message.version, ((UPSTREAM, upstream), (SERVER_MODEL, model))

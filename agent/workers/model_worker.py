@@ -32,10 +32,11 @@ from agent.workers.control_channel import TEXT_CHARS_MAX, ControlChannel, refusa
 from agent.workers.gpu_files import gpu_devices
 from agent.workers.holdout_accuracy_check import check_accuracy
 from agent.workers.inference_exceptions import LoadRefused
-from agent.workers.inference_models import MemoryReader, ModelLoader, Source
+from agent.workers.inference_models import MemoryReader, ModelLoader
 from agent.workers.inference_request_state import open_connection
 from agent.workers.inference_scheduler import Runner, end_process
 from agent.workers.inference_session import RUNTIME
+from agent.workers.model_files import Source
 from agent.workers.onnx_extensions import NeedsOwnProcess
 from agent.workers.sandbox import confine
 

@@ -11,7 +11,6 @@ complete: Landlock does not confine the threads that it starts.
 
 import argparse
 import gc
-import hashlib
 import os
 import shutil
 import sys
@@ -24,7 +23,7 @@ from typing import TYPE_CHECKING
 
 from agent.drivers.blocking_channel import BlockingChannel, exit_with_parent
 from agent.drivers.memory_tuning import keep_free
-from agent.foundation.errors import AtollError, Busy, Malformed
+from agent.foundation.errors import AtollError, Busy
 from agent.training.code_bundle import BUNDLE_BYTES_MAX, parse_bundle
 from agent.wire.worker_messages import (
     AttachGateway,
@@ -36,6 +35,7 @@ from agent.workers.control_channel import ControlChannel, refusal, unexpected
 from agent.workers.fail_safe_stdout import log_output
 from agent.workers.inference_exceptions import LoadRefused
 from agent.workers.inference_request_state import GatewayConnection, open_connection
+from agent.workers.model_files import Source
 from agent.workers.package_path import add_packages
 from agent.workers.sandbox import confine, confine_further
 from agent.workers.system_call_filter import DENIED, UNCOUNTED
@@ -69,7 +69,7 @@ class CodeWorker:
             match message:
                 case LoadModel():
                     try:
-                        module = self._unpack(message, descriptors[0])
+                        module = self._unpack(message, descriptors)
                     except (AtollError, OSError) as error:  # the disk may be full
                         self._control.send(refusal(message.key, error))
                     else:
@@ -91,11 +91,9 @@ class CodeWorker:
             if requests is not None:
                 requests.serve(link)
 
-    def _unpack(self, message: LoadModel, descriptor: int) -> BundleModule:
+    def _unpack(self, message: LoadModel, descriptors: list[int]) -> BundleModule:
         """Write the bundle's files, then give up the right to write."""
-        content = os.pread(descriptor, BUNDLE_BYTES_MAX + 1, 0)
-        if hashlib.sha256(content).digest() != message.sha256:
-            raise Malformed("the model's file does not match its digest")
+        content = Source.from_message(message, descriptors).read(BUNDLE_BYTES_MAX)
         module = BundleModule(parse_bundle(content), self._folder)
         packages = (Path(message.packages),) if message.packages else ()
         for one in packages:

@@ -84,7 +84,7 @@ def test_a_sound_log_is_witnessed_and_proves_itself_on_another_machine(
         "give the id with --cluster" in elsewhere.cli("audit", "verify", str(file), ok=False).stderr
     )
     other = elsewhere.cli("audit", "verify", str(file), "--cluster", "0" * 64, ok=False)
-    assert "of another cluster" in other.stderr
+    assert "belongs to another cluster" in other.stderr
     cut = berlin.folder / "cut.jsonl"
     lines = file.read_text().splitlines()
     cut.write_text("\n".join(lines[:-1]) + "\n")

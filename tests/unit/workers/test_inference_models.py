@@ -18,10 +18,11 @@ from onnx import TensorProto, parser
 from agent.foundation.errors import AtollError, Busy, Malformed
 from agent.serving.shared_memory_doorbell import InferRing
 from agent.workers import inference_models, inference_providers
-from agent.workers.inference_models import MemoryReader, ModelLoader, Source, Weights
+from agent.workers.inference_models import MemoryReader, ModelLoader
 from agent.workers.inference_request_state import GatewayConnection, Work
 from agent.workers.inference_scheduler import Runner
 from agent.workers.inference_session import LoadRefused
+from agent.workers.model_files import Source, Weights
 
 
 class Notes:

@@ -127,9 +127,10 @@ class Deaf:
         self.signature, self.name, self.version = like.signature, like.name, like.version
         self.heard, self.is_busy, self.seconds = threading.Event(), is_busy, seconds
 
-    def run(self, *_: Any) -> list[Any]:
+    def run(self, _request: Any, _inputs: Any, options: Any) -> list[Any]:
         while self.is_busy and not self.heard.is_set():
-            pass
+            if not options.terminate:  # only the CPU time after that counts
+                self.heard.wait(0.005)
         self.heard.wait(self.seconds)
         raise Terminated("at last")
 
