@@ -15,7 +15,7 @@ from multiprocessing import get_context
 import harness
 from report import publish, row
 
-from agent.simulation.job_chaos import JobSeedResult, live_all, told
+from agent.simulation.job_chaos import JobSeedResult, live_all, totals_of
 
 FIRST = 501
 SEEDS_EACH = 25
@@ -34,7 +34,7 @@ def main() -> None:
     with ProcessPoolExecutor(mp_context=get_context("spawn")) as executor:
         endings: list[JobSeedResult] = list(chain.from_iterable(executor.map(live_all, parts)))
     took_s = time.monotonic() - began
-    totals = told(endings)
+    totals = totals_of(endings)
     for ending in endings:
         if ending.broken:
             print(f"seed {ending.seed}: {ending.broken[:3]}")

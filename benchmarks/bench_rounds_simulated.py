@@ -88,7 +88,7 @@ def measured(sites: int, regions: int, ranges: int) -> tuple[list[float], float]
         has_loners=False, link_bytes_per_s=GIGABIT_BYTES_PER_S, work_s=(0.01, 0.02), ranges=ranges,
     )  # fmt: skip
     began = time.perf_counter()
-    world = Calm(Random(1), scenario, JobsUnderTest(outside=RealMeans))
+    world = Calm(Random(1), scenario, JobsUnderTest(effects=RealMeans))
     report = world.run()
     took_s = time.perf_counter() - began
     assert not report.violations, report.violations[:5]

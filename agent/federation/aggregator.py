@@ -805,11 +805,10 @@ class Aggregator:
 
     def wake_at(self) -> float:
         """When something is due next."""
-        parts = (
-            self._cohort, self._range_coordinator, self._replication, self._evaluation,
-            self._successor_search,
+        return min(
+            self._cohort.wake_at(), self._range_coordinator.wake_at(), self._replication.wake_at(),
+            self._evaluation.wake_at(), self._successor_search.wake_at(), *self._timers.values(),
         )  # fmt: skip
-        return min(*(p.wake_at() for p in parts), *self._timers.values())
 
 
 def not_published(job: JobId, reason: str) -> str:

@@ -180,6 +180,7 @@ class JobMachine:
         self._submitted = [
             kind(env, rng, self._sources_of_submitted, self._refresh)
             for kind in (CodeCopy, BaseCopy, WheelsCopy)
+            if kind.named(job)
         ]
         self._claims = AggregatorClaim(env, self.register, self._on_claimed)
         self._watching = AggregatorWatch(
@@ -345,7 +346,7 @@ class JobMachine:
         """
         needed = self._blob_pins.kept() | self.participant.kept | self.range_worker.kept
         needed |= set() if self.is_over else self.participant.training_from
-        named = {one.digest for one in self._submitted if one.digest is not None}
+        named = {one.digest for one in self._submitted}
         keepers = () if self.value is None else (self.value.aggregator, *self.holders)
         if self.is_over and self._me not in keepers:
             # These files can be large, and only a later export needs them.
@@ -367,8 +368,9 @@ class JobMachine:
         due = [
             self._refresh_at, self._claims.wake_at(), self.register.wake_at(),
             self.participant.wake_at(), self.history.wake_at(), self._watchers.wake_at(),
-            self.committee_change.wake_at(), *(one.wake_at() for one in self._submitted),
+            self.committee_change.wake_at(),
         ]  # fmt: skip
+        due += [one.wake_at() for one in self._submitted]
         if self.aggregation is not None:
             due.append(self.aggregation.wake_at())
         return min(due)

@@ -29,7 +29,7 @@ RETRY_MAX_S = 30.0
 
 
 class SubmittedCopy(ABC):
-    """This site's copy of one file of a job; a job may lack that file."""
+    """This site's copy of one file of a job."""
 
     bytes_max: ClassVar[int]
 
@@ -43,7 +43,7 @@ class SubmittedCopy(ABC):
         """``sources``: sites that may have it; ``arrived`` is called once it is here and was read."""
         self._job, self._me, self._outbox, self._context = env
         self._rng, self._sources, self._arrived = rng, sources, arrived
-        self.digest = Digest(named) if (named := self.named(env.job)) else None
+        self.digest = Digest(self.named(env.job))
         self._was_read = self._is_over = False
         self._is_sought = False
         """A fetch or a read of it is under way."""
@@ -69,7 +69,7 @@ class SubmittedCopy(ABC):
 
     def seek(self, now: float) -> None:
         """Read the file, or fetch it first."""
-        if self.digest is None or self._was_read or self._is_sought:
+        if self._was_read or self._is_sought:
             return
         if self._context.is_held(self.digest):
             # Its author may have submitted it here, outside the residency of the job.

@@ -92,7 +92,7 @@ class ConversationWorld(RoutingWorld):
 
     def _served(self, site: int, now_s: float) -> Served:
         """Return what a site says of the model."""
-        wait_us = round(self._told(site, now_s) * 1e6)
+        wait_us = round(self._gossiped_wait_s(site, now_s) * 1e6)
         return Served(KEY, TIMES.run_us() + wait_us, False, PROMPT_TOKEN_US, ANSWER_TOKEN_US)
 
     def _learn(self, now_s: float, request: Request) -> None:

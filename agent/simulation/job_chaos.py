@@ -89,7 +89,7 @@ def live_all(seeds: Iterable[int]) -> list[JobSeedResult]:
     return [live(seed) for seed in seeds]
 
 
-def told(endings: Iterable[JobSeedResult]) -> Counter[str]:
+def totals_of(endings: Iterable[JobSeedResult]) -> Counter[str]:
     """Totals over all seeds."""
     totals: Counter[str] = Counter()
     for ending in endings:
@@ -121,6 +121,6 @@ def run(args: Namespace) -> int:
         )
         for rule in ending.broken[:10]:
             sys.stdout.write(f"  {rule}\n")
-    bad = told(endings)["broken"]
+    bad = totals_of(endings)["broken"]
     sys.stdout.write(f"{args.runs - bad} of {args.runs} seeds are good\n")
     return 1 if bad else 0

@@ -2,7 +2,8 @@
 
 Calls are request and reply with a time-out (a connection that breaks may repeat the request); effects
 wait for the commit of the rows before them; a crash loses what was not yet committed, and memory,
-labels and children. Everything that the checks need is recorded as evidence.
+labels and children. Blobs are fetched from sites that hold *and label* them. Training takes random time and may
+fail or give a poisoned update; aggregation is a hash of its input. All that the checks need is recorded as evidence.
 """
 
 import json
@@ -20,7 +21,7 @@ from agent.federation import events as job_events
 from agent.federation.events import JobEffect, JobEvent
 from agent.federation.history import read_back
 from agent.federation.job_register_transitions import Contributions, JobValue
-from agent.federation.job_state_machine import JobMachine, Restored
+from agent.federation.job_state_machine import Restored
 from agent.federation.participant import Update
 from agent.federation.region import regional
 from agent.federation.tombstone import TABLE, Tombstone
@@ -34,7 +35,7 @@ from agent.simulation.job_checks import (
     named,
 )
 from agent.simulation.job_recorder import Choice, JobRecorder, named_by, value_of
-from agent.simulation.job_site import AGAIN, JOB, JobSite, Row, handed_over
+from agent.simulation.job_site import AGAIN, JOB, JobSite, Row, dispatch
 from agent.simulation.job_site_effects import (
     SimulatedContext,
     SimulatedEffects,
@@ -122,8 +123,7 @@ class JobsUnderTest:
 
     tombstones: Callable[[JobSite], Mapping[bytes, Tombstone]] = JobSite.tombstones
     """Reads the tombstones back when a site starts."""
-    machine: type[JobMachine] = JobMachine
-    outside: type[SimulatedEffects] = SimulatedEffects
+    effects: type[SimulatedEffects] = SimulatedEffects
 
 
 @dataclass(frozen=True, slots=True)
@@ -218,7 +218,7 @@ class Fleet:
             )  # fmt: skip
         self._accepted: defaultdict[Choice, set[SiteId]] = defaultdict(set)
         self._chosen: set[Choice] = set()
-        self._effects = parts.outside(self)
+        self._effects = parts.effects(self)
         self.recorder = JobRecorder(self)
         self.hub = self._choose_hub(committee)
         self.cut_spokes()
@@ -264,7 +264,7 @@ class Fleet:
         stored = {name: self._restored(site, name) for name in self.books}
         site.site_jobs = SiteJobs(
             site.id, site.boot_epoch, lambda: next(numbers), SimulatedContext(self, site), self.rng, stored, "",
-            self._parts.machine, tombstones=self._parts.tombstones(site),
+            tombstones=self._parts.tombstones(site),
             jobs_kept=self.scenario.jobs_kept,
         )  # fmt: skip
         site.site_jobs.open(job, self.network.now)
@@ -309,9 +309,8 @@ class Fleet:
         """Let every site's view of members follow the truth, each after its own delay."""
         for site in self.sites:
             if site.is_up:
-                boot = site.boot_epoch
                 later = self.network.now + self.rng.uniform(0.1, 2.0)
-                self.network.call_at(later, lambda s=site, b=boot: self._see_truth(s, b))
+                self.network.call_at(later, self._see_truth, site, site.boot_epoch)
 
     def _see_truth(self, site: JobSite, boot: int) -> None:
         seen = {
@@ -327,8 +326,10 @@ class Fleet:
     def _is_heard_of(self, one: int, other: int) -> bool:
         """Whether the two sites are connected, directly or through the hub, which vouches for both."""
         connected = self.network.is_connected
-        if self.hub is None or connected(one, other):
-            return connected(one, other)
+        if connected(one, other):
+            return True
+        if self.hub is None:
+            return False
         is_hub_up = self.sites[self.hub].is_up and not self.network.paused_until(self.hub)
         return is_hub_up and connected(one, self.hub) and connected(self.hub, other)
 
@@ -386,17 +387,18 @@ class Fleet:
 
     def later(self, site: JobSite, at: float, event: JobEvent) -> None:
         """Feed ``event`` at ``at``, unless the site has died by then; a paused site sees it later."""
-        boot = site.boot_epoch
+        self.network.call_at(at, self.when_running, site, site.boot_epoch, self.feed, site, event)
 
-        def feed() -> None:
-            if not self.lives(site, boot):
-                return
-            if until := self.network.paused_until(site.index):
-                self.network.call_at(until, feed)
-                return
-            self.feed(site, event)
-
-        self.network.call_at(at, feed)
+    def when_running(
+        self, site: JobSite, boot: int, action: Callable[..., None], *arguments: object
+    ) -> None:
+        """Run ``action(*arguments)`` now, or when a pause of the site ends; never if that process has died."""
+        if not self.lives(site, boot):
+            return
+        if until := self.network.paused_until(site.index):
+            self.network.call_at(until, self.when_running, site, boot, action, *arguments)
+        else:
+            action(*arguments)
 
     def feed(self, site: JobSite, event: JobEvent, job: JobId = JOB) -> None:
         """Give the machines one event and carry out their effects.
@@ -406,7 +408,7 @@ class Fleet:
         site_jobs, now = site.site_jobs, self.network.now
         if site_jobs is None:
             return
-        effects = handed_over(site_jobs, event, job, now)
+        effects = dispatch(site_jobs, event, job, now)
         if isinstance(event, Woke) and site_jobs.wake_at() <= now:
             self.evidence.loops.append(f"site {site.index} wants to be woken again at once")
             raise TightLoop
@@ -418,7 +420,7 @@ class Fleet:
         if site.at_once[1] > EFFECTS_AT_ONCE_MAX + 8 * len(self.sites):
             self.evidence.loops.append(f"site {site.index} has no end of effects at one instant")
             raise TightLoop
-        self._take(site, list(effects))
+        self._take(site, effects)
         self._arm(site)
 
     def _arm(self, site: JobSite) -> None:
@@ -449,8 +451,7 @@ class Fleet:
         """The Ready rule of ``daemon.state_machine_driver``: what follows a write waits for it, lists in order."""
         if not effects:
             return
-        for effect in effects:
-            self.recorder.see(site, effect)
+        self.recorder.see(site, effects)
         needs_disk = any(
             isinstance(e, (job_events.Persist, job_events.StoreBytes)) for e in effects
         )
@@ -469,14 +470,10 @@ class Fleet:
         commit_s = self.rng.expovariate(1 / self.scenario.commit_mean_s)
         if self.rng.random() < 0.01:  # noqa: PLR2004 - flash that cleans up
             commit_s += 0.5
-        self.network.call_at(self.network.now + commit_s, lambda: self._written(site, boot, lists))
+        at = self.network.now + commit_s
+        self.network.call_at(at, self.when_running, site, boot, self._written, site, boot, lists)
 
     def _written(self, site: JobSite, boot: int, lists: list[list[JobEffect]]) -> None:
-        if not self.lives(site, boot):
-            return  # the crash came first
-        if until := self.network.paused_until(site.index):
-            self.network.call_at(until, lambda: self._written(site, boot, lists))
-            return
         everything = [effect for effects in lists for effect in effects]
         self._make_durable(site, everything)
         for effects in lists:
@@ -504,12 +501,10 @@ class Fleet:
     def _persist(self, site: JobSite, write: Put) -> None:
         row: Row = dict(write.row)
         key = tuple(row[name] for name in KEYS[write.table])
+        site.disk.setdefault(write.table, {})[key] = row
         if write.table == TABLE:
             self.evidence.buried += 1
-            site.disk.setdefault(TABLE, {})[key] = row
-            return
-        site.disk.setdefault(write.table, {})[key] = row
-        if write.table == "register" and row["value"] is not None:
+        elif write.table == "register" and row["value"] is not None:
             ballot = (row["job"], row["accepted_number"], row["accepted_proposer"])
             self._accepted[ballot].add(site.id)
             value = value_of(row["value"])
@@ -528,13 +523,11 @@ class Fleet:
     def _choose(self, taken: Mapping[SiteId, float], ballot: Choice, value: JobValue) -> None:
         book = self.books[ballot[0]]
         names = named_by(value)
-        known = {n for n in names if all(n not in named_by(c.value) for c in book.chosen)}
+        new = names.difference(*(named_by(choice.value) for choice in book.chosen))
         members = self._members(value)
         sites = [self.sites[self.index[member]] for member in members]
         # A region need not keep anything at a site that knows the whole job has ended.
-        holders = sum(
-            known <= site.blobs or (ballot[0] != JOB and site.is_over()) for site in sites
-        )
+        holders = sum(new <= site.blobs or (ballot[0] != JOB and site.is_over()) for site in sites)
         book.chosen.append(Chosen(taken, ballot[1:], value, holders, len(members)))
         if ballot[0] != JOB:
             return
@@ -568,6 +561,8 @@ class Fleet:
                 caller = site.callers.pop(call, None)
                 if caller is not None:
                     self.network.post(site.index, caller[0], _Response(caller[1], reply))
+            case job_events.Persist() | job_events.Progressed():
+                pass
             case job_events.FetchBlob(digest, sources):
                 self._effects.fetch(site, digest, sources)
             case job_events.ReadBlob(digest):
@@ -591,10 +586,7 @@ class Fleet:
                 site.over.add(job.id)
             case job_events.Tell():
                 raise AssertionError("``SiteJobs`` passes these to the other machine")
-            case (
-                job_events.Persist() | job_events.ReleaseTrainer() | job_events.Progressed()
-                | job_events.Doubt()
-            ):  # fmt: skip
+            case job_events.ReleaseTrainer() | job_events.Doubt():
                 pass
 
     def _remove(self, site: JobSite, digest: Digest) -> None:
@@ -615,14 +607,9 @@ class Fleet:
             self.books[JobId(value.job)].proposed.append(value)
         target = self.index[effect.site]
         site.asked[effect.call] = target
-        boot = site.boot_epoch
 
         def gave_up() -> None:
-            if (
-                site.is_up
-                and site.boot_epoch == boot
-                and site.asked.pop(effect.call, None) is not None
-            ):
+            if site.asked.pop(effect.call, None) is not None:  # a crash clears ``asked``
                 self.later(site, self.network.now, job_events.Replied(effect.call, None))
 
         self.network.call_at(self.network.now + effect.timeout_s, gave_up)

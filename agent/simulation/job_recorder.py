@@ -1,7 +1,7 @@
 """Records what simulated sites do, for the checks of ``job_checks``."""
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any
 
@@ -53,13 +53,17 @@ class JobRecorder:
         """Add one event to the trace."""
         self.trace.update(f"{self._fleet.network.now:.6f} {site.index} {what}\n".encode())
 
-    def see(self, site: JobSite, effect: JobEffect) -> None:
-        """Record an effect of a site's machines."""
-        self.log(site, type(effect).__name__)
+    def see(self, site: JobSite, effects: Sequence[JobEffect]) -> None:
+        """Record the effects of one step of a site's machines."""
+        self.log(site, " ".join([type(effect).__name__ for effect in effects]))
+        for effect in effects:
+            self._see(site, effect)
+
+    def _see(self, site: JobSite, effect: JobEffect) -> None:
         match effect:
             case job_events.Ask(call, target, message):
                 kind = type(message).__name__
-                self.log(site, f"{call} {kind} {self._fleet.index[target]}")
+                self.trace.update(f"{call} {kind} {self._fleet.index[target]}".encode())
                 self._count(site, self._fleet.index[target], kind)
                 job = whole(JobId(getattr(message, "job", "")))
                 machine = None if site.site_jobs is None else site.site_jobs.machines.get(job)
@@ -100,8 +104,8 @@ class JobRecorder:
         book = self._fleet.books[job]
         if write.table == "jobs":
             value = unpack(JobValue, row["value"])
-            told = book.told if row["note"] else book.believed
-            told.append((site.index, value))
+            values = book.told if row["note"] else book.believed
+            values.append((site.index, value))
             if value.state in ENDED:
                 ended = [one for one in self._fleet.books if whole(one) == whole(job)]
                 site.read.update(dict.fromkeys(ended, ALL_ROUNDS))  # its region's, too

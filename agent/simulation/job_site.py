@@ -90,7 +90,7 @@ def whole(job: JobId) -> JobId:
     return AGAIN if job == AGAIN else JOB
 
 
-def handed_over(site_jobs: SiteJobs, event: JobEvent, job: JobId, now: float) -> list[JobEffect]:
+def dispatch(site_jobs: SiteJobs, event: JobEvent, job: JobId, now: float) -> list[JobEffect]:
     """Give an event to the jobs, as ``site.Site`` does."""
     effects: list[JobEffect] | None
     match event:
@@ -114,11 +114,13 @@ def handed_over(site_jobs: SiteJobs, event: JobEvent, job: JobId, now: float) ->
             effects = site_jobs.woke(now)
         case _:
             effects = site_jobs.step(job, event, now)
-    return [effect for effect in effects or [] if not _is_needed(site_jobs, effect)]
+    return [
+        effect
+        for effect in effects or []
+        if not (isinstance(effect, job_events.ForgetBlob) and _is_needed(site_jobs, effect.digest))
+    ]
 
 
-def _is_needed(site_jobs: SiteJobs, effect: JobEffect) -> bool:
-    """Whether one job would forget a blob that another job of this site still needs."""
-    return isinstance(effect, job_events.ForgetBlob) and any(
-        machine.needs(effect.digest) for machine in site_jobs.machines.values()
-    )
+def _is_needed(site_jobs: SiteJobs, digest: Digest) -> bool:
+    """Whether any job of this site still needs the blob that one of them would forget."""
+    return any(machine.needs(digest) for machine in site_jobs.machines.values())

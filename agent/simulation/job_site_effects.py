@@ -1,7 +1,7 @@
 """Blobs and work of simulated sites: fetches that fail, attempts that fail, means that are hashes."""
 
 from ast import literal_eval
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from itertools import count
 from typing import TYPE_CHECKING
 
@@ -37,11 +37,16 @@ class SimulatedContext:
 
     def __init__(self, world: "Fleet", site: "JobSite") -> None:
         self._world, self._site = world, site
+        self._view: set[int] | None = None
+        self._alive: dict[SiteId, float] = {}
 
     def alive(self) -> Mapping[SiteId, float]:
         """The sites that this one sees, itself included."""
-        seen = self._site.view | {self._site.index}
-        return {self._world.sites[index].id: 1.0 for index in self._world.by_id if index in seen}
+        if self._view is not self._site.view:  # a view is replaced, never changed
+            self._view, sites = self._site.view, self._world.sites
+            seen = self._view | {self._site.index}
+            self._alive = {sites[index].id: 1.0 for index in self._world.by_id if index in seen}
+        return self._alive
 
     def is_callable(self, site: SiteId) -> bool:
         """Whether the two sites are connected; every site knows at once."""
@@ -117,7 +122,7 @@ class SimulatedEffects:
         self._fleet = fleet
         self._nonces = count(1)
         self._poisoned: dict[int, Digest] = {}
-        self._whole: dict[Digest, Digest] = {}
+        self._update_of: dict[Digest, Digest] = {}
         """The update of each part."""
         self._link_free_at: dict[int, float] = {}
 
@@ -131,10 +136,7 @@ class SimulatedEffects:
         """Fetch the blob from any source that is connected, has it, and may share it."""
         takes_s = self._takes_s(site, digest)
         boot = site.boot_epoch
-        fails = (
-            self._fleet.rng.random() < self._fleet.scenario.fetch_failure
-            and not self._fleet.is_calm
-        )
+        fails = self._fails(self._fleet.scenario.fetch_failure)
 
         def end() -> None:
             if not self._fleet.lives(site, boot):
@@ -183,18 +185,10 @@ class SimulatedEffects:
         if self._fleet.rng.random() < 0.03:  # noqa: PLR2004 - now and then a straggler
             takes_s *= 10
         boot = site.boot_epoch
-        has_failed = (
-            self._fleet.rng.random() < self._fleet.scenario.attempt_failure
-            and not self._fleet.is_calm
-        )
+        has_failed = self._fails(self._fleet.scenario.attempt_failure)
         has_failed = self._is_wrong_start(site, effect) or has_failed
 
         def end() -> None:
-            if not self._fleet.lives(site, boot):
-                return
-            if until := self._fleet.network.paused_until(site.index):
-                self._fleet.network.call_at(until, end)
-                return
             if has_failed or self._has_faulty_code(site):
                 cause = self._fleet.scenario.fault if self._has_faulty_code(site) else ""
                 ended = job_events.AttemptEnded(effect.round, "it failed", "it failed", cause=cause)
@@ -211,10 +205,10 @@ class SimulatedEffects:
             digest, samples = named(data), self._fleet.rng.randint(1, 1000)
             if is_same:
                 samples = 1 + site.index
-            self._whole.update(dict.fromkeys(parts, digest))
+            self._update_of.update(dict.fromkeys(parts, digest))
             origin = (site.id, effect.round, effect.base, samples)
             self._fleet.books[effect.job.id].updates[digest] = origin
-            if self._fleet.rng.random() < self._fleet.scenario.poison and not self._fleet.is_calm:
+            if self._fails(self._fleet.scenario.poison):
                 self._poisoned.setdefault(effect.round, digest)  # one a round: enough are left
             self.hold(site, digest, data)
             self._fleet.feed(site, job_events.BlobArrived(digest))
@@ -225,7 +219,16 @@ class SimulatedEffects:
                 )
                 self._fleet.feed(site, trained, effect.job.id)
 
-        self._fleet.network.call_at(self._fleet.network.now + takes_s, end)
+        self._after(takes_s, site, end)
+
+    def _after(self, takes_s: float, site: "JobSite", action: Callable[[], None]) -> None:
+        """Run ``action`` after that time, or after a pause of the site; not if its process has died."""
+        fleet = self._fleet
+        at = fleet.network.now + takes_s
+        fleet.network.call_at(at, fleet.when_running, site, site.boot_epoch, action)
+
+    def _fails(self, probability: float) -> bool:
+        return self._fleet.rng.random() < probability and not self._fleet.is_calm
 
     def _has_faulty_code(self, site: "JobSite") -> bool:
         return site.index < self._fleet.scenario.faulty_code
@@ -288,17 +291,10 @@ class SimulatedEffects:
                 f"site {site.index}: {kind} of what it does not hold"
             )
         digest = named(data)
-        fails = (
-            self._fleet.rng.random() < self._fleet.scenario.work_failure and not self._fleet.is_calm
-        )
+        fails = self._fails(self._fleet.scenario.work_failure)
         boot = site.boot_epoch
 
         def end() -> None:
-            if not self._fleet.lives(site, boot):
-                return
-            if until := self._fleet.network.paused_until(site.index):
-                self._fleet.network.call_at(until, end)
-                return
             is_faulty = isinstance(effect, job_events.Initialise) and self._has_faulty_code(site)
             if culprits or fails or unheld or is_faulty:
                 cause = self._fleet.scenario.fault if is_faulty else ""
@@ -317,7 +313,7 @@ class SimulatedEffects:
                 done = job_events.WorkDone(effect.token, digest, len(data), left)
                 self._fleet.feed(site, done, effect.job.id)
 
-        self._fleet.network.call_at(self._fleet.network.now + self.work_takes_s(effect), end)
+        self._after(self.work_takes_s(effect), site, end)
 
     def work_takes_s(self, effect: Work) -> float:  # noqa: ARG002 - a measurement looks at it
         """How long it takes."""
@@ -330,38 +326,38 @@ class SimulatedEffects:
             case job_events.Aggregate():
                 bad = set(self._poisoned.values())
                 culprits = tuple(one.part for one in effect.updates if one.part in bad)
-                weighed = [(one.part, one.weight, one.started_from) for one in effect.updates]
-                return mean_of(effect.base, weighed, effect.carried), culprits
+                weighted = [(one.part, one.weight, one.started_from) for one in effect.updates]
+                return mean_of(effect.base, weighted, effect.carried), culprits
             case job_events.AggregateRange():
                 bad = set(self._poisoned.values())
-                whole = [self._whole[one.part] for one in effect.updates]
+                updates = [self._update_of[one.part] for one in effect.updates]
                 culprits = tuple(
                     one.part
-                    for one, update in zip(effect.updates, whole, strict=True)
+                    for one, update in zip(effect.updates, updates, strict=True)
                     if update in bad
                 )
-                weighed = [
+                weighted = [
                     (update, one.weight, one.started_from)
-                    for one, update in zip(effect.updates, whole, strict=True)
+                    for one, update in zip(effect.updates, updates, strict=True)
                 ]
                 part = f"{effect.part} "
                 numbers = {self._number(one.part) for one in effect.updates}
                 assert numbers == {effect.part[0]}, "every update's part of that number"
                 return RANGE + part.encode() + repr(
-                    (effect.base, sorted(weighed, key=repr))
+                    (effect.base, sorted(weighted, key=repr))
                 ).encode(), culprits
             case job_events.Join():
                 blobs = [self._fleet.evidence.blobs[one] for one in effect.ranges]
-                told = [blob.removeprefix(RANGE).decode().split(") ", 1) for blob in blobs]
+                headed = [blob.removeprefix(RANGE).decode().split(") ", 1) for blob in blobs]
                 count = len(blobs)
-                if [part for part, _ in told] != [f"({n}, {count}" for n in range(count)]:
+                if [part for part, _ in headed] != [f"({n}, {count}" for n in range(count)]:
                     self._fleet.evidence.unheld.append(
                         "other ranges were joined than those of a mean"
                     )
-                if len({counted for _, counted in told}) != 1:
+                if len({counted for _, counted in headed}) != 1:
                     self._fleet.evidence.unheld.append("ranges of several means were joined")
-                base, weighed = literal_eval(told[0][1])
-                return mean_of(base, weighed, effect.carried), ()
+                base, weighted = literal_eval(headed[0][1])
+                return mean_of(base, weighted, effect.carried), ()
             case job_events.Export():
                 return b"onnx\0" + effect.parameters, ()
 

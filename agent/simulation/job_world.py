@@ -1,10 +1,6 @@
 """One federated job on many sites: bad network, slow disks, sudden deaths; one seed gives one trace.
 
-Each site runs the real ``JobMachine``. What is not the machine is modelled as the daemon does it: calls
-are request and reply with a time-out (a connection that breaks may repeat the request), effects wait
-for the commit of the rows before them, a crash loses what was not yet committed, memory, labels and
-children; blobs are fetched from those who hold *and label* them. Training takes random time and may
-fail or give a poisoned update; aggregation is a hash of its input. ``job_checks`` checks the evidence.
+``job_fleet`` runs the sites, this module causes their faults, and ``job_checks`` checks the evidence.
 """
 
 import math
@@ -56,7 +52,7 @@ class JobWorld(Fleet):
             late_s = (
                 0.0 if rng.random() < 1 - scenario.late else rng.uniform(0.0, scenario.seconds / 2)
             )
-            self.network.call_at(late_s, lambda site=site: self.start(site))
+            self.network.call_at(late_s, self.start, site)
         if scenario.fault_every_s < scenario.seconds:
             self.network.call_at(rng.expovariate(1 / scenario.fault_every_s), self._some_fault)
         for _ in range(scenario.kills):
@@ -95,7 +91,7 @@ class JobWorld(Fleet):
 
         for site in self.sites:
             at = self.rng.uniform(0.0, self.scenario.seconds / 2)
-            self.network.call_at(at, lambda site=site: approve(site))
+            self.network.call_at(at, approve, site)
 
     def _report(self) -> JobReport:
         evidence = self.evidence
@@ -241,6 +237,11 @@ class JobWorld(Fleet):
         if acting and not self.is_calm:
             self.rng.choice(acting).kill_after = self.rng.randint(1, 25)
 
+    def _destroy(self, site: JobSite) -> None:
+        """Lose a site with its disk."""
+        self.crash(site)
+        site.is_gone = True
+
     def _lose_for_ever(self) -> None:
         committee = [self.index[site] for site in self.job.committee]
         lost = [s.index for s in self.sites if s.is_gone]
@@ -253,9 +254,7 @@ class JobWorld(Fleet):
         acting = [s for s in may if s.machine is not None and s.machine.aggregation]
         if may:
             site = self.rng.choice(acting or may)
-            self.crash(site)
-            site.is_gone = True
-            site.labels.clear()
+            self._destroy(site)
 
     def _turn_over(self) -> None:
         """Lose and revoke a committee member, if all others are up and know of the last change.
@@ -263,22 +262,20 @@ class JobWorld(Fleet):
         The former committee counts until a living site has read that the next one is in place.
         """
         roster = self.roster
-        sound = [self.sites[self.index[s]] for s in roster.members]
+        members = [self.sites[self.index[s]] for s in roster.members]
         knowing = [
             s for s in self.sites
             if s.is_up and s.machine is not None and s.machine.committee == roster.members
         ]  # fmt: skip
         left = [s for s in self.sites if not s.is_gone]
-        may = not roster.is_joint and all(not s.is_gone for s in sound) and len(knowing) > 1
+        may = not roster.is_joint and all(not s.is_gone for s in members) and len(knowing) > 1
         if self.is_calm or len(left) <= max(self.scenario.sites_min + 1, len(roster.members)):
             return
         if not may:
             self.network.call_at(self.network.now + 1.0, self._turn_over)
             return
-        site = self.rng.choice(sound)
-        self.crash(site)
-        site.is_gone = True
-        site.labels.clear()
+        site = self.rng.choice(members)
+        self._destroy(site)
         later = self.network.now + self.rng.uniform(0.0, 5.0)
         self.network.call_at(later, lambda: self._revoke(site.id))
 
@@ -300,9 +297,7 @@ class JobWorld(Fleet):
                 self.network.call_at(self.network.now + 0.5, self._lose_the_majority)
             return
         for n in lost:
-            self.crash(self.sites[n])
-            self.sites[n].is_gone = True
-            self.sites[n].labels.clear()
+            self._destroy(self.sites[n])
             self._revoke(self.sites[n].id)
         self.network.call_at(
             self.network.now + self.rng.uniform(0.0, 10.0), lambda: self._recover(set(lost))

@@ -4,9 +4,8 @@ After a phase with faults (at most ``seconds``) there are no new ones, and all s
 ``membership_encrypted_world_checks`` are checked all the time.
 """
 
-import hashlib
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from random import Random
 
 from agent.foundation.ids import SiteId, short
@@ -22,6 +21,7 @@ from agent.simulation.membership_world import MembershipSite
 from agent.simulation.network import Faults
 
 LAN = Faults(delay_min_s=0.0003, delay_mean_s=0.0005)
+"""A switched network: a round trip takes about 1.6 ms. Worlds change their faults, so each takes a copy."""
 STALL_FORGIVEN_S = 4.0
 """Longest pause without a false death: as promised by the LAN preset (``Settings.suspicion_min_s``) without
 packet loss ..."""
@@ -77,12 +77,12 @@ class Chaos:
         self, seed: int, *, sites: int, seconds: float, parts: MembershipUnderTest
     ) -> None:
         """Build the world of a seed; ``live`` runs it."""
-        self.ending = MembershipSeedResult(seed)
+        self.result = MembershipSeedResult(seed)
         self.sites, self.seconds = sites, seconds
         self.world = parts.world(
             seed=seed,
             settings=Settings.lan(sites),
-            faults=Faults(delay_min_s=LAN.delay_min_s, delay_mean_s=LAN.delay_mean_s),
+            faults=replace(LAN),
             machine=parts.machine,
             sealer=parts.sealer,
             signer=parts.signer,
@@ -94,7 +94,7 @@ class Chaos:
         self.names: dict[SiteId, str] = {}
         self.attacker = Attacker(self.world)
         self._next_host = 0
-        self._deaths_told = 0
+        self._deaths_logged = 0
         self._actions: tuple[tuple[int, Callable[[], None]], ...] = (
             (4, self._kill),
             (5, self._restart),
@@ -118,7 +118,7 @@ class Chaos:
     # --- the run ---------------------------------------------------------------------------------
     def live(self) -> MembershipSeedResult:
         """Run the seed to its end or to the first broken rule."""
-        ending = self.ending
+        result = self.result
         try:
             self._begin()
             weights = [weight for weight, _ in self._actions]
@@ -128,16 +128,16 @@ class Chaos:
                 self._run(self.rng.uniform(0.1, 2.5))
             self._end()
         except Violation as violation:
-            ending.broken = str(violation)
-        ending.at = self.world.now
-        ending.trace = self.checks.trace
-        ending.packets_per_s = self.checks.packets_per_s
-        ending.bytes_per_s = self.checks.bytes_per_s
-        ending.rumors_waiting = self.checks.rumors_waiting
-        self._tell_deaths()
-        if ending.broken:
-            self._tell(f"BROKEN {self._named(ending.broken)}")
-        return ending
+            result.broken = str(violation)
+        result.at = self.world.now
+        result.trace = self.checks.trace
+        result.packets_per_s = self.checks.packets_per_s
+        result.bytes_per_s = self.checks.bytes_per_s
+        result.rumors_waiting = self.checks.rumors_waiting
+        self._log_deaths()
+        if result.broken:
+            self._log(f"BROKEN {self._named(result.broken)}")
+        return result
 
     def _begin(self) -> None:
         world, rng = self.world, self.rng
@@ -150,14 +150,14 @@ class Chaos:
         faults.duplicate = rng.choice((0.0, 0.1))
         faults.delay_mean_s = rng.choice((LAN.delay_mean_s, LAN.delay_mean_s, 0.02, 0.1))
         self.checks.is_calm = faults.loss == 0.0 and faults.delay_mean_s <= CALM_DELAY_S
-        self._tell(
+        self._log(
             f"{self.sites} sites agree; from now on {faults.loss:.0%} loss, "
             f"{faults.duplicate:.0%} twice, {faults.delay_mean_s * 1000:g} ms mean delay"
         )
         if rng.random() < 1 / 3:
             self.attacker.turn(rng.choice(self.ids))
             assert self.attacker.traitor is not None, "just turned"
-            self._tell(f"{self.names[self.attacker.traitor]} is a traitor")
+            self._log(f"{self.names[self.attacker.traitor]} is a traitor")
 
     def _end(self) -> None:
         faults = self.world.network.faults
@@ -165,7 +165,7 @@ class Chaos:
         faults.delay_mean_s = LAN.delay_mean_s
         self.checks.is_calm = False
         self._heal()
-        self._tell("trouble ends")
+        self._log("trouble ends")
         start = self.world.now
         while not self.world.has_converged():
             if self.world.now - start > AGREED_WITHIN_S:
@@ -173,8 +173,8 @@ class Chaos:
                     "convergence", f"no agreement {AGREED_WITHIN_S:g} s after all trouble"
                 )
             self._run(0.5)
-        self.ending.agreed_after_s = self.world.now - start
-        self._tell(f"all agree after {self.ending.agreed_after_s:.1f} s")
+        self.result.agreed_after_s = self.world.now - start
+        self._log(f"all agree after {self.result.agreed_after_s:.1f} s")
         agreed_at = self.world.now
         while any(self.world.swim(me).waiting_rumors for me in self._standing()):
             if self.world.now - agreed_at > QUIET_WITHIN_S:
@@ -182,7 +182,7 @@ class Chaos:
                     "quiet", f"rumors still travel {QUIET_WITHIN_S:g} s after all agree"
                 )
             self._run(0.5)
-        self._tell(f"the last rumor is told after {self.world.now - agreed_at:.1f} s")
+        self._log(f"the last rumor is told after {self.world.now - agreed_at:.1f} s")
 
     def _run(self, for_s: float) -> None:
         """Advance, and audit on the way."""
@@ -191,7 +191,7 @@ class Chaos:
             self.world.run(min(AUDIT_EVERY_S, end - self.world.now))
             self._discover()
             self.attacker.listen()
-            self._tell_deaths()
+            self._log_deaths()
             swims = {me: self.world.swim(me) for me in self._standing()}
             self.checks.audit(swims, self.world.now)
 
@@ -214,17 +214,17 @@ class Chaos:
                 return
 
     # --- the account -----------------------------------------------------------------------------
-    def _tell(self, text: str) -> None:
-        self.ending.account.append(f"{self.world.now:9.3f}  {text}")
+    def _log(self, text: str) -> None:
+        self.result.account.append(f"{self.world.now:9.3f}  {text}")
 
-    def _tell_deaths(self) -> None:
-        for death in self.checks.verdicts[self._deaths_told :]:
+    def _log_deaths(self) -> None:
+        for death in self.checks.verdicts[self._deaths_logged :]:
             subject = self.names[death.subject]
             truth = "which runs" if death.was_running else f"gone {death.subject_down_for_s:.1f} s"
-            self.ending.account.append(
+            self.result.account.append(
                 f"{death.at:9.3f}    {self.names[death.observer]} declares {subject} dead, {truth}"
             )
-        self._deaths_told = len(self.checks.verdicts)
+        self._deaths_logged = len(self.checks.verdicts)
 
     def _named(self, text: str) -> str:
         for site, name in self.names.items():
@@ -273,7 +273,7 @@ class Chaos:
         if may := self._may_lose_one():
             site, host = self.rng.choice(may), self.rng.choice((True, False))
             self.world.kill(site, host=host)
-            self._tell(f"{self.names[site]} {'loses power' if host else 'is killed'}")
+            self._log(f"{self.names[site]} {'loses power' if host else 'is killed'}")
 
     def _restart(self) -> None:
         if stopped := self._stopped():
@@ -287,7 +287,7 @@ class Chaos:
             self.world.start(site)
             if is_bookless:
                 self._greet(site)
-            self._tell(f"{self.names[site]} starts{', without its peer book' * is_bookless}")
+            self._log(f"{self.names[site]} starts{', without its peer book' * is_bookless}")
 
     def _cut(self) -> None:
         some = self.rng.sample(self.ids, self.rng.randint(1, len(self.ids) // 2))
@@ -298,7 +298,7 @@ class Chaos:
         for site in self.ids:
             self.checks.cut(site)
         way = "and" if is_both else "to"
-        self._tell(f"cut: {self._all(some)} {way} {self._all(others)}")
+        self._log(f"cut: {self._all(some)} {way} {self._all(others)}")
 
     def _cut_pair(self) -> None:
         one, other = self.rng.sample(self.ids, 2)
@@ -307,28 +307,28 @@ class Chaos:
             self.world.network.cut([other], [one])
         for site in (one, other):
             self.checks.cut_from_one(site)
-        self._tell(f"cut: {self.names[one]} {'and' if is_both else 'to'} {self.names[other]}")
+        self._log(f"cut: {self.names[one]} {'and' if is_both else 'to'} {self.names[other]}")
 
     def _heal(self) -> None:
         self.world.network.heal()
         for site in self.world.sites.values():
             site.has_dead_uplink = False
         self.checks.healed(self.world.now)
-        self._tell("every cut and uplink is mended")
+        self._log("every cut and uplink is mended")
 
     def _pause(self) -> None:
         if free := self._free():
             site, for_s = self.rng.choice(free), self.rng.choice((1.0, 2.9, 3.9, 5.0, 8.0))
             self.world.pause(site, for_s)
             self._stands_still(site, for_s)
-            self._tell(f"{self.names[site]} is stopped for {for_s:g} s")
+            self._log(f"{self.names[site]} is stopped for {for_s:g} s")
 
     def _suspend(self) -> None:
         if free := self._free():
             site, for_s = self.rng.choice(free), self.rng.choice((1, 2, 8))
             self.world.suspend(site, for_s)
             self._stands_still(site, for_s)
-            self._tell(f"{self.names[site]} and its clock are stopped for {for_s} s")
+            self._log(f"{self.names[site]} and its clock are stopped for {for_s} s")
 
     def _stutter(self) -> None:
         """Simulate a blocked event loop, which runs one second in five."""
@@ -338,7 +338,7 @@ class Chaos:
                 at = self.world.now + 5.0 * period
                 self.world.network.call_at(at, lambda: self._stall(site))
             self._stands_still(site, 5.0 * times)
-            self._tell(f"{self.names[site]} runs 1 s of every 5 s, {times} times")
+            self._log(f"{self.names[site]} runs 1 s of every 5 s, {times} times")
 
     def _stall(self, site: SiteId) -> None:
         if self.world.sites[site].swim is not None and not self.world.network.paused_until(site):
@@ -362,7 +362,7 @@ class Chaos:
             site = self.rng.choice(may)
             self.world.sites[site].has_dead_uplink = True
             self.checks.lost_uplink(site, self.world.now)
-            self._tell(f"{self.names[site]} loses its uplink")
+            self._log(f"{self.names[site]} loses its uplink")
 
     def _move(self) -> None:
         if free := self._free():
@@ -379,7 +379,7 @@ class Chaos:
 
     def _moved(self, site: SiteId, host: str) -> None:
         self.checks.troubled(site, self.world.now)
-        self._tell(f"{self.names[site]} moves to {host}")
+        self._log(f"{self.names[site]} moves to {host}")
         self.world.move(site, host)
 
     def _wipe(self) -> None:
@@ -389,7 +389,7 @@ class Chaos:
             host = self.world.sites[site].endpoint.host
             self._install(host, [])
             self._greet(self.ids[-1])
-            self._tell(f"{self.names[site]} has lost its disk and returns as s{len(self.ids) - 1}")
+            self._log(f"{self.names[site]} has lost its disk and returns as s{len(self.ids) - 1}")
 
     def _leave(self) -> None:
         may = [site for site in self._may_lose_one() if site in self._free()]
@@ -398,7 +398,7 @@ class Chaos:
             if self.rng.choice((True, False)):  # so that two of its records are sent
                 self.world.change(site, LocalChanged(status="draining"))
             self.world.leave(site)
-            self._tell(f"{self.names[site]} leaves")
+            self._log(f"{self.names[site]} leaves")
 
     def _revoke(self) -> None:
         traitor = self.attacker.traitor
@@ -408,15 +408,15 @@ class Chaos:
         if victim is not None and knowing and len(self._revoked()) < self.sites // 4:
             at = self.rng.choice(knowing)
             self.world.revoke(victim, at)
-            self._tell(f"the key of {self.names[victim]} is revoked at {self.names[at]}")
+            self._log(f"the key of {self.names[victim]} is revoked at {self.names[at]}")
 
     def _replay(self) -> None:
         sent = self.attacker.replay(20) + self.attacker.mutate(10)
-        self._tell(f"an attacker sends {sent} old and damaged packets")
+        self._log(f"an attacker sends {sent} old and damaged packets")
 
     def _lie(self) -> None:
-        if told := self.attacker.lie():
-            self._tell(f"the traitor {self._named(told)}")
+        if lie := self.attacker.lie():
+            self._log(f"the traitor {self._named(lie)}")
 
 
 def live(
@@ -428,8 +428,3 @@ def live(
 ) -> MembershipSeedResult:
     """Run one seed: faults for at most ``seconds`` of virtual time, then none; see ``MembershipSeedResult``."""
     return Chaos(seed, sites=sites, seconds=seconds, parts=parts or MembershipUnderTest()).live()
-
-
-def digest(endings: list[MembershipSeedResult]) -> str:
-    """Combine the traces of many seeds into one digest."""
-    return hashlib.sha256("".join(ending.trace for ending in endings).encode()).hexdigest()

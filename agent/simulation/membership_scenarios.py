@@ -3,24 +3,17 @@
 import sys
 from argparse import ArgumentParser, Namespace
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from statistics import median
 
 from agent.foundation.ids import SiteId
-from agent.membership.events import LocalChanged
 from agent.membership.settings import Settings
 from agent.membership.swim import Swim
-from agent.simulation.membership_chaos import TROUBLE_S, live
+from agent.simulation.membership_chaos import LAN, TROUBLE_S, live
 from agent.simulation.membership_world import MembershipWorld
 from agent.simulation.network import Faults
 
-LAN_DELAY_MIN_S, LAN_DELAY_MEAN_S = 0.0003, 0.0005
 CONVERGED_WITHIN_S = 60.0
-
-
-def lan_faults(loss: float = 0.0, duplicate: float = 0.0) -> Faults:
-    """A switched network: a round trip takes about 1.6 ms."""
-    return Faults(loss, duplicate, LAN_DELAY_MIN_S, LAN_DELAY_MEAN_S)
 
 
 def fleet(
@@ -36,78 +29,13 @@ def fleet(
     world = MembershipWorld(
         seed=seed,
         settings=Settings.lan(sites) if settings is None else settings,
-        faults=lan_faults() if faults is None else faults,
+        faults=replace(LAN) if faults is None else faults,
         measures_bytes=measures_bytes,
         machine=machine,
     )
     ids = [world.add(0)]
     ids += [world.add(index, seeds=ids[:1]) for index in range(1, sites)]
     return world, ids
-
-
-def settled_fleet(
-    sites: int, seed: int, *, settings: Settings | None = None, machine: Callable[..., Swim] = Swim
-) -> tuple[MembershipWorld, list[SiteId]]:
-    """Create a cluster in which all sites know each other and no rumors are left."""
-    world, ids = fleet(sites, seed, settings=settings, machine=machine)
-    assert world.until_converged(CONVERGED_WITHIN_S) is not None, "a calm fleet converges"
-    world.run(world.rng.uniform(4.0, 6.0))
-    return world, ids
-
-
-def chaos(  # noqa: C901 - one closure for each kind of trouble
-    seed: int, *, sites: int = 12, seconds: float = 60.0
-) -> float | None:
-    """Run random faults for ``seconds``, then none; return the time to agreement after that, None if never.
-
-    Hard rules are checked throughout (``Violation``); deaths declared during the faults are allowed.
-    """
-    world, ids = fleet(sites, seed)
-    # First wait until all sites know each other: an unknown site could not be found again.
-    assert world.until_converged(CONVERGED_WITHIN_S) is not None, "a calm fleet converges"
-    rng = world.rng
-    world.network.faults.loss = rng.choice((0.0, 0.1, 0.3))
-    world.network.faults.duplicate = rng.choice((0.0, 0.1))
-    world.network.faults.delay_mean_s = rng.choice((0.0005, 0.02, 0.1))
-
-    def kill() -> None:
-        running = world.running()
-        if len(running) > sites // 2:
-            world.kill(rng.choice(running), host=rng.choice((True, False)))
-
-    def restart() -> None:
-        stopped = [site for site in ids if world.sites[site].swim is None]
-        if stopped:
-            world.start(rng.choice(stopped))
-
-    def cut() -> None:
-        some = rng.sample(ids, rng.randint(1, sites - 1))
-        others = [site for site in ids if site not in some]
-        world.network.cut(some, others)
-        if rng.choice((True, False)):
-            world.network.cut(others, some)
-
-    def pause() -> None:
-        world.pause(rng.choice(ids), rng.uniform(0.5, 8.0))
-
-    def change() -> None:
-        if running := world.running():
-            world.change(rng.choice(running), LocalChanged(capacity=rng.uniform(1, 9)))
-
-    def uplink() -> None:
-        site = world.sites[rng.choice(ids)]
-        site.has_dead_uplink = not site.has_dead_uplink
-
-    actions = (kill, restart, cut, world.network.heal, pause, change, uplink)
-    while world.now < seconds:
-        rng.choice(actions)()
-        world.run(rng.uniform(0.1, 4.0))
-    world.network.heal()
-    world.network.faults.loss = world.network.faults.duplicate = 0.0
-    world.network.faults.delay_mean_s = LAN_DELAY_MEAN_S
-    for site in world.sites.values():
-        site.has_dead_uplink = False
-    return world.until_converged(CONVERGED_WITHIN_S * 2, 0.5)
 
 
 @dataclass(slots=True)
@@ -189,9 +117,9 @@ def run(args: Namespace) -> int:
         bad += bool(ending.broken)
         if args.seeds == 1:
             sys.stdout.write("\n".join(("virtual s  what happened", *ending.account)) + "\n\n")
-        told = f"agreed after {ending.agreed_after_s:.1f} s" if not ending.broken else ending.broken
+        text = f"agreed after {ending.agreed_after_s:.1f} s" if not ending.broken else ending.broken
         sys.stdout.write(
-            f"seed {seed}: {told}; ended at {ending.at:.3f} s; a site sent at most "
+            f"seed {seed}: {text}; ended at {ending.at:.3f} s; a site sent at most "
             f"{ending.packets_per_s} packets unasked and {ending.bytes_per_s} bytes in one second, "
             f"{ending.rumors_waiting} rumors waited at most; trace {ending.trace[:12]}\n"
         )
@@ -212,6 +140,6 @@ def _report(result: Tour) -> int:
         ("deaths declared of running sites", float(result.false_deaths), ""),
     )
     for name, value, unit in lines:
-        told = "never" if value is None else f"{value:.2f} {unit}".rstrip()
-        sys.stdout.write(f"{name:<42}{told}\n")
+        text = "never" if value is None else f"{value:.2f} {unit}".rstrip()
+        sys.stdout.write(f"{name:<42}{text}\n")
     return 0 if result.is_good else 1

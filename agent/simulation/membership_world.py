@@ -102,7 +102,7 @@ class Packet:
     target_boot: int
 
 
-class Library:
+class StatementCache:
     """Decodes each statement once for all sites, which share the frozen result."""
 
     def __init__(self) -> None:
@@ -119,7 +119,7 @@ class Library:
         return known
 
 
-def _said(record: SiteRecord) -> tuple[object, ...]:
+def _content(record: SiteRecord) -> tuple[object, ...]:
     """Return a record's content without sequence and coordinate."""
     return (
         record.incarnation, record.status, record.endpoint, record.load, record.capacity,
@@ -137,7 +137,7 @@ def _is_same(
         theirs = other.get(site)
         if theirs is None or theirs[0] != state:
             return False
-        if theirs[1] is not record and _said(theirs[1]) != _said(record):
+        if theirs[1] is not record and _content(theirs[1]) != _content(record):
             return False
     return True
 
@@ -176,7 +176,7 @@ class MembershipWorld:
         self.metered: frozenset[int] = frozenset()
         """Numbers of the sites that are to be on metered links."""
         self.made: dict[bytes, SiteId] = {}
-        self._library = Library()
+        self._statements = StatementCache()
         self._last_to_differ: SiteId | None = None
         self.checks: MembershipChecks = MembershipChecks(self.made)
         self.measures_bytes = measures_bytes
@@ -234,7 +234,7 @@ class MembershipWorld:
             settings=settings,
             rng=Random(self.rng.getrandbits(64)),  # noqa: S311 - reproducible on purpose
             now=self.local(site),
-            read=self._library.read,
+            read=self._statements.read,
         )
         site.wake = NEVER
         self.checks.started(me, self.now)
@@ -274,10 +274,6 @@ class MembershipWorld:
         """Introduce two sites to each other, as a seed or mDNS does."""
         for me, other in ((a, b), (b, a)):
             self._introduce(self.sites[me], ((other, self.swim(other).signed),))
-
-    def sign_as(self, site: SiteId, body: bytes) -> bytes:
-        """Return a real signature of a running site, for replay tests."""
-        return FakeNotary(site, self.sites[site].known, self.made).sign(body)
 
     def run(self, for_s: float) -> None:
         """Advance virtual time."""
@@ -390,11 +386,8 @@ class MembershipWorld:
 
     def _start_sync(self, site: MembershipSite, target: SiteId) -> None:
         one_way_s = self.network.one_way_s(site.id, target)
-        boot = site.boot_epoch
-        self.network.call_at(
-            self.now + 2 * SYNC_ROUND_TRIPS * one_way_s,
-            lambda: self._sync(site, self.sites[target], boot),
-        )
+        at = self.now + 2 * SYNC_ROUND_TRIPS * one_way_s
+        self.network.call_at(at, self._sync, site, self.sites[target], site.boot_epoch)
 
     def _sync(self, site: MembershipSite, other: MembershipSite, boot: int) -> None:
         if site.swim is None or site.boot_epoch != boot:
@@ -406,7 +399,7 @@ class MembershipWorld:
             refused = other.swim is None and not other.is_off and is_open
             end = SyncEnded(other.id, succeeded=False)
             delay_s = 0.0 if refused else SYNC_TIMEOUT_S
-            self.network.call_at(self.now + delay_s, lambda: self.step(site.id, end))
+            self.network.call_at(self.now + delay_s, self.step, site.id, end)
             return
         heads = site.swim.heads()
         site.known.add(other.id)
@@ -418,7 +411,7 @@ class MembershipWorld:
             return
         # As ``site.membership_discovery_and_sync`` does: sites that join at the same time are answered together.
         other.arrivals.add(boot, site.id, heads, self.now)
-        self.network.call_at(other.arrivals.due_at, lambda: self._answer_arrivals(other))
+        self.network.call_at(other.arrivals.due_at, self._answer_arrivals, other)
 
     def _answer_arrivals(self, other: MembershipSite) -> None:
         for boot, site, heads in other.arrivals.take(self.now):
@@ -466,10 +459,10 @@ class MembershipWorld:
         for me in self.running():
             swim = self.swim(me)
             view: dict[SiteId, tuple[object, ...]] = {
-                member.site: (member.state, *_said(member.record))
+                member.site: (member.state, *_content(member.record))
                 for member in swim.members().values()
             }
-            view[me] = ("alive", *_said(swim.record))
+            view[me] = ("alive", *_content(swim.record))
             result.append(view)
         return result
 

@@ -71,13 +71,14 @@ class Network(Generic[A]):
 
     def call_at(self, at: float, action: Callable[..., None], *arguments: object) -> None:
         """Run ``action(*arguments)`` at virtual time ``at`` (now, if that has passed)."""
-        when = max(self.now, at)
+        when = at if at > self.now else self.now  # noqa: FURB136 - faster than max
         heapq.heappush(self._heap, (when, next(self._order), action, arguments))
 
     def run_until(self, deadline: float) -> None:
         """Advance virtual time to ``deadline`` and run everything due until then."""
-        while self._heap and self._heap[0][0] <= deadline:
-            self.now, _, action, arguments = heapq.heappop(self._heap)
+        heap = self._heap
+        while heap and heap[0][0] <= deadline:
+            self.now, _, action, arguments = heapq.heappop(heap)
             action(*arguments)
         self.now = deadline
 

@@ -9,6 +9,7 @@ implementation replays the list and must arrive at the same epoch, holder and ro
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
 from math import inf
 from typing import Annotated, Literal
 
@@ -40,6 +41,7 @@ def written(ledger: Ledger) -> bytes:
     return pack(ledger)
 
 
+@lru_cache(maxsize=64)  # most answers carry one of the last few values
 def read(value: bytes) -> Ledger:
     """Decode a ledger."""
     return unpack(Ledger, value)

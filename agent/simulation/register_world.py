@@ -9,8 +9,10 @@ longer of the committee. ``register_checker`` checks the history and shares no c
 
 import sys
 from argparse import ArgumentParser, Namespace
+from collections import Counter
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
+from functools import cache
 from hashlib import sha256
 from itertools import count
 from random import Random
@@ -181,6 +183,7 @@ class _Response:
     reply: RegisterReply | None
 
 
+@cache
 def site_id(index: int) -> SiteId:
     """Return the identity of a simulated site."""
     return SiteId(sha256(b"simulated site %d" % index).digest())
@@ -194,9 +197,8 @@ class RegisterReport:
     violations: list[str]
     messages: int
     is_final_read_decided: bool
-    outcomes: dict[str, int] = field(default_factory=dict)
-    final: Ledger | None = None
-    generation: int = 0
+    outcomes: Counter[str]
+    generation: int
     """Generation of the committee at the end: two for each member that was replaced."""
 
 
@@ -229,7 +231,7 @@ class RegisterWorld:
         wiped = self._rng.sample(range(scenario.committee), scenario.wipes)
         for index in wiped:
             at = self._rng.uniform(0.0, scenario.seconds)
-            self._network.call_at(at, lambda index=index: self._wipe(index))
+            self._network.call_at(at, self._wipe, index)
         if scenario.committee_change:
             self._network.call_at(1.0, self._tell_of_holders)
         self._network.run_until(scenario.seconds)
@@ -241,16 +243,13 @@ class RegisterWorld:
             self._begin(self._operation(kind, last))
             self._network.run_until(self._network.now + 20.0)
         end = self._history.operations[-1]
-        outcomes: dict[str, int] = {}
-        for operation in self._history.operations:
-            outcomes[operation.outcome] = outcomes.get(operation.outcome, 0) + 1
+        outcomes = Counter[str](operation.outcome for operation in self._history.operations)
         return RegisterReport(
             self._history,
             violations(self._history),
             self._network.posted,
             end.outcome == "decided",
             outcomes,
-            end.observed,
             self._newest.roster.generation,
         )
 
@@ -331,16 +330,16 @@ class RegisterWorld:
                 self._network.call_at(at, self._turn_over)
 
     def _turn_over(self) -> None:
-        """A member loses its disk for good, if all others are sound and know of the last change.
+        """A member loses its disk for good, if all others are intact and know of the last change.
 
         The former committee counts until some living site knows that the next one is in place. A second loss before
         that would be two losses at once.
         """
         roster = self._newest.roster
-        is_sound = not any(self._sites[self._index[one]].is_barred for one in roster.members)
+        is_intact = not any(self._sites[self._index[one]].is_barred for one in roster.members)
         knowing = sum(one.known == self._newest and not one.is_barred for one in self._sites)
         is_at_rest = not roster.is_joint and knowing > 1
-        if is_at_rest and is_sound and self._turnover_left and not self._is_calm:
+        if is_at_rest and is_intact and self._turnover_left and not self._is_calm:
             self._turnover_left -= 1
 
             self._wipe(self._index[self._rng.choice(roster.members)])
@@ -420,14 +419,14 @@ class RegisterWorld:
         present = (site.known or pinned(self._committee)).roster
         members = present.members
         gone = [one for one in members if self._sites[self._index[one]].is_barred] or list(members)
-        sound = [
+        spare = [
             site_id(one.index)
             for one in self._sites
             if not one.is_barred and site_id(one.index) not in {*members, *present.others}
         ]
-        if not sound:
-            sound = [one for one in self._index if one not in members]
-        return swap_of(operation, present, self._rng.choice(gone), self._rng.choice(sound))
+        if not spare:
+            spare = [one for one in self._index if one not in members]
+        return swap_of(operation, present, self._rng.choice(gone), self._rng.choice(spare))
 
     def _carry_out(self, run: _Run, effects: Sequence[RegisterEffect]) -> None:
         for effect in effects:
@@ -445,13 +444,13 @@ class RegisterWorld:
                 case OutcomeUnknown():
                     self._end(run, "unknown", None)
         if not run.has_ended and (at := run.machine.wake_at()) != NEVER:
-            self._network.call_at(at, lambda: self._wake(run))
+            self._network.call_at(at, self._wake, run)
 
     def _wake(self, run: _Run) -> None:
         if run.has_ended or self._network.now < run.machine.wake_at():
             return
         if until := self._network.paused_until(run.site):
-            self._network.call_at(until, lambda: self._wake(run))
+            self._network.call_at(until, self._wake, run)
             return
         self._carry_out(run, run.machine.step(Woke(), self._network.now))
 
@@ -494,7 +493,7 @@ class RegisterWorld:
     # --- acceptors -------------------------------------------------------------------------------
     def _post(self, source: int, target: int, payload: object) -> None:
         if source == target:
-            self._network.call_at(self._network.now, lambda: self._deliver(source, target, payload))
+            self._network.call_at(self._network.now, self._deliver, source, target, payload)
         else:
             self._network.post(source, target, payload)
 
@@ -558,14 +557,7 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 
 def run(args: Namespace) -> int:
-    """``python -m agent.simulation register``: 0 if every seed's history is one register's.
-
-    Reads what ``add_arguments`` declares; what is missing or None takes its default.
-    """
-    parser = ArgumentParser()
-    add_arguments(parser)
-    given = {name: value for name, value in vars(args).items() if value is not None}
-    args = parser.parse_args([], Namespace(**given))
+    """``python -m agent.simulation register``: 0 if every seed's history is one register's."""
     scenario = RegisterScenario(
         sites=max(args.sites, args.committee),
         committee=args.committee,

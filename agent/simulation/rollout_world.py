@@ -7,7 +7,7 @@ What the version is like (``RolloutScenario.version``) and what happens to sites
 """
 
 from argparse import ArgumentParser, Namespace
-from collections.abc import Mapping
+from collections import Counter
 from dataclasses import dataclass, field
 from hashlib import sha256
 from random import Random
@@ -69,7 +69,7 @@ def calm(version: Version) -> RolloutScenario:
 
 
 @dataclass(slots=True)
-class Told:
+class Rumor:
     """What a site knows about another: its sequence, its report, and when that arrived."""
 
     sequence: int
@@ -87,7 +87,7 @@ class RolloutSite:
     is_up: bool = True
     boots: int = 0
     sequence: int = 0
-    known: dict[SiteId, Told] = field(default_factory=dict)
+    known: dict[SiteId, Rumor] = field(default_factory=dict)
     loading_since: float | None = None
     counts: RequestCounts = RequestCounts()  # noqa: RUF009 - immutable
 
@@ -108,7 +108,7 @@ class RolloutWorld:
         self.odd = self.waves[1][0] if len(self.waves) > 1 else None
         self.sites = {one: RolloutSite(one, part(one, ID, VERSION)) for one in ids}
         for site in self.sites.values():
-            site.known = {one: Told(0, None, 0.0) for one in ids if one != site.id}
+            site.known = {one: Rumor(0, None, 0.0) for one in ids if one != site.id}
         self.broken: list[str] = []
         """Broken rules, as text."""
         self.began_at: dict[SiteId, float] = {}
@@ -161,7 +161,7 @@ class RolloutWorld:
             before = site.part.state
         site.sequence += 1
         trial = None if before.stage is Stage.WAITING else site.part.trial
-        news = {other: (told.sequence, told.trial) for other, told in site.known.items()}
+        news = {other: (rumor.sequence, rumor.trial) for other, rumor in site.known.items()}
         news[one] = (site.sequence, trial)
         for other in self.rng.sample(sorted(site.known), min(FANOUT, len(site.known))):
             self.network.post(one, other, news)
@@ -175,7 +175,7 @@ class RolloutWorld:
         for other, (sequence, trial) in payload.items():
             known = site.known.get(other)
             if known is not None and sequence > known.sequence:
-                site.known[other] = Told(sequence, trial, self.network.now)
+                site.known[other] = Rumor(sequence, trial, self.network.now)
 
     def _moved(self, site: RolloutSite, before: RolloutState) -> None:
         state, now = site.part.state, self.network.now
@@ -233,12 +233,12 @@ class RolloutWorld:
 
     def _peers(self, site: RolloutSite) -> dict[SiteId, RolloutPeer]:
         found = {}
-        for one, told in site.known.items():
-            silence_s = self.network.now - told.heard_at
+        for one, rumor in site.known.items():
+            silence_s = self.network.now - rumor.heard_at
             presence: Literal["alive", "suspect", "away"] = "alive"
             if silence_s > SUSPECT_AFTER_S:
                 presence = "suspect" if silence_s < AWAY_AFTER_S else "away"
-            found[one] = RolloutPeer(one, one.hex()[:4], presence, told.trial)
+            found[one] = RolloutPeer(one, one.hex()[:4], presence, rumor.trial)
         return found
 
     # --- trouble ---------------------------------------------------------------------------------
@@ -258,7 +258,7 @@ class RolloutWorld:
             return
         site.is_up, site.boots = True, site.boots + 1
         site.part = self._part(one, ID, VERSION, restored(ID, {ID: site.disk}))
-        site.known = {other: Told(0, None, now) for other in site.known}
+        site.known = {other: Rumor(0, None, now) for other in site.known}
         site.loading_since, site.counts = None, RequestCounts()
         site.sequence += 1_000  # its boot epoch
         self._tick(one, site.boots)
@@ -289,21 +289,18 @@ class RolloutWorld:
 
     def _judge(self) -> None:
         """Check the rules that hold at the end."""
-        stages = self.stages()
-        counted: Mapping[Stage, int] = {
-            stage: sum(one is stage for one in stages.values()) for stage in Stage
-        }
+        counted = Counter(self.stages().values())
         serving = sum(site.part.serves_new for site in self.sites.values())
-        told = ", ".join(f"{number} {stage.name}" for stage, number in counted.items() if number)
+        summary = ", ".join(f"{number} {stage.name}" for stage, number in counted.items())
         if self.scenario.version == "good":
             if counted[Stage.ENDED] != len(self.sites):
-                self.broken.append(f"a good version has not reached all: {told}")
+                self.broken.append(f"a good version has not reached all: {summary}")
         elif self.scenario.version == "odd":
             is_alone = counted[Stage.ALONE] == 1 and counted[Stage.ENDED] == len(self.sites) - 1
             if serving and not is_alone:
-                self.broken.append(f"a version that failed at one site is still served: {told}")
+                self.broken.append(f"a version that failed at one site is still served: {summary}")
         elif serving or counted[Stage.FAILED] < 1:
-            self.broken.append(f"a {self.scenario.version} version is still served: {told}")
+            self.broken.append(f"a {self.scenario.version} version is still served: {summary}")
 
 
 def add_arguments(parser: ArgumentParser) -> None:

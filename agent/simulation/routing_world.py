@@ -70,6 +70,7 @@ class RoutingWorld:
             [_remote(self._names[to], self._trips_s[at][to]) for to in range(count)]
             for at in range(count)
         ]
+        self._candidates: dict[tuple[int, int], Eligibility] = {}
         self._events: list[tuple[float, int, bool, Request]] = []
         self._pushed = 0
         self._done_s: list[float] = []
@@ -137,24 +138,25 @@ class RoutingWorld:
         if not wait_s:
             return home
         eligible = [
-            Eligibility(
-                name, "", False, "", ALLOWED,
-                replace(self._remotes[home][to], load=self._load(to, now_s)),
-                round(SERVICE_S * 1e6),
-            )
-            for to, name in enumerate(self._names)
-            if to != home
-        ]  # fmt: skip
+            self._candidate(home, to, now_s) for to in range(len(self._names)) if to != home
+        ]
         site_latency = self._latencies[home]
         best, prediction = site_latency.order(KEY, eligible, self._under_way[home], now_s)[0]
         home_ms = (wait_s + SERVICE_S) * 1000
         is_away = site_latency.is_better_away(KEY, home_ms, prediction.total_ms)
         return self._number[best.site] if is_away else home
 
-    def _load(self, site: int, now_s: float) -> float:
-        return self._told(site, now_s) / SERVICE_S / QUEUE_AT_FULL
+    def _candidate(self, home: int, site: int, now_s: float) -> Eligibility:
+        """Return ``site`` as the gateway of ``home`` sees it; it changes only with the gossiped load."""
+        load = self._gossiped_wait_s(site, now_s) / SERVICE_S / QUEUE_AT_FULL
+        known = self._candidates.get((home, site))
+        if known is None or known.remote is None or known.remote.load != load:
+            remote = replace(self._remotes[home][site], load=load)
+            known = Eligibility(remote.site, "", False, "", ALLOWED, remote, round(SERVICE_S * 1e6))
+            self._candidates[home, site] = known
+        return known
 
-    def _told(self, site: int, now_s: float) -> float:
+    def _gossiped_wait_s(self, site: int, now_s: float) -> float:
         """Return the wait at a site, seconds, as gossip tells it."""
         if now_s - self._gossiped_at[site] >= GOSSIP_S:
             self._gossiped_at[site] = now_s

@@ -3,7 +3,6 @@
 ``SiteJobContext`` tells them what they need to know of members, blobs and settings.
 """
 
-from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from difflib import get_close_matches
@@ -214,7 +213,6 @@ class SiteJobs:
         rng: Random,
         stored: Mapping[JobId, Restored],
         barred_because: str,
-        machine: type[JobMachine] = JobMachine,
         *,
         tombstones: Mapping[bytes, Tombstone] = MappingProxyType({}),
         jobs_kept: int = JOBS_KEPT,
@@ -230,13 +228,11 @@ class SiteJobs:
             stored: state of each job from the database, also of jobs whose document is not known
                 yet: their promises must not be lost.
             barred_because: see ``StoredState``.
-            machine: class that runs a job.
             tombstones: of deleted jobs, see ``StoredState``.
             jobs_kept: number of ended jobs that are not deleted.
         """
         self._tombstones, self._jobs_kept = dict(tombstones), jobs_kept
         self._ended: dict[JobId, None] = {}
-        self._machine = machine
         self._stored = dict(stored)
         self.barred_because = barred_because
         self._me, self._boot_epoch = me, boot_epoch
@@ -289,7 +285,7 @@ class SiteJobs:
         restored = self._stored.pop(job.id, Restored())
         restored = replace(restored, barred_because=self.barred_because)
         prefix = self._me[:8] + self._boot_epoch.to_bytes(4, "big")
-        machine = self._machine(
+        machine = JobMachine(
             job, self._me, self._boot_epoch, effect_queue.Outbox(self._next_call, prefix), context,
             self._rng, now, restored, place,
         )  # fmt: skip
@@ -334,17 +330,16 @@ class SiteJobs:
     def step(self, job: JobId, event: JobEvent, now: float) -> list[JobEffect]:
         """Give a job an event, and deliver what it tells other jobs of this site at once."""
         effects: list[JobEffect] = []
-        events = deque([(job, event)])
-        stepped: dict[JobId, None] = {}
-        while events:
-            name, one = events.popleft()
-            stepped[name] = None
+        events = [(job, event)]
+        for name, one in events:  # grows meanwhile
             for effect in self._step(name, one, now):
                 if isinstance(effect, job_events.Tell):
                     events.append((effect.job, effect.event))
                 else:
                     effects.append(effect)
-        return [*effects, *(effect for name in stepped for effect in self._delete_oldest(name))]
+        for name in dict(events):
+            effects += self._delete_oldest(name)
+        return effects
 
     def find(self, job: str) -> JobMachine:
         """The machine of the job with that id.

@@ -150,7 +150,7 @@ class Site:
             identities,
             trust,
         )
-        self._rng, self._wall_offset_s = rng, wall_offset_s
+        self._wall_offset_s = wall_offset_s
         self.catalog, self._clock = Catalog(), HybridClock()
         start = boot_epoch << 32
         record = SiteRecord(

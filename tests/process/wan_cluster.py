@@ -13,7 +13,7 @@ from daemon_cluster import (
 )
 from wan_switch import WideNetwork
 
-from agent.simulation.membership_wan import ACCESS_S, FIVE_CITIES, JITTER_MEDIAN, JITTER_S, LOSS
+from tests.simulation.membership_wan import ACCESS_S, FIVE_CITIES, JITTER_MEDIAN, JITTER_S, LOSS
 
 SETTINGS = """
 [membership]

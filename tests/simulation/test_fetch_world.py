@@ -118,13 +118,13 @@ class Crowd:
             self.push(back_s, site, ChunkFailed(asked.source, asked.index, "missing"))
 
 
-@pytest.mark.parametrize("seed", range(portion(4, 2)))
+@pytest.mark.parametrize("seed", range(portion(4, 4)))
 @pytest.mark.parametrize("sites", [2, 8, 20])
 def test_the_origin_sends_a_blob_hardly_more_than_once(sites: int, seed: int) -> None:
     assert Crowd(sites, 300, seed).run() < 1.2
 
 
-@pytest.mark.parametrize("seed", range(portion(4, 2)))
+@pytest.mark.parametrize("seed", range(portion(4, 4)))
 def test_twenty_sites_cost_the_origin_twice_the_blob_at_most_though_some_are_slow(
     seed: int,
 ) -> None:
@@ -135,7 +135,7 @@ def test_twenty_sites_cost_the_origin_twice_the_blob_at_most_though_some_are_slo
     )
 
 
-@pytest.mark.parametrize("seed", range(portion(4, 2)))
+@pytest.mark.parametrize("seed", range(portion(4, 4)))
 def test_a_liar_costs_each_reader_one_chunk(seed: int) -> None:
     crowd = Crowd(10, 100, seed, liars=frozenset({3, 4}))
     crowd.run()

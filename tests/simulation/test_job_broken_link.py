@@ -25,5 +25,5 @@ class Broken(SimulatedEffects):
 @pytest.mark.parametrize("ranges", [1, 4])
 @pytest.mark.parametrize("seed", [1, 4, 5, 7, 8, 12])
 def test_a_job_ends_although_two_sites_cannot_reach_each_other(seed: int, ranges: int) -> None:
-    report = simulate(seed, replace(CALM, ranges=ranges), JobsUnderTest(outside=Broken))
+    report = simulate(seed, replace(CALM, ranges=ranges), JobsUnderTest(effects=Broken))
     assert report.violations == []

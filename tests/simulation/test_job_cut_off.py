@@ -6,6 +6,7 @@ import pytest
 
 from agent.simulation.job_fleet import JobScenario
 from agent.simulation.job_world import simulate
+from tests.effort import portion
 
 BAD = JobScenario(fault_every_s=1.5, kills=6, seconds=40.0)
 BOTH = replace(
@@ -29,7 +30,7 @@ def test_two_regions_that_are_cut_off_now_and_then_end_their_job(seed: int) -> N
 
 def test_with_one_local_round_the_same_seeds_end() -> None:
     """The control: the case above needs a second local round."""
-    for seed in (5, 7, 26):
+    for seed in (5, 7, 26)[: portion(3, 3)]:
         assert simulate(seed, replace(FAST, local_rounds_max=1)).violations == []
 
 

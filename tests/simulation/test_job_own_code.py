@@ -6,11 +6,12 @@ import pytest
 
 from agent.simulation.job_fleet import JobScenario
 from agent.simulation.job_world import simulate
+from tests.effort import portion
 
 OWN = JobScenario(has_code=True, gone=0, sites=8, rounds=4, seconds=40.0)
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(portion(6, 3)))
 def test_a_job_ends_though_its_code_is_approved_late(seed):
     report = simulate(seed, OWN)
     assert report.violations == []
@@ -35,7 +36,7 @@ CALM = replace(
 
 
 @pytest.mark.parametrize("fault", ["code", "site"])
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(portion(3, 3)))
 def test_a_job_whose_code_or_data_fail_at_every_site_ends_within_seconds(seed, fault):
     report = simulate(seed, replace(CALM, sites=5, has_code=False, faulty_code=5, fault=fault))
     assert report.violations == []
@@ -44,7 +45,7 @@ def test_a_job_whose_code_or_data_fail_at_every_site_ends_within_seconds(seed, f
     assert report.finished_at < 20.0
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(portion(3, 3)))
 def test_a_job_whose_code_fails_at_most_sites_is_trained_by_the_others(seed):
     report = simulate(seed, replace(CALM, sites=6, has_code=False, faulty_code=4))
     assert report.violations == []

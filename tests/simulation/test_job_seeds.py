@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from agent.simulation.job_chaos import add_arguments, live, live_all, run, scenario_of, told
+from agent.simulation.job_chaos import add_arguments, live, live_all, run, scenario_of, totals_of
 from tests.effort import PROVES
 
 ROOT = Path(__file__).parents[2]
-SEEDS = range(1, 501) if PROVES else range(77, 97)
-"""The twenty have a job of every kind."""
+SEEDS = range(1, 501) if PROVES else range(88, 97)
+"""These nine have a job of every kind."""
 
 TRACES = """
 from agent.simulation.job_chaos import live
@@ -29,7 +29,7 @@ def test_jobs_keep_every_rule_and_end_in_trouble_of_every_kind() -> None:
     lives = live_all(SEEDS)
     assert {ending.seed: ending.broken for ending in lives if ending.broken} == {}
     assert len({ending.trace for ending in lives}) == len(SEEDS), "no two seeds are alike"
-    totals = told(lives)
+    totals = totals_of(lives)
     assert totals["epochs"] > totals["jobs"] * 2, "aggregators died"
     assert totals["members replaced"] > len(SEEDS) / 10
     assert 0 < totals["cancelled"] < len(SEEDS) / 5

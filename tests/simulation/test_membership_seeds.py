@@ -16,7 +16,7 @@ from agent.simulation.membership_chaos import MembershipSeedResult, live
 from tests.effort import portion
 
 ROOT = Path(__file__).parents[2]
-SEEDS, SEEDS_EACH = portion(2000, 100), 20
+SEEDS, SEEDS_EACH = portion(2000, 250), 8
 MUTANT_SEEDS = 1000
 
 TRACES = """

@@ -4,6 +4,8 @@ from random import Random
 from statistics import median
 
 import pytest
+from membership_faults import agrees_after_random_faults, cut_both_ways, death_times
+from membership_wan import accuracy, five_cities, on_a_map, wan_fleet
 
 from agent.foundation.ids import SiteId
 from agent.membership.coordinate_tracking import Locations
@@ -11,7 +13,6 @@ from agent.membership.coordinates import BOUND_S, DIMENSIONS, UNKNOWN, Coordinat
 from agent.membership.events import LocalChanged
 from agent.membership.settings import Settings
 from agent.membership.swim import QUIET_AFTER_S
-from agent.simulation.membership_wan import accuracy, five_cities, on_a_map, wan_fleet
 from agent.simulation.membership_world import MembershipWorld
 from tests.effort import portion
 
@@ -27,26 +28,14 @@ def settled(sites: int, seed: int) -> tuple[MembershipWorld, list[SiteId]]:
     return world, ids
 
 
-def cut_both_ways(world: MembershipWorld, some: list[SiteId], others: list[SiteId]) -> None:
-    world.network.cut(some, others)
-    world.network.cut(others, some)
-
-
-def death_times(sites: int, seed: int, *, host: bool) -> list[float]:
-    """Seconds from a loss to each survivor's verdict."""
-    world, ids = settled(sites, seed)
-    victim = world.rng.choice(ids)
-    lost_at = world.now
-    world.kill(victim, host=host)
-    world.run(40.0)
-    assert world.checks.false_deaths() == []
-    times = [v.at - lost_at for v in world.checks.verdicts if v.subject == victim]
-    assert len(times) == sites - 1, "everybody notices, once"
-    return times
+def last_verdict_s(sites: int, seeds: int, *, host: bool) -> float:
+    """The longest time from a loss to a survivor's verdict."""
+    worlds = (settled(sites, seed)[0] for seed in range(1, 1 + portion(seeds, 3)))
+    return max(max(death_times(world, 40.0, host=host)) for world in worlds)
 
 
 # --- coordinates ---------------------------------------------------------------------------------
-@pytest.mark.parametrize("seed", range(portion(6, 2)))
+@pytest.mark.parametrize("seed", range(portion(6, 3)))
 def test_after_a_minute_five_sites_estimate_their_round_trips_within_fifteen_percent(
     seed: int,
 ) -> None:
@@ -159,12 +148,12 @@ def test_distant_sites_that_start_at_once_know_each_other(sites: int, within_s: 
 
 @pytest.mark.parametrize("sites", [2, 3, 20])
 def test_a_distant_process_that_was_killed_is_noticed_by_all_within_six_seconds(sites: int) -> None:
-    assert max(max(death_times(sites, seed, host=False)) for seed in range(1, 5)) <= 6.0
+    assert last_verdict_s(sites, 4, host=False) <= 6.0
 
 
 @pytest.mark.parametrize("sites", [3, 20])
 def test_a_distant_host_that_vanished_is_noticed_by_all_within_twenty_seconds(sites: int) -> None:
-    assert max(max(death_times(sites, seed, host=True)) for seed in range(1, 4)) <= 20.0
+    assert last_verdict_s(sites, 3, host=True) <= 20.0
 
 
 @pytest.mark.parametrize(("sites", "cut_off"), [(20, 10), (20, 1), (5, 1), (2, 1), (9, 3)])
@@ -200,7 +189,7 @@ def test_loss_on_long_ways_kills_nobody_and_isolates_nobody(loss: float) -> None
 
 
 def test_a_distant_site_whose_uplink_is_dead_says_isolated_within_five_seconds() -> None:
-    for seed in range(1, 5):
+    for seed in range(1, 1 + portion(4, 4)):
         world, ids = settled(12, seed)
         world.sites[ids[3]].has_dead_uplink = True
         world.run(5.0)
@@ -222,36 +211,10 @@ def test_a_way_that_becomes_slow_is_measured_and_nobody_dies() -> None:
         assert world.swim(ids[0]).members()[other].rtt_s == pytest.approx(0.7, rel=0.3)
 
 
-@pytest.mark.parametrize("seed", range(1, 1 + portion(6, 2)))
+@pytest.mark.parametrize("seed", range(1, 1 + portion(6, 3)))
 def test_trouble_on_a_wide_network_ends_in_agreement(seed: int) -> None:
-    sites = 8
-    world, ids = wan_fleet(on_a_map(sites, FAR_S, Random(seed)), seed, jitter_s=0.005)
-    assert world.until_converged(60.0) is not None
-    rng, started_at = world.rng, world.now
-    world.network.faults.loss = rng.choice((0.0, 0.1, 0.3))
-    while world.now - started_at < 90.0:
-        some = rng.sample(ids, rng.randint(1, sites - 1))
-        stopped = [site for site in ids if world.sites[site].swim is None]
-        match rng.choice(("kill", "start", "cut", "heal", "pause", "change")):
-            case "kill" if len(stopped) < sites // 2:
-                world.kill(rng.choice(world.running()), host=rng.choice((True, False)))
-            case "start" if stopped:
-                world.start(rng.choice(stopped))
-            case "cut":
-                world.network.cut(some, [site for site in ids if site not in some])
-            case "heal":
-                world.network.heal()
-            case "pause":
-                world.pause(rng.choice(ids), rng.uniform(0.5, 8.0))
-            case "change":
-                change = LocalChanged(capacity=rng.uniform(1, 9))
-                world.change(rng.choice(world.running()), change)
-            case _:
-                pass
-        world.run(rng.uniform(0.5, 6.0))
-    world.network.heal()
-    world.network.faults.loss = 0.0
-    assert world.until_converged(120.0, 0.5) is not None
+    world, _ = wan_fleet(on_a_map(8, FAR_S, Random(seed)), seed, jitter_s=0.005)
+    assert agrees_after_random_faults(world, seconds=90.0, gap_max_s=6.0)
 
 
 # --- traffic -------------------------------------------------------------------------------------

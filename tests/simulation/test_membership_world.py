@@ -6,6 +6,7 @@ from dataclasses import replace
 from statistics import median
 
 import pytest
+from membership_faults import agrees_after_random_faults, cut_both_ways, death_times
 
 from agent.foundation.ids import SiteId
 from agent.membership.events import Introduced, LocalChanged
@@ -13,14 +14,7 @@ from agent.membership.roster import Roster, StatementResult
 from agent.membership.settings import Settings
 from agent.membership.swim import Swim
 from agent.simulation.membership_checks import Violation
-from agent.simulation.membership_scenarios import (
-    add_arguments,
-    chaos,
-    fleet,
-    run,
-    settled_fleet,
-    tour,
-)
+from agent.simulation.membership_scenarios import add_arguments, fleet, run, tour
 from agent.simulation.membership_world import MembershipWorld
 from agent.wire.membership_records import STATEMENTS, Accusation, Endpoint, Signed, SiteRecord
 from tests.effort import portion
@@ -28,22 +22,20 @@ from tests.effort import portion
 LAN = Settings.lan()
 
 
-def death_times(sites: int, seed: int, *, host: bool) -> list[float]:
-    """Seconds from a loss to each survivor's verdict."""
-    world, ids = settled_fleet(sites, seed)
-    victim = world.rng.choice(ids)
-    lost_at = world.now
-    world.kill(victim, host=host)
-    world.run(12.0)
-    assert world.checks.false_deaths() == []
-    times = [v.at - lost_at for v in world.checks.verdicts if v.subject == victim]
-    assert len(times) == sites - 1, "everybody notices, once"
-    return times
+def settled_fleet(
+    sites: int, seed: int, machine: Callable[..., Swim] = Swim
+) -> tuple[MembershipWorld, list[SiteId]]:
+    """A cluster in which all sites know each other and no rumors are left."""
+    world, ids = fleet(sites, seed, machine=machine)
+    assert world.until_converged(60.0) is not None, "a calm fleet converges"
+    world.run(world.rng.uniform(4.0, 6.0))
+    return world, ids
 
 
-def cut_both_ways(world: MembershipWorld, some: list[SiteId], others: list[SiteId]) -> None:
-    world.network.cut(some, others)
-    world.network.cut(others, some)
+def last_verdicts_s(sites: int, *, host: bool) -> list[float]:
+    """For each of some seeds, the seconds from a loss to the last survivor's verdict."""
+    worlds = (settled_fleet(sites, seed)[0] for seed in range(portion(4, 2)))
+    return [max(death_times(world, 12.0, host=host)) for world in worlds]
 
 
 # --- what the goals ask for ----------------------------------------------------------------------
@@ -66,13 +58,12 @@ def test_idle_sites_send_at_most_250_bytes_a_second_each() -> None:
 
 @pytest.mark.parametrize("sites", [2, 3, 5, 20])
 def test_a_killed_process_is_noticed_by_all_within_three_seconds(sites: int) -> None:
-    last = [max(death_times(sites, seed, host=False)) for seed in range(4)]
-    assert max(last) <= 3.0
+    assert max(last_verdicts_s(sites, host=False)) <= 3.0
 
 
 @pytest.mark.parametrize("sites", [3, 20])
 def test_a_vanished_host_is_noticed_by_all_within_six_and_a_half_seconds(sites: int) -> None:
-    last = [max(death_times(sites, seed, host=True)) for seed in range(4)]
+    last = last_verdicts_s(sites, host=True)
     assert max(last) <= 6.5
     assert median(last) <= 5.5
 
@@ -224,7 +215,7 @@ def test_a_member_that_said_goodbye_is_left_and_never_dead() -> None:
 
 @pytest.mark.parametrize("seed", range(1, 1 + portion(8, 8)))
 def test_chaos_ends_in_agreement(seed: int) -> None:
-    assert chaos(seed, sites=8, seconds=30.0) is not None
+    assert agrees_after_random_faults(fleet(8, seed)[0], seconds=30.0, gap_max_s=4.0)
 
 
 def test_one_seed_gives_one_trace() -> None:
@@ -338,7 +329,7 @@ def test_an_accusation_cannot_be_replayed_against_a_later_incarnation() -> None:
     world, ids = settled_fleet(5, 17)
     claim = Accusation(ids[1], ids[2], world.swim(ids[2]).record.incarnation)
     body = STATEMENTS.pack(claim)
-    signed = Signed(body, world.sign_as(ids[1], body))
+    signed = Signed(body, world.signer(world.sites[ids[1]]).sign(body))
     world.step(ids[3], Introduced((signed,)))
     world.run(3.0)
     assert world.swim(ids[2]).record.incarnation > claim.incarnation

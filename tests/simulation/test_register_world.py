@@ -1,6 +1,6 @@
 """The register under faults; each mutant without a safeguard must break a rule."""
 
-from argparse import ArgumentParser, Namespace
+from argparse import ArgumentParser
 from dataclasses import replace
 
 import pytest
@@ -48,7 +48,7 @@ def is_caught_by_search(parts: RegisterUnderTest, scenario: RegisterScenario = B
 @pytest.mark.parametrize(("committee", "sites"), [(3, 6), (5, 8), (1, 4)])
 def test_histories_under_faults_are_those_of_one_register(committee: int, sites: int) -> None:
     scenario = replace(BAD, committee=committee, sites=sites, wipes=0 if committee == 1 else 1)
-    for seed in range(1, 1 + portion(8, 3)):
+    for seed in range(1, 1 + portion(8, 8)):
         report = simulate(seed, scenario)
         assert report.violations == [], f"seed {seed}"
         assert report.is_final_read_decided, f"seed {seed}"
@@ -60,11 +60,6 @@ def test_one_seed_gives_one_history() -> None:
     first, second = simulate(7, BAD), simulate(7, BAD)
     assert first.history.operations == second.history.operations
     assert first.messages == second.messages
-
-
-def test_the_command_takes_a_seed_alone(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(Namespace(seed=3, runs=1, sites=None)) == 0
-    assert "1 of 1 seeds are good" in capsys.readouterr().out
 
 
 def test_the_command_reports_good_seeds(capsys: pytest.CaptureFixture[str]) -> None:

@@ -21,7 +21,7 @@ VERSIONS: tuple[Version, ...] = ("good", "refused", "failing", "slow", "odd")
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_every_rule_holds_through_crashes_cuts_and_loss(version: Version) -> None:
-    for seed in range(portion(SEEDS, 6)):
+    for seed in range(portion(SEEDS, 12)):
         world = RolloutWorld(seed, RolloutScenario(version)).run()
         assert world.broken == [], (
             f"python -m agent.simulation rollout --version {version} --seed {seed}"
@@ -40,7 +40,7 @@ def test_in_calm_a_good_version_takes_the_waves_one_after_the_other() -> None:
 def test_in_calm_a_bad_version_meets_the_first_wave_only_and_is_gone_within_seconds(
     version: Version,
 ) -> None:
-    for seed in range(portion(5, 2)):
+    for seed in range(portion(5)):
         world = RolloutWorld(seed, calm(version)).run()
         assert world.exposed <= set(world.waves[0])
         assert world.failed_at is not None

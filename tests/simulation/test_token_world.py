@@ -4,20 +4,21 @@ from dataclasses import replace
 from datetime import datetime
 
 import pytest
+from join_token_world import IssuerUnderTest, tell
 
 from agent.foundation.errors import Refused
 from agent.identity.claims import Claims
 from agent.identity.join_tokens import JoinRequest, TokenRow, redeem
-from agent.simulation.join_token_world import IssuerUnderTest, tell
+from tests.effort import portion
 
 SEEDS = 1000
 
 
 def test_a_token_admits_one_key_whatever_happens() -> None:
-    stories = [tell(seed) for seed in range(SEEDS)]
+    stories = [tell(seed) for seed in range(portion(SEEDS))]
     assert [story.broken for story in stories if story.broken] == []
-    assert sum(bool(story.admitted) for story in stories) > SEEDS // 2
-    assert sum(story.wrong_answered >= 5 for story in stories) > SEEDS // 10
+    assert sum(bool(story.admitted) for story in stories) > len(stories) // 2
+    assert sum(story.wrong_answered >= 5 for story in stories) > len(stories) // 10
 
 
 def keeps_its_row(

@@ -134,7 +134,7 @@ def _handle(disk: Disk, who: int, at_s: float, parts: IssuerUnderTest) -> Iterat
 def tell(seed: int, parts: IssuerUnderTest | None = None) -> TokenStory:
     """Run one seed: requests in random order, power failures at random moments, lost answers."""
     parts = IssuerUnderTest() if parts is None else parts
-    rng = Random(seed)  # noqa: S311 - reproducible on purpose
+    rng = Random(seed)
     row = _token()[1]
     disk = Disk(row, row)
     story = TokenStory()
