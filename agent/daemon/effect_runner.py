@@ -250,7 +250,7 @@ class EffectRunner:
                 OutcomeUnknown(
                     "the change is not on disk yet",
                     why=str(fault),
-                    mend="free disk space: it is then written without another word; if the agent "
+                    mend="free disk space: it is then written automatically; if the agent "
                     "ends before, submit it again",
                 )
             )
@@ -273,7 +273,7 @@ class EffectRunner:
         try:
             is_small = self._blobs.size(digest) <= SMALL_BLOB_BYTES_MAX
             if not is_small and not is_start:
-                raise Unreachable("the blob is too large to be read whole")
+                raise Unreachable("the blob is too large to be read into memory")
             # A large blob is verified only when it is used: that would take too long just to read its start.
             path = await self._verified(digest) if is_small else self._blobs.path(digest)
             data = await asyncio.to_thread(_start_of, path)

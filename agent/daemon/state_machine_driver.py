@@ -115,7 +115,7 @@ class Driver:
             self._refused(fault, lists)
             return
         if self.fault:
-            _log.info("the disk takes writes again")
+            _log.info("the disk accepts writes again")
             self.fault = ""
         for digest in stored.blobs:
             self.feed(BlobStored(digest))

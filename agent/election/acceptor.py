@@ -168,7 +168,7 @@ def state_of(row: Mapping[str, Scalar]) -> tuple[JobId, AcceptorState]:
     if value is not None and not isinstance(value, bytes):
         raise _damaged(job, "the value is not bytes")
     if (accepted is None) != (value is None):
-        raise _damaged(job, "a value and its ballot are there together or not at all")
+        raise _damaged(job, "it has a value without a ballot, or a ballot without a value")
     if accepted is not None and accepted > promised:
         raise _damaged(job, "it accepted above its promise")
     return JobId(job), AcceptorState(promised, accepted, value)

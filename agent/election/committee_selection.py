@@ -77,7 +77,7 @@ def choose_regions(job: JobId, wanted: Sequence[str], seats: Sequence[Seat]) -> 
         if not names:
             raise UsageError(
                 "no region has two living sites that may hold the job",
-                why=f"regions = [{EVERY_REGION!r}] is every region that has",
+                why=f"regions = [{EVERY_REGION!r}] selects every region that has",
                 mend="name regions, or submit the job without any",
             )
     if missing := sorted(names - by_name.keys()):

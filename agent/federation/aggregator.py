@@ -50,7 +50,6 @@ from agent.federation.events import (
     Initialise,
     Join,
     Label,
-    Metrics,
     Progressed,
     StoreBytes,
 )
@@ -72,7 +71,7 @@ from agent.federation.job_register_transitions import (
     initialise,
     under,
 )
-from agent.federation.metric_averaging import combine_metrics
+from agent.federation.metric_averaging import metrics_of_round
 from agent.federation.region_job_bridge import Plan, WholeJobLink
 from agent.federation.round_deadline import ASK_BEFORE_S, ASK_EVERY_S
 from agent.federation.sharded_averaging import RangeCoordinator, RangesEnded, RangeWorker
@@ -446,7 +445,9 @@ class Aggregator:
             self.waiting_for = "the committee, which must confirm that this site still aggregates"
             self._read_again(now)
             return
-        if self._cohort.refuse(self._cohort.differently_cut(status.fetched), "cut otherwise"):
+        if self._cohort.refuse(
+            self._cohort.differently_cut(status.fetched), "it is cut into another number of parts"
+        ):
             self._consider(now)
             return
         self._cohort.closed(status, now)
@@ -613,7 +614,7 @@ class Aggregator:
             value.above.round + 1 if value.above is not None and not value.alone else 0,
             self.left_out,
         )  # fmt: skip
-        metrics = () if self._whole_job else _of_base(content)
+        metrics = () if self._whole_job else metrics_of_round(content).metrics
         data = pack(content)
         if len(data) > MESH_BODY_BYTES_MAX:  # no site could read it: many sites, many metrics
             entries = tuple(replace(entry, metrics=()) for entry in content.entries)
@@ -817,9 +818,3 @@ def not_published(job: JobId, reason: str) -> str:
         f"no model was published: {reason[:REASON_CHARS_MAX]}; its parameters are kept: atoll job result {job}"
         " writes them and exports the model again, atoll model push publishes it"
     )
-
-
-def _of_base(content: Contributions) -> Metrics:
-    """Metrics of the parameters that the round started from."""
-    entries = ((e.samples, dict(e.metrics), bool(e.round)) for e in content.entries)
-    return combine_metrics(entries).metrics

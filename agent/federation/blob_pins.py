@@ -128,7 +128,9 @@ class BlobPins:
     def _kept(self, call: int, blobs: tuple[Digest, ...]) -> None:
         if any(blob not in self._promised for blob in blobs):
             self._outbox.emit(*(ForgetBlob(blob) for blob in blobs))
-            self._outbox.emit(SendReply(call, Declined("others have asked for too much since")))
+            self._outbox.emit(
+                SendReply(call, Declined("other sites have asked to keep too many blobs meanwhile"))
+            )
             return
         self._outbox.emit(*(Label(blob, self._job.residency) for blob in blobs))
         self._outbox.emit(SendReply(call, Done()))

@@ -106,7 +106,7 @@ class CommitteeChange:
         """Make the change once ``by`` keeps all blobs that the register names."""
         blobs = tuple(sorted(value.blobs))
         if any(not self._context.is_held(blob) for blob in blobs):
-            self._later("this site does not hold what the register names", now)
+            self._later("this site lacks the job's current parameters", now)
             return
         self._is_busy = True
 
@@ -115,7 +115,7 @@ class CommitteeChange:
             if isinstance(reply, Done):
                 self._change(change, at)
             else:
-                self._later("the site that is to take the place cannot be reached", at)
+                self._later("the new member cannot be reached", at)
 
         if by == self._me or not blobs:
             self._change(change, now)
@@ -172,18 +172,18 @@ class CommitteeChange:
             return
         known = [one for one in found if one is not None]
         if not known:
-            self.trouble = "no survivor holds anything: submit the job anew"
+            self.trouble = "no survivor has any state of the job: submit the job again"
             return
         seen = max((one.accepted.number for one in answers if one.accepted), default=0)
         best = self._best(known)
         if best is None:
-            self.trouble = "this site does not hold what the register names, and nobody gives it: ask one that takes part"
+            self.trouble = "this site lacks the job's parameters and cannot fetch them: run the command at a site that takes part"
             return
         missing = {blob for blob in best.blobs if not self._context.is_held(blob)}
         if missing:
             self._is_busy, self._sought = True, missing
             self._then = lambda at: self._take_over(members, value, answers, at)
-            self.trouble = f"fetching what round {best.round} is made of"
+            self.trouble = f"fetching the files of round {best.round}"
             around = sources(members, self._context.alive(), self._me)
             self._outbox.emit(*(FetchBlob(blob, around) for blob in sorted(missing)))
             return
@@ -244,7 +244,7 @@ class CommitteeChange:
                 then(at)
             elif is_last and not voters.have(keepers):
                 self._is_busy = False
-                self.trouble = "a majority of the new committee does not keep what is named"
+                self.trouble = "no majority of the new committee has stored the job's parameters"
 
         for site in sorted(waiting):
             message = Keep(self._job.id, tuple(sorted(best.blobs)))

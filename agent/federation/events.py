@@ -38,22 +38,22 @@ class ViewChanged:
 
 
 @dataclass(frozen=True, slots=True)
-class BlobArrived:
+class BlobStored:
     """The blob is complete on this site's disk."""
 
     digest: Digest
 
 
 @dataclass(frozen=True, slots=True)
-class BlobMissing:
-    """No source could deliver the blob."""
+class BlobFailed:
+    """The blob could not be fetched or read."""
 
     digest: Digest
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
-class BlobRead:
+class BlobLoaded:
     """The bytes of a small blob asked for with ``ReadBlob``."""
 
     digest: Digest
@@ -203,7 +203,7 @@ class LookAgain:
 
 
 JobEvent = (
-    Called | Replied | ViewChanged | BlobArrived | BlobMissing | BlobRead | Trained | Advanced
+    Called | Replied | ViewChanged | BlobStored | BlobFailed | BlobLoaded | Trained | Advanced
     | AttemptEnded | Evaluated | WorkDone | WorkFailed | Persisted | Cancelled | Paused
     | ReplaceMember
     | RecoverRegister | FromWhole | FromRegion | LookAgain | Woke
@@ -239,7 +239,7 @@ class SendReply:
 
 @dataclass(frozen=True, slots=True)
 class FetchBlob:
-    """Fetch the blob to this site: ``BlobArrived`` or ``BlobMissing`` follows."""
+    """Fetch the blob to this site: ``BlobStored`` or ``BlobFailed`` follows."""
 
     digest: Digest
     sources: tuple[SiteId, ...]
@@ -248,7 +248,7 @@ class FetchBlob:
 
 @dataclass(frozen=True, slots=True)
 class ReadBlob:
-    """Read a small held blob: ``BlobRead`` or ``BlobMissing`` follows."""
+    """Read a small held blob: ``BlobLoaded`` or ``BlobFailed`` follows."""
 
     digest: Digest
     is_start: bool = False

@@ -12,7 +12,7 @@ from typing import Any
 from agent.federation.effect_queue import JobEnv
 from agent.federation.events import FetchBlob, ForgetBlob, Label, Persist, ReadBlob
 from agent.federation.job_register_transitions import ENDED, Contributions, JobValue, blob_digest
-from agent.federation.metric_averaging import RoundMetrics, combine_metrics
+from agent.federation.metric_averaging import RoundMetrics, metrics_of_round
 from agent.foundation.database_write_requests import Put, Scalar
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
@@ -49,10 +49,7 @@ class CommittedRound:
 
     def __post_init__(self) -> None:
         """Combine the metrics once: a region's machine looks at them with every event."""
-        entries = (
-            (one.samples, dict(one.metrics), bool(one.round)) for one in self.content.entries
-        )
-        object.__setattr__(self, "round_metrics", combine_metrics(entries))
+        object.__setattr__(self, "round_metrics", metrics_of_round(self.content))
 
     @property
     def round(self) -> int:

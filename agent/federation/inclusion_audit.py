@@ -137,7 +137,7 @@ def verify_region(
                 counted_in[one] = number
             last = made.get(entry.until)
             if last is not None and last.parameters != entry.update and not was_recovered:
-                findings += [f"round {number} counts of the region what it has not made"]
+                findings += [f"round {number} counts an update that the region has not made"]
     for number, content in sorted(made.items()):
         started = rounds.get(content.above - 1)
         if content.above > 1 and started is not None and started.parameters != content.base:
@@ -159,23 +159,25 @@ def _chain(
             return rounds, [f"round {number}: {content}"]
         is_next = parameters is None or content.parameters == parameters
         if (content.job, content.round) != (value.job, number) or not is_next:
-            return rounds, [f"round {number}: what comes after does not follow from it"]
+            return rounds, [f"round {number}: the next round does not follow from it"]
         rounds[number] = content
         # A region's round may start from the whole job's parameters; see ``verify_region``.
         parameters = None if content.above else content.base
         name, number = content.previous, number - 1
-    return rounds, [f"round {number}: nothing names what it counted"] if number > 0 else []
+    return rounds, [
+        f"round {number}: no later round links to its list of updates"
+    ] if number > 0 else []
 
 
 def _named(name: Digest, data: bytes | None) -> Contributions | str:
     if data is None:
-        return "what it counted is not here yet"
+        return "its list of updates is not here yet"
     if blob_digest(data) != name:
-        return "what it counted is not what the digest says"
+        return "its list of updates does not match its digest"
     try:
         return unpack(Contributions, data)
     except Malformed as error:
-        return f"what it counted cannot be read ({error.what})"
+        return f"its list of updates cannot be read ({error.what})"
 
 
 def _row(

@@ -44,7 +44,7 @@ def over_because(job: Job, value: JobValue, unix_s: float) -> str:
     day = datetime.fromtimestamp(at, UTC).strftime("%Y-%m-%d %H:%M UTC")
     if at == job.end_by_s:
         return f"its end date, {day}, has passed after {value.round} of {job.rounds} rounds"
-    return f"no round was made by {day}, when it had to have begun"
+    return f"no round was made by {day}, its latest start date"
 
 
 class StalledRound:

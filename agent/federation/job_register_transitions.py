@@ -482,7 +482,7 @@ def replace_member(
             return "the register has moved on"
         return _with(now, operation, roster=replaced(roster, gone, by))
 
-    return _known(operation, apply)
+    return _idempotent(operation, apply)
 
 
 def release_member(kept: frozenset[Digest], operation: bytes) -> Change:
@@ -498,7 +498,7 @@ def release_member(kept: frozenset[Digest], operation: bytes) -> Change:
             return "the register has moved on"
         return _with(now, operation, roster=released(now.roster))
 
-    return _known(operation, apply)
+    return _idempotent(operation, apply)
 
 
 def recover(
@@ -555,7 +555,7 @@ def under(change: Change, generation: int) -> Change:
     return apply
 
 
-def _known(operation: bytes, apply: Callable[[JobValue], JobValue | str]) -> Change:
+def _idempotent(operation: bytes, apply: Callable[[JobValue], JobValue | str]) -> Change:
     """A change that any site may make, of a register that has been claimed."""
 
     def change(value: bytes | None) -> bytes | Refusal:
@@ -563,7 +563,7 @@ def _known(operation: bytes, apply: Callable[[JobValue], JobValue | str]) -> Cha
         if now is None:
             return Refusal("nobody has claimed the job", None)
         if operation in now.operations:
-            return encode_value(now)
+            return encode_value(now)  # our own change, whose outcome was unknown
         after = apply(now)
         return Refusal(after, value) if isinstance(after, str) else encode_value(after)
 
@@ -571,18 +571,12 @@ def _known(operation: bytes, apply: Callable[[JobValue], JobValue | str]) -> Cha
 
 
 def _fenced(epoch: int, operation: bytes, apply: Callable[[JobValue], JobValue | str]) -> Change:
-    def change(value: bytes | None) -> bytes | Refusal:
-        now = decode(value)
-        if now is None:
-            return Refusal("nobody has claimed the job", None)
-        if operation in now.operations:
-            return encode_value(now)  # our own change, whose outcome was unknown
-        if now.epoch != epoch:
-            return Refusal(f"epoch is {now.epoch}, not {epoch}", value)
-        after = apply(now)
-        return Refusal(after, value) if isinstance(after, str) else encode_value(after)
+    """A change that only the aggregator of ``epoch`` may make."""
 
-    return change
+    def fenced(now: JobValue) -> JobValue | str:
+        return apply(now) if now.epoch == epoch else f"epoch is {now.epoch}, not {epoch}"
+
+    return _idempotent(operation, fenced)
 
 
 def _with(now: JobValue, operation: bytes, **changes: object) -> JobValue:

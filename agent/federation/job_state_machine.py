@@ -34,9 +34,9 @@ from agent.federation.evaluation import Evaluator
 from agent.federation.events import (
     Advanced,
     AttemptEnded,
-    BlobArrived,
-    BlobMissing,
-    BlobRead,
+    BlobFailed,
+    BlobLoaded,
+    BlobStored,
     Called,
     Cancelled,
     Doubt,
@@ -238,13 +238,13 @@ class JobMachine:
             case ViewChanged():
                 if not self.is_over:
                     self._view_changed(now)
-            case BlobArrived(digest):
+            case BlobStored(digest):
                 for part in self._blob_listeners:
                     part.blob_arrived(digest, now)
-            case BlobMissing(digest, _):
+            case BlobFailed(digest, _):
                 for part in self._blob_listeners:
                     part.blob_missing(digest, now)
-            case BlobRead(digest, data):
+            case BlobLoaded(digest, data):
                 self.history.blob_read(digest, data, now)
                 for copy in self._submitted:
                     copy.blob_read(digest, data, now)

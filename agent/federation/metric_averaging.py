@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from math import isfinite, nan
 
-from agent.federation.job_register_transitions import Metrics
+from agent.federation.job_register_transitions import Contributions, Metrics
 from agent.training.code_report_filter import METRICS_MAX
 
 NOT_MEASURED = ("holdout", "chance", "train_s", "sites")
@@ -43,6 +43,13 @@ def measured(metrics: Metrics) -> dict[str, float]:
     return {name: number for name, number in metrics if name not in NOT_MEASURED}
 
 
+def metrics_of_round(content: Contributions) -> RoundMetrics:
+    """Combine the metrics of the updates that a round counted."""
+    return combine_metrics(
+        (one.samples, dict(one.metrics), bool(one.round)) for one in content.entries
+    )
+
+
 def combine_metrics(entries: Iterable[tuple[int, Mapping[str, float], bool]]) -> RoundMetrics:
     """Combine the metrics of a round's updates, each weighted by the samples that its site holds out.
 
@@ -55,13 +62,13 @@ def combine_metrics(entries: Iterable[tuple[int, Mapping[str, float], bool]]) ->
     sums: dict[str, _Sum] = defaultdict(_Sum)
     chance = _Sum()
     participants = samples = with_loss = 0
-    lost = holdout = 0.0
-    for of_it, metrics, is_late in entries:
+    loss_sum = holdout = 0.0
+    for trained_on, metrics, is_late in entries:
         participants += 1
-        samples += of_it
+        samples += trained_on
         if isfinite(loss := metrics.get("loss", nan)):
-            lost += loss * of_it
-            with_loss += of_it
+            loss_sum += loss * trained_on
+            with_loss += trained_on
         weight = metrics.get("holdout", 0.0)
         if is_late or not isfinite(weight) or weight <= 0:
             continue
@@ -77,7 +84,7 @@ def combine_metrics(entries: Iterable[tuple[int, Mapping[str, float], bool]]) ->
     if found:
         beside = (("holdout", holdout), ("chance", chance.mean if chance.sites else nan))
         found += finite(beside)
-    return RoundMetrics(participants, samples, lost / with_loss if with_loss else None, found)
+    return RoundMetrics(participants, samples, loss_sum / with_loss if with_loss else None, found)
 
 
 @dataclass(slots=True)

@@ -343,12 +343,7 @@ class Participant:
         until = update.round + self._job.staleness_max
         if self._is_over and self._value is not None:
             until = min(until, self._value.round)
-        rounds = {
-            number: content
-            for number in range(update.round, until + 1)
-            if (content := self._known(number)) is not None
-        }
-        return is_counted(self._me, update.round, rounds, until)
+        return is_counted(self._me, update.round, self._known, until)
 
     def woke(self, now: float) -> None:
         """Retry when due."""

@@ -20,6 +20,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Literal
 
+from agent.federation.aggregator_watch import ENDED_HERE
 from agent.federation.effect_queue import SOURCES_MAX, JobEnv
 from agent.federation.events import (
     AggregateRange,
@@ -122,7 +123,7 @@ class RangeWorker:
     def _refusal(self, sender: SiteId, wanted: SumRange) -> str:
         value = self._value
         if self._is_over:
-            return "the job has ended here"
+            return ENDED_HERE
         if value is None or sender != value.aggregator or wanted.epoch != value.epoch:
             return "not the aggregator, as far as is known here"
         if wanted.round != value.round + 1:
@@ -228,7 +229,7 @@ class RangeWorker:
         """The job is over."""
         self._is_over = True
         for work in tuple(self._works):
-            self._end(work, Declined("the job has ended here"), now)
+            self._end(work, Declined(ENDED_HERE), now)
 
     def _end(self, work: _Work, reply: Reply, now: float) -> None:
         self._works.remove(work)

@@ -180,5 +180,5 @@ class WheelsCopy(_NeededCopy):
     def is_public(data: bytes) -> bool:
         """See ``SubmittedCopy``."""
         if not data.startswith(ZIP):  # parameters begin with their length
-            raise Malformed("the job's packages are no wheels")
+            raise Malformed("the job's packages are not wheels")
         return True

@@ -10,7 +10,7 @@ counted it before.
 Source: Nguyen et al. 2022, "Federated Learning with Buffered Asynchronous Aggregation", section 5.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
 from math import isqrt
 
@@ -69,16 +69,16 @@ def made_for(entry: Contribution, counted_in: int) -> int:
 
 
 def is_counted(
-    site: SiteId, round_: int, rounds: Mapping[int, Contributions], until: int
+    site: SiteId, round_: int, known: Callable[[int], Contributions | None], until: int
 ) -> bool | None:
     """Whether a round up to ``until`` has counted the update that ``site`` made for ``round_``.
 
     Returns:
-        None if some of those rounds are missing in ``rounds`` and none of the others has counted it.
+        None if some of those rounds are not ``known`` and none of the others has counted it.
     """
     is_all_known = True
     for number in range(round_, until + 1):
-        content = rounds.get(number)
+        content = known(number)
         if content is None:
             is_all_known = False
         elif any(
@@ -109,11 +109,7 @@ def late_by(
     late = open_round - round_
     if not 0 < late <= staleness_max:
         return None
-    rounds = {
-        number: content
-        for number in range(round_, open_round)
-        if (content := known(number)) is not None
-    }
-    if is_counted(site, round_, rounds, open_round - 1) is not False:
+    if is_counted(site, round_, known, open_round - 1) is not False:
         return None
-    return late if rounds[round_].base == base else None
+    own_round = known(round_)
+    return late if own_round is not None and own_round.base == base else None

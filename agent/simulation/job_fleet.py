@@ -568,7 +568,7 @@ class Fleet:
             case job_events.ReadBlob(digest):
                 self._effects.read(site, digest)
             case job_events.StoreBytes(digest, _):
-                self.feed(site, job_events.BlobArrived(digest))
+                self.feed(site, job_events.BlobStored(digest))
             case job_events.Label(digest, _):
                 site.labels.add(digest)
             case job_events.ForgetBlob(digest):

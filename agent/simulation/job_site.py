@@ -106,7 +106,7 @@ def dispatch(site_jobs: SiteJobs, event: JobEvent, job: JobId, now: float) -> li
             effects = site_jobs.replied(event, now)
         case job_events.Persisted(token):
             effects = site_jobs.persisted(token, now)
-        case job_events.BlobArrived() | job_events.BlobMissing() | job_events.BlobRead():
+        case job_events.BlobStored() | job_events.BlobFailed() | job_events.BlobLoaded():
             effects = site_jobs.blob(event, now)
         case job_events.ViewChanged():
             effects = site_jobs.step_all(event, now)

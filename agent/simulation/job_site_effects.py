@@ -151,9 +151,9 @@ class SimulatedEffects:
             )
             if digest in site.blobs or (has_source and not fails):
                 site.blobs.add(digest)
-                self._fleet.later(site, self._fleet.network.now, job_events.BlobArrived(digest))
+                self._fleet.later(site, self._fleet.network.now, job_events.BlobStored(digest))
             else:
-                missing = job_events.BlobMissing(digest, "no source")
+                missing = job_events.BlobFailed(digest, "no source")
                 self._fleet.later(site, self._fleet.network.now, missing)
 
         self._fleet.network.call_at(self._fleet.network.now + takes_s, end)
@@ -174,9 +174,9 @@ class SimulatedEffects:
 
     def read(self, site: "JobSite", digest: Digest) -> None:
         """Read a small blob, if it is here."""
-        event: JobEvent = job_events.BlobMissing(digest, "not held")
+        event: JobEvent = job_events.BlobFailed(digest, "not held")
         if digest in site.blobs:
-            event = job_events.BlobRead(digest, self._fleet.evidence.blobs[digest])
+            event = job_events.BlobLoaded(digest, self._fleet.evidence.blobs[digest])
         self._fleet.later(site, self._fleet.network.now + 0.001, event)
 
     def train(self, site: "JobSite", effect: job_events.Train) -> None:
@@ -211,7 +211,7 @@ class SimulatedEffects:
             if self._fails(self._fleet.scenario.poison):
                 self._poisoned.setdefault(effect.round, digest)  # one a round: enough are left
             self.hold(site, digest, data)
-            self._fleet.feed(site, job_events.BlobArrived(digest))
+            self._fleet.feed(site, job_events.BlobStored(digest))
             if self._fleet.lives(site, boot):
                 metrics = metrics_of(site.id, effect.base)
                 trained = job_events.Trained(
@@ -263,7 +263,7 @@ class SimulatedEffects:
         pieces = [PART + b"%d " % n + named(update) for n in range(count)] if count > 1 else []
         for piece in pieces:
             self.hold(site, named(piece), piece)
-            self._fleet.feed(site, job_events.BlobArrived(named(piece)))
+            self._fleet.feed(site, job_events.BlobStored(named(piece)))
         return tuple(named(piece) for piece in pieces)
 
     def evaluate(self, site: "JobSite", effect: job_events.Evaluate) -> None:
@@ -302,13 +302,13 @@ class SimulatedEffects:
                 self._fleet.feed(site, failed, effect.job.id)
                 return
             self.hold(site, digest, data)
-            self._fleet.feed(site, job_events.BlobArrived(digest))
+            self._fleet.feed(site, job_events.BlobStored(digest))
             left = None
             makes_round = isinstance(effect, (job_events.Aggregate, job_events.Join))
             if makes_round and carries(effect.job):
                 left = named(carried_of(data))
                 self.hold(site, left, carried_of(data))
-                self._fleet.feed(site, job_events.BlobArrived(left))
+                self._fleet.feed(site, job_events.BlobStored(left))
             if self._fleet.lives(site, boot):
                 done = job_events.WorkDone(effect.token, digest, len(data), left)
                 self._fleet.feed(site, done, effect.job.id)

@@ -64,7 +64,7 @@ class Message:
         ]
         lines += [
             "",
-            f"Told by the site {self.site} at {when}. Another message follows when it is over.",
+            f"Reported by the site {self.site} at {when}. Another message follows when it is over.",
         ]
         return "\n".join(lines)
 

@@ -86,7 +86,7 @@ class Alerts:
 
     def __init__(self, stored: Iterable[Alert], after_s: float, now: float) -> None:
         """``stored``: ``told`` of the last run."""
-        self._told = {one.cause.key: one for one in stored}
+        self._last = {one.cause.key: one for one in stored}
         self._after_s, self._settled_at = after_s, now + SETTLE_S
         self._changed: dict[str, tuple[Cause, float]] = {}
         """Causes that are not as told, and since when."""
@@ -94,7 +94,7 @@ class Alerts:
     @property
     def told(self) -> tuple[Alert, ...]:
         """What to store."""
-        return tuple(self._told.values())
+        return tuple(self._last.values())
 
     def observe(self, causes: Iterable[Cause], now: float) -> None:
         """Take all causes that there are now."""
@@ -107,7 +107,7 @@ class Alerts:
         if now >= self._settled_at:
             changed |= {
                 key: one.cause
-                for key, one in self._told.items()
+                for key, one in self._last.items()
                 if one.is_open and key not in present
             }
         self._changed = {
@@ -130,7 +130,7 @@ class Alerts:
             if TOGETHER_SHARE <= share < 1
             and ((cause := self._changed[key][0]).group, self._is_open(key)) in groups
         ]
-        room = ALERTS_MAX - sum(one.is_open for one in self._told.values())
+        room = ALERTS_MAX - sum(one.is_open for one in self._last.values())
         return [one for one in found if self._is_open(one.key)] + [
             one for one in found if not self._is_open(one.key)
         ][: max(0, room)]
@@ -139,30 +139,30 @@ class Alerts:
         """Remember that these are told now, and return what to say of each."""
         changed = []
         for cause in causes:
-            former = self._told.get(cause.key)
+            former = self._last.get(cause.key)
             if former is not None and former.is_open:
                 alert = replace(former, is_open=False, at_s=wall_s)
             else:
                 is_again = former is not None and wall_s - former.at_s < DAY_S
                 times = former.times + 1 if former is not None and is_again else 1
                 alert = Alert(cause, is_open=True, at_s=wall_s, times=times)
-            self._told[cause.key] = alert
+            self._last[cause.key] = alert
             self._changed.pop(cause.key, None)
             changed.append(alert)
-        self._told = {
+        self._last = {
             key: one
-            for key, one in self._told.items()
+            for key, one in self._last.items()
             if one.is_open or abs(wall_s - one.at_s) < DAY_S
         }
         return changed
 
     def _is_open(self, key: str) -> bool:
-        return key in self._told and self._told[key].is_open
+        return key in self._last and self._last[key].is_open
 
     def _wait_s(self, key: str) -> float:
         if not self._is_open(key):
             return self._after_s
-        again: int = min(self._told[key].times - 1, 16)
+        again: int = min(self._last[key].times - 1, 16)
         return max(self._after_s, min(AWAY_S_MAX, self._after_s * (1 << again)))
 
     # --- with the other sites that send alerts ---------------------------------------------------
@@ -170,7 +170,7 @@ class Alerts:
         """What was told of causes that all see, for those that may have to go on with it."""
         return {
             one.cause.key: [one.is_open, one.at_s]
-            for one in self._told.values()
+            for one in self._last.values()
             if one.cause.group in SHARED
         }
 
@@ -184,10 +184,10 @@ class Alerts:
                     pass
                 case _:
                     continue
-            former = self._told.get(cause.key)
+            former = self._last.get(cause.key)
             if cause.group in SHARED and (former is None or former.at_s < at_s):
                 times = 1 if former is None else former.times
-                self._told[cause.key] = Alert(cause, is_open, float(at_s), times)
+                self._last[cause.key] = Alert(cause, is_open, float(at_s), times)
                 self._changed.pop(cause.key, None)
 
 

@@ -2,8 +2,8 @@
 
 from collections import defaultdict
 from collections.abc import Callable
-from random import Random
-from typing import Protocol, assert_never
+from functools import partial
+from typing import assert_never
 
 from agent.catalog.catalog import Catalog
 from agent.distribution.retention import (
@@ -26,35 +26,17 @@ from agent.federation.events import ForgetBlob
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId, short
 from agent.foundation.state_machine_interface import Woke
-from agent.identity.known_identities import KnownIdentities
-from agent.membership.swim import Swim
 from agent.site.jobs import SiteJobs
 from agent.site.model_and_blob_reconciliation import SiteBlobs
-from agent.site.site_events_and_effects import CallEnded, GatewayChanged, Noted, SiteEffect
-from agent.wire.catalog_documents import Key, ModelVersion, Release
-from agent.wire.membership_records import Endpoint
-from agent.wire.mesh_calls import Call, Have, HaveReply
-from agent.wire.residency_matching import is_within
+from agent.site.site_events_and_effects import AskSite, CallEnded, GatewayChanged, Noted, SiteEffect
+from agent.wire.catalog_documents import ModelVersion, Release
+from agent.wire.mesh_calls import Have, HaveReply
 
 ASKED_MAX = 16
 """Sites asked whether they hold a blob; answers from two are enough."""
 ASK_TIMEOUT_S = 5.0
 PARTS_MAX = 10_000
 """Partly fetched blobs remembered; any beyond are found at the next start."""
-
-
-class AskSite(Protocol):
-    """See ``membership_discovery_and_sync.MembersHost.ask``."""
-
-    def __call__(
-        self,
-        site: SiteId | None,
-        endpoint: Endpoint,
-        message: Call,
-        timeout_s: float,
-        then: Callable[[CallEnded, float], None],
-    ) -> None:
-        """Call a site; ``then`` gets the result."""
 
 
 class BlobRetention:
@@ -66,19 +48,15 @@ class BlobRetention:
         site_blobs: SiteBlobs,
         catalog: Catalog,
         site_jobs: SiteJobs,
-        swim: Swim,
-        identities: KnownIdentities,
         retention: Retention,
         parts: set[Digest],
-        rng: Random,
         emit: Callable[[SiteEffect], None],
         ask: AskSite,
     ) -> None:
         """``parts``: blobs that are partly on disk."""
         self._site_blobs, self._catalog, self._site_jobs = site_blobs, catalog, site_jobs
-        self._swim, self._identities, self._retention, self._rng = swim, identities, retention, rng
-        self._parts, self._emit, self._ask = parts, emit, ask
-        self._left_label: tuple[str, ...] | None = None
+        self._retention, self._parts, self._emit, self._ask = retention, parts, emit, ask
+        self._withdrawn_label: tuple[str, ...] | None = None
         self._removed: list[Digest] = []
 
     # --- events ----------------------------------------------------------------------------------
@@ -124,10 +102,9 @@ class BlobRetention:
                 may be needed.
         """
         found: dict[Digest, list[tuple[str, BlobUse]]] = defaultdict(list, self._packages())
-        served = {
-            (i.version.name, i.version.version) for i in self._site_blobs.site_models.items.values()
-        }
-        for item in self._site_blobs.site_models.items.values():
+        items = self._site_blobs.site_models.items.values()
+        served = {(item.version.name, item.version.version) for item in items}
+        for item in items:
             version = item.version
             text = f"model {version.name}:{version.version}, {item.stage} here"
             for digest in version.blobs:
@@ -171,7 +148,7 @@ class BlobRetention:
             return []
         names = self.references()
         return [
-            f"the file of {text} is damaged on this site's disk, and no other site has given it yet"
+            f"the file of {text} is damaged on this site's disk, and no other site has sent it yet"
             for digest in missing
             for text, use in names.get(digest, ())[:1]
             if use is not BlobUse.UNNAMED
@@ -182,9 +159,8 @@ class BlobRetention:
         return self._retention.goes_at(digest)
 
     def _is_retired(self, version: ModelVersion) -> bool:
-        entry = self._catalog.get(Key("model", f"{version.name}:{version.version}"))
-        body = entry.body if entry is not None else None
-        return isinstance(body, ModelVersion) and body.is_retired
+        known = self._catalog.model(version.name, version.version)
+        return known is not None and known.is_retired
 
     def _blobs(self) -> dict[Digest, Blob]:
         try:
@@ -236,38 +212,22 @@ class BlobRetention:
         return max((use for _, use in names), default=BlobUse.UNNAMED)
 
     def _withdraw(self, digest: Digest, now: float) -> None:
-        self._left_label = self._site_blobs.withdraw(digest)
+        self._withdrawn_label = self._site_blobs.withdraw(digest)
         self._emit(GatewayChanged())
-        label = self._left_label or ()
-        sites = [
-            member
-            for member in self._swim.members().values()
-            if member.state == "alive" and self._may_hold(member.site, label)
-        ]
-        self._rng.shuffle(sites)
-        asked = sites[:ASKED_MAX]
+        asked = self._site_blobs.possible_holders(self._withdrawn_label or ())[:ASKED_MAX]
         self._step(HoldersAsked(digest, frozenset(member.site for member in asked)), now)
         for member in asked:
             self._ask(
                 member.site, member.record.endpoint, Have((digest,)), ASK_TIMEOUT_S,
-                self._reply_handler(digest, member.site),
+                partial(self._answered, digest, member.site),
             )  # fmt: skip
 
-    def _reply_handler(self, digest: Digest, site: SiteId) -> Callable[[CallEnded, float], None]:
-        def answered(ended: CallEnded, now: float) -> None:
-            is_held = isinstance(ended.reply, HaveReply) and ended.reply.held == (True,)
-            self._step(HolderAnswered(digest, site, is_held), now)
-
-        return answered
+    def _answered(self, digest: Digest, site: SiteId, ended: CallEnded, now: float) -> None:
+        is_held = isinstance(ended.reply, HaveReply) and ended.reply.held == (True,)
+        self._step(HolderAnswered(digest, site, is_held), now)
 
     def _restore(self, digest: Digest, now: float) -> None:
         if digest not in self._parts:
-            if self._left_label is not None:
-                self._site_blobs.labels.setdefault(digest, self._left_label)
+            if self._withdrawn_label is not None:
+                self._site_blobs.labels.setdefault(digest, self._withdrawn_label)
             self._site_blobs.stored(digest, now)
-
-    def _may_hold(self, site: SiteId, label: tuple[str, ...]) -> bool:
-        identity = self._identities.get(site)
-        return identity is not None and is_within(
-            identity.claims.jurisdiction, label, self._identities.groups
-        )

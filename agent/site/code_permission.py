@@ -120,7 +120,7 @@ class CodePermission:
         """Why no model may be code here; empty if one may."""
         if self._of_models == "none" and not self._why_never:
             return (
-                "this site serves no models that are code; its operator can allow those that she approves with "
+                "this site serves no models that are code; its operator can allow approved ones with "
                 '[serving.code] allowed = "approved"'
             )
         return self._why_never

@@ -92,11 +92,11 @@ class DuplicateIdentities:
         where, former = _address(record.endpoint), self.text
         if is_live:
             must_leave = (record.boot_epoch, record.mark) > (self._boot_epoch, self._mark)
-            stays = "this one has left the mesh and serves local applications only"
-            leaves = "that one has to leave the mesh"
+            this_leaves = "this one has left the mesh and serves local applications only"
+            that_leaves = "that one has to leave the mesh"
             self.text = (
                 f"{DUPLICATE}: a copy of this site's state folder runs at {where};"
-                f" {stays if must_leave else leaves}, and neither votes any more"
+                f" {this_leaves if must_leave else that_leaves}, and neither votes any more"
             )
         else:
             must_leave = False
@@ -150,7 +150,7 @@ class DuplicateIdentities:
     def check(self, now: float) -> tuple[str, bool, str, str]:
         """For ``atoll doctor``: name of the check, whether it passed, evidence, remedy."""
         found = self.reports(now)
-        return "identity", not found, "; ".join(found) or "no key is in double use", MEND
+        return "identity", not found, "; ".join(found) or "no key is used by two processes", MEND
 
 
 def _address(where: Endpoint) -> str:

@@ -9,13 +9,12 @@ may still use it (``routing.health_check_schedule``). A wrong clock or certifica
 from collections.abc import Callable
 from typing import Final
 
-from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import NEVER
 from agent.membership.swim import Swim
-from agent.site.site_events_and_effects import CallEnded
+from agent.site.site_events_and_effects import AskSite, CallEnded
 from agent.wire.membership_records import Closed, Endpoint
-from agent.wire.mesh_calls import Call, DialBack, DialedBack
+from agent.wire.mesh_calls import DialBack, DialedBack
 
 ASKED: Final = 3
 """Sites asked to connect; two of them outvote one whose own link is down."""
@@ -34,16 +33,12 @@ SOON_S: Final = 1.0
 """Delay after a network change, because the rest of the network needs a moment too."""
 _PORTS = (Closed.MESH, Closed.DATA)
 
-Then = Callable[[CallEnded, float], None]
-Ask = Callable[[SiteId | None, Endpoint, Call, float, Then], None]
-"""See ``membership_discovery_and_sync.MembersHost.ask``."""
-
 
 class InboundReachability:
     """Result of the latest check from outside."""
 
     def __init__(
-        self, swim: Swim, rng: Rng, ask: Ask, changed: Callable[[Closed, float], None]
+        self, swim: Swim, rng: Rng, ask: AskSite, changed: Callable[[Closed, float], None]
     ) -> None:
         """``changed`` is called with each new result."""
         self._swim, self._rng, self._ask, self._changed = swim, rng, ask, changed

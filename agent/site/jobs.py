@@ -168,14 +168,14 @@ class SiteJobContext:
 
     def may_hold(self, job: Job, site: SiteId) -> bool:
         """Whether the job's residency allows the jurisdiction of ``site``; False for unknown sites."""
-        identity = self._identity if site == self._me else self._identities.get(site)
+        identity = self._identity_of(site)
         return identity is not None and is_within(
             identity.claims.jurisdiction, job.residency, self._identities.groups
         )
 
     def region(self, site: SiteId) -> str:
         """The region in the certificate of ``site``; empty if the site is unknown."""
-        identity = self._identity if site == self._me else self._identities.get(site)
+        identity = self._identity_of(site)
         return "" if identity is None else identity.claims.region
 
     def is_gone(self, site: SiteId) -> bool:
@@ -194,8 +194,11 @@ class SiteJobContext:
         ]
         return choose_substitute(job.id, kept, seats)
 
+    def _identity_of(self, site: SiteId) -> Identity | None:
+        return self._identity if site == self._me else self._identities.get(site)
+
     def _seat(self, site: SiteId) -> Seat | None:
-        identity = self._identity if site == self._me else self._identities.get(site)
+        identity = self._identity_of(site)
         if identity is None:
             return None
         return Seat(site, identity.claims.region, identity.claims.tier)
@@ -352,7 +355,7 @@ class SiteJobs:
         if (stone := self.tombstone(JobId(job))) is not None:
             raise NotFound(
                 f"job {job[:80]} is over ({stone.end} after {stone.round} rounds), and its rounds are not kept",
-                why="of older jobs the end alone is kept: [training] jobs_kept",
+                why="only the result of older jobs is kept; see [training] jobs_kept",
             )
         raise NotFound(f"no job {job[:80]!r} in the catalog", mend="see atoll job list")
 

@@ -5,7 +5,7 @@ entries. A site that the trust log revokes, or that a successor replaces, is rem
 once.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from random import Random
 from typing import Protocol, assert_never
@@ -41,6 +41,7 @@ from agent.site.site_events_and_effects import (
     Persist,
     SendReply,
     SiteEffect,
+    Then,
     TrustChanged,
 )
 from agent.site.state_sync import DOCUMENTS_PER_MESSAGE_MAX, FORGOTTEN, StateSync
@@ -71,14 +72,12 @@ FORGET_EVERY_S = 3600.0
 WITNESSES = 2
 """Number of members to which a leaving duplicate sends its record, so that they can report it."""
 
-Then = Callable[[CallEnded, float], None]
-
 
 class MembersHost(Protocol):
     """What ``SiteMembership`` needs from the rest of the site."""
 
-    def emit(self, effect: SiteEffect) -> None:
-        """Add an effect, to be carried out after those before it."""
+    def emit(self, *effects: SiteEffect) -> None:
+        """Add effects, to be carried out after those before them."""
 
     def ask(
         self, site: SiteId | None, endpoint: Endpoint, message: Call, timeout_s: float, then: Then
@@ -132,6 +131,7 @@ class SiteMembership:
         """``record`` is this site's first record since its start."""
         self.me = me = record.site
         self._host, self._rng, self._identities = host, rng, identities
+        self._emit = host.emit
         self.duplicates = DuplicateIdentities(me, record.boot_epoch, record.mark)
         self.swim = Swim(record=record, signer=signer, settings=settings, rng=rng, now=now)
         self.discovery, self.reachability = Discovery(rng), Reachability()
@@ -183,13 +183,6 @@ class SiteMembership:
             self._emit(Noted("other sites can call this one"))
         self.step(swim_events.LocalChanged(closed=int(closed)), now)
         self._host.records_changed(now)
-
-    def _emit(self, effect: SiteEffect) -> None:
-        self._host.emit(effect)
-
-    def _emit_all(self, effects: Iterable[SiteEffect]) -> None:
-        for effect in effects:
-            self._host.emit(effect)
 
     # --- calls from members ----------------------------------------------------------------------
     def sync_requested(self, call: int, sender: SiteId, request: SyncRequest, now: float) -> None:
@@ -299,14 +292,14 @@ class SiteMembership:
         if finding.is_news:
             day = datetime.fromtimestamp(self._host.wall_s(now), UTC).date()
             row = {"key": VOTING_BARRED_KEY, "value": f"{self.me.hex()} {day} {COPIED}"}
-            self._emit_all([Persist((Put("meta", row),)), Noted(finding.text, is_warning=True)])
+            self._emit(Persist((Put("meta", row),)), Noted(finding.text, is_warning=True))
             self._host.bar_from_voting(finding.text)
         if finding.call is not None:
             self._sync(self.me, finding.call)
         if finding.must_leave:
             for member in self._witnesses():
                 self._sync(member.site, member.record.endpoint)
-            self._emit_all([MeshLeft(finding.text), GatewayChanged()])
+            self._emit(MeshLeft(finding.text), GatewayChanged())
 
     def _store_peer(self, site: SiteId, record: bytes, signature: bytes) -> None:
         passport = self._identities.passport(site)
@@ -344,7 +337,7 @@ class SiteMembership:
                 self._store_peer(site, member.signed.body, member.signed.signature)
         if not self._identities.retired().isdisjoint(members):
             gone, effects = self.state_sync.remove_refused(())
-            self._emit_all([*effects, GatewayChanged()])
+            self._emit(*effects, GatewayChanged())
             self.step(swim_events.Revoked(gone), now)
             self._host.members_changed(now)
 
@@ -403,8 +396,8 @@ class SiteMembership:
     ) -> None:
         """Apply the reply, push what the other side lacks, and go on while either has more."""
         has_learned = self.learn_trust(reply.trust_entries, reply.trust, now)
-        is_fetched = self._is_sending_pages(who, now)
-        push, is_all_pushed = (None, True) if is_fetched else self.state_sync.push(reply, who)
+        is_pulling = self._is_sending_pages(who, now)
+        push, is_all_pushed = (None, True) if is_pulling else self.state_sync.push(reply, who)
         admitted = self.introduce(reply.members, now)
         errors = self._host.take_documents(reply.documents, now, has_more=reply.has_more)
         if who is not None:
@@ -442,7 +435,7 @@ class SiteMembership:
             return
         self._warned_refusals[site] = kind
         count = sum(map(bool, errors))
-        text = f"{count} of {self._name(site)}'s documents are not taken: {first}"
+        text = f"{count} of {self._name(site)}'s documents are refused: {first}"
         self._emit(Noted(text, is_warning=True))
 
     def sync_with(self, site: SiteId) -> None:
@@ -459,7 +452,7 @@ class SiteMembership:
         """Take trust log entries from a member whose log has the heads ``theirs``; returns whether any was new."""
         writes = self.state_sync.learn(entries)
         self.trust_changed(writes, now)
-        self._emit_all(self.state_sync.clear_doubt(theirs))
+        self._emit(*self.state_sync.clear_doubt(theirs))
         return bool(writes)
 
     def trust_changed(self, writes: Sequence[Write], now: float) -> None:
@@ -467,12 +460,12 @@ class SiteMembership:
         if not writes:
             return
         gone, effects = self.state_sync.remove_refused(writes)
-        self._emit_all(effects)
+        self._emit(*effects)
         if gone:
             self.step(swim_events.Revoked(gone), now)
             self._host.members_changed(now)
         self._host.catalog_changed(now)
-        self._emit_all([TrustChanged(), GatewayChanged()])
+        self._emit(TrustChanged(), GatewayChanged())
 
 
 def _set_paging(until: dict[SiteId, float], site: SiteId, now: float, *, has_more: bool) -> None:

@@ -19,6 +19,7 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.identity.claims import Claims
 from agent.identity.known_identities import KnownIdentities
 from agent.membership.events import LocalChanged
+from agent.membership.member import Member
 from agent.membership.swim import Swim
 from agent.site.code_permission import CodePermission
 from agent.site.jobs import SiteJobs
@@ -89,12 +90,8 @@ class SiteBlobs:
 
         ``rollouts``: state from the database, by model.
         """
-        self._catalog, self._swim, self._identities, self._site_jobs = (
-            catalog,
-            swim,
-            identities,
-            site_jobs,
-        )
+        self._catalog, self._swim = catalog, swim
+        self._identities, self._site_jobs = identities, site_jobs
         self._rng, self._emit, self._update_record = rng, emit, update_record
         self.held = held
         self.damaged_here: set[Digest] = set()
@@ -327,9 +324,7 @@ class SiteBlobs:
             return
         label = self.labels.get(digest)
         if label is not None and not self.site_models.is_fetching(digest):
-            members = [m.site for m in self._swim.members().values() if m.state == "alive"]
-            self._rng.shuffle(members)
-            self.fetch(digest, [site for site in members if self._is_allowed(label, site)])
+            self.fetch(digest, [member.site for member in self.possible_holders(label)])
 
     def withdraw(self, digest: Digest) -> tuple[str, ...] | None:
         """Stop offering a blob to others; returns its residency label, if it had one."""
@@ -389,10 +384,9 @@ class SiteBlobs:
     def _fetch_model(self, version: ModelVersion) -> None:
         """Fetch from the sites that serve it first, then from all that its label allows, in random order."""
         key = model_key(version.name, version.version)
-        members = [m for m in self._swim.members().values() if m.state == "alive"]
-        self._rng.shuffle(members)
-        members.sort(key=lambda m: m.served(key) is None)
-        sites = [m.site for m in members if self._is_allowed(version.residency, m.site)]
+        members = self.possible_holders(version.residency)
+        members.sort(key=lambda member: member.served(key) is None)
+        sites = [member.site for member in members]
         for digest in self.site_models.needed(version):
             if digest not in self.held:
                 self.fetch(digest, sites)
@@ -407,6 +401,12 @@ class SiteBlobs:
         if body.version != version.version or not terms.accuracy_min or not terms.holdout:
             return None
         return Judged(terms.holdout, terms.accuracy_min)
+
+    def possible_holders(self, residency: tuple[str, ...]) -> list[Member]:
+        """The living members that may hold a blob with this label, in random order."""
+        members = [one for one in self._swim.members().values() if one.state == "alive"]
+        self._rng.shuffle(members)
+        return [one for one in members if self._is_allowed(residency, one.site)]
 
     def _is_allowed(self, residency: tuple[str, ...], site: SiteId) -> bool:
         identity = self._identities.get(site)

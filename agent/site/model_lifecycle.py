@@ -32,9 +32,13 @@ RETRY_MIN_S, RETRY_MAX_S = 0.5, 30.0
 REASON_CHARS_MAX = 400
 STUCK_AFTER = 4
 """Failed fetches, some seconds apart; by then a full disk has had time to be cleared."""
-_MENDS = "atoll model push FILE --name {0.name} --version {0.version} with the same file mends it"
-DAMAGED = f"its file on this site's disk is damaged; other sites are asked for it, and {_MENDS} too"
-BEYOND_REPAIR = f"its file on this site's disk is damaged and no other site gives it; {_MENDS}"
+_REMEDY = (
+    "atoll model push FILE --name {0.name} --version {0.version} with the same file repairs it"
+)
+DAMAGED = (
+    f"its file on this site's disk is damaged; other sites are asked for it, and {_REMEDY} too"
+)
+BEYOND_REPAIR = f"its file on this site's disk is damaged and no other site can send it; {_REMEDY}"
 
 Stage = Literal["fetching", "held", "loading", "ready", "refused"]
 
@@ -67,10 +71,15 @@ class ModelState:
     @property
     def is_stuck(self) -> bool:
         """Whether fetching has failed for a while, so that others need not wait for this site."""
-        return self.is_fetched and self.failures >= STUCK_AFTER
+        return self.needs_fetch and self.failures >= STUCK_AFTER
 
     @property
-    def is_fetched(self) -> bool:
+    def is_at_worker(self) -> bool:
+        """Whether a worker has loaded it, or was told to."""
+        return self.stage in ("loading", "ready")
+
+    @property
+    def needs_fetch(self) -> bool:
         """Whether its file is being fetched, or will be."""
         return self.stage == "fetching" or (self.is_damaged and self.stage == "ready")
 
@@ -111,7 +120,7 @@ class SiteModels:
         wanted = {model_key(v.name, v.version): v for v in versions}
         gone = [key for key in self.items if key not in wanted]
         effects: list[SiteEffect] = [
-            UnloadModel(key) for key in gone if self.items.pop(key).stage in ("loading", "ready")
+            UnloadModel(key) for key in gone if self.items.pop(key).is_at_worker
         ]
         self._asked_for &= wanted.keys()
         for key, version in wanted.items():
@@ -119,12 +128,12 @@ class SiteModels:
             if known is not None and known.version.blobs == version.blobs:
                 known.version = version
                 continue
-            if known is not None and known.stage in ("loading", "ready"):
+            if known is not None and known.is_at_worker:
                 effects.append(UnloadModel(key))
             self.items[key] = ModelState(version)
         for key, item in self.items.items():
             if key in unable and item.unable != unable[key]:
-                if item.stage in ("loading", "ready"):
+                if item.is_at_worker:
                     effects.append(UnloadModel(key))
                 item.stage, item.reason = "refused", unable[key]
             elif item.unable and key not in unable:
@@ -138,7 +147,7 @@ class SiteModels:
         for key, item in self.items.items():
             if item.stage == "held" and not self._is_complete(item.version):
                 self._fetch_rest(item)
-            if item.is_fetched:
+            if item.needs_fetch:
                 if self._is_complete(item.version):
                     if item.stage == "ready":
                         # Some workers may lack it, or have the damaged file open.
@@ -150,9 +159,7 @@ class SiteModels:
                         if item.version.is_code:
                             effects.append(ReadBlob(item.version.manifest, is_start=True))
                     item.reason, item.is_damaged, item.failures = "", False, 0
-                elif now >= item.retry_at and self._must_wait(key, item, now):
-                    pass
-                elif now >= item.retry_at:
+                elif now >= item.retry_at and not self._must_wait(key, item, now):
                     item.retry_at = NEVER
                     item.reason = item.reason or (
                         DAMAGED.format(item.version) if item.is_damaged else "being fetched"
@@ -231,7 +238,7 @@ class SiteModels:
             if not item.version.is_code or item.version.manifest != digest:
                 continue
             is_refused = bool(self.permission.refusal_of_model(item.version))
-            if is_refused and item.stage in ("loading", "ready"):
+            if is_refused and item.is_at_worker:
                 effects.append(UnloadModel(key, is_at_once=True))
                 item.stage = "held"
             elif item.is_forbidden and not is_refused:
@@ -251,12 +258,11 @@ class SiteModels:
         """Retry later, when another site may have it; returns whether others should be told."""
         is_news = False
         for item in self.items.values():
-            if digest in item.version.blobs and item.is_fetched:
-                item.reason = f"cannot be fetched: {reason}"[:REASON_CHARS_MAX]
-                if item.is_damaged:
-                    item.reason = f"{BEYOND_REPAIR.format(item.version)}: {reason}"[
-                        :REASON_CHARS_MAX
-                    ]
+            if digest in item.version.blobs and item.needs_fetch:
+                what = (
+                    BEYOND_REPAIR.format(item.version) if item.is_damaged else "cannot be fetched"
+                )
+                item.reason = f"{what}: {reason}"[:REASON_CHARS_MAX]
                 if item.retry_at != NEVER:
                     continue  # another file of the model, or another model with this file, was first
                 item.failures += 1
@@ -276,19 +282,21 @@ class SiteModels:
             item.is_damaged, item.retry_at = True, 0.0
             if item.stage in ("held", "loading"):
                 item.stage = "fetching"
-            item.reason = DAMAGED.format(item.version) if item.is_fetched else item.reason
+            item.reason = DAMAGED.format(item.version) if item.needs_fetch else item.reason
         return self.is_fetching(digest)
 
     def is_fetching(self, digest: Digest) -> bool:
         """Whether a model is waiting for this blob."""
-        return any(digest in item.version.blobs and item.is_fetched for item in self.items.values())
+        return any(
+            digest in item.version.blobs and item.needs_fetch for item in self.items.values()
+        )
 
     def retry_soon(self, now: float) -> None:
         """Disk space became free: retry failed fetches soon."""
         for item in self.items.values():
-            if item.is_fetched and item.retry_at == NEVER:
+            if item.needs_fetch and item.retry_at == NEVER:
                 item.is_retried_soon = True
-            elif item.is_fetched:
+            elif item.needs_fetch:
                 item.retry_at = min(item.retry_at, now + RETRY_MIN_S)
 
     def ready(
@@ -306,7 +314,7 @@ class SiteModels:
     def delayed(self, key: bytes, reason: str) -> None:
         """A model has to wait for another one that its code calls, or for the server that has it."""
         item = self.items.get(key)
-        if item is not None and item.stage in ("loading", "ready"):
+        if item is not None and item.is_at_worker:
             item.stage, item.reason = "loading", reason[:REASON_CHARS_MAX]
 
     def failed(self, key: bytes, reason: str, *, is_crash: bool) -> list[SiteEffect]:
@@ -319,12 +327,12 @@ class SiteModels:
             return []
         effects: list[SiteEffect] = []
         name = f"{item.version.name}:{item.version.version}"
-        reason = reason[:400]
+        reason = reason[:REASON_CHARS_MAX]
         if is_crash:
             self._crashes[key] = self._crashes.get(key, 0) + 1
             row: dict[str, Scalar] = {"key": key, "crashes": self._crashes[key], "reason": reason}
             effects.append(Persist((Put("models", row),)))
-            if self._crashes[key] >= CRASHES_MAX and item.stage in ("loading", "ready"):
+            if self._crashes[key] >= CRASHES_MAX and item.is_at_worker:
                 item.stage = "held"
                 effects.append(UnloadModel(key))
         else:
@@ -367,10 +375,10 @@ class SiteModels:
         self._has_worker = is_any_up
         for key in lost:
             item = self.items.get(key)
-            if item is not None and item.stage in ("loading", "ready"):
+            if item is not None and item.is_at_worker:
                 item.stage, item.reason = "held", reason
         return self.advance(now)
 
     def wake_at(self) -> float:
         """When the next fetch is due."""
-        return min((i.retry_at for i in self.items.values() if i.is_fetched), default=NEVER)
+        return min((i.retry_at for i in self.items.values() if i.needs_fetch), default=NEVER)

@@ -13,10 +13,9 @@ from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.membership.events import InventoryTold
 from agent.membership.swim import Swim
-from agent.site.site_events_and_effects import CallEnded
+from agent.site.site_events_and_effects import AskSite, CallEnded
 from agent.wire.limits import INVENTORIES_PER_CALL_MAX, MESH_BODY_BYTES_MAX
-from agent.wire.membership_records import Endpoint
-from agent.wire.mesh_calls import Call, Inventories, InventoriesWanted, Inventory
+from agent.wire.mesh_calls import Inventories, InventoriesWanted, Inventory
 from agent.wire.model_inventory import require_inventory
 
 TIMEOUT_S = 5.0
@@ -27,13 +26,13 @@ SPREAD_S = 0.002
 seconds."""
 RETRY_S, RETRY_S_MAX = 1.0, 60.0
 
-Ask = Callable[[SiteId, Endpoint, Call, float, Callable[[CallEnded, float], None]], None]
-
 
 class ModelListFetch:
     """The lists that this site lacks, and when to request them."""
 
-    def __init__(self, swim: Swim, rng: Random, ask: Ask, tell: Callable[[InventoryTold, float], None]) -> None:  # fmt: skip
+    def __init__(
+        self, swim: Swim, rng: Random, ask: AskSite, tell: Callable[[InventoryTold, float], None]
+    ) -> None:
         """``tell`` gives an event to membership."""
         self._swim, self._rng, self._ask, self._tell = swim, rng, ask, tell
         self._due: dict[SiteId, float] = {}

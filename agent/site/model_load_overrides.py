@@ -191,6 +191,6 @@ def allowed_versions(
         raise Refused(
             f"model {versions[0].name!r} must not be held here",
             why=f"its residency is {label}, this site is in {place}",
-            mend="a residency is never overridden; use a site that is there",
+            mend="a residency is never overridden; use a site within it",
         )
     return allowed

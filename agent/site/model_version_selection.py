@@ -24,7 +24,7 @@ from agent.site.jobs import SiteJobs
 from agent.site.model_lifecycle import SiteModels
 from agent.site.model_load_overrides import ModelOverrides
 from agent.site.rollouts import RolloutCatalog, Rollouts
-from agent.site.trained_model_versions import Published, newest, published
+from agent.site.trained_model_versions import Published, newest, published, stamp_of
 from agent.wire.catalog_documents import Deployment, Key, ModelVersion, Stamp
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.residency_matching import is_within
@@ -143,10 +143,14 @@ class ModelVersions:
         return [
             one
             for one in self._rollouts.previous_versions()
-            if (one.name, one.version) not in present
-            and not self._overrides.is_unloaded(one.name, one.version)
-            and is_within(self._claims.jurisdiction, one.residency, self._identities.groups)
+            if (one.name, one.version) not in present and self._may_stay(one)
         ]
+
+    def _may_stay(self, version: ModelVersion) -> bool:
+        """Whether the operator has not unloaded the version, and its residency allows this site."""
+        is_unloaded = self._overrides.is_unloaded(version.name, version.version)
+        place, groups = self._claims.jurisdiction, self._identities.groups
+        return not is_unloaded and is_within(place, version.residency, groups)
 
     def _former(self, chosen: Sequence[ModelVersion]) -> list[ModelVersion]:
         """The predecessor of each version that is broken or not approved here and that no site serves.
@@ -167,8 +171,7 @@ class ModelVersions:
                     and one.published_ms < newer.published_ms
                     and one not in chosen
                     and not (one.is_retired or refusal(one))
-                    and not self._overrides.is_unloaded(one.name, one.version)
-                    and is_within(self._claims.jurisdiction, one.residency, self._identities.groups)
+                    and self._may_stay(one)
                 ]
                 former.sort(key=lambda one: -one.published_ms)
                 is_refused = [self._site_models.is_refused(one) for one in former]
@@ -214,21 +217,12 @@ class ModelVersions:
             if (
                 item.stage in ("ready", "loading", "held")
                 and (name, version) not in chosen
-                and not self._overrides.is_unloaded(name, version)
                 and successor != version
                 and model_key(name, successor) not in ready
-                and is_within(
-                    self._claims.jurisdiction,
-                    self._residency(item.version),
-                    self._identities.groups,
-                )
+                and self._may_stay(self._catalog.model(name, version) or item.version)
             ):
                 kept.append(item.version)
         return kept
-
-    def _residency(self, version: ModelVersion) -> tuple[str, ...]:
-        present = self._catalog.model(version.name, version.version)
-        return present.residency if present is not None else version.residency
 
     def _deployed(self) -> dict[str, str]:
         found = {version.name: version.version for version, _ in self._not_retired()}
@@ -249,7 +243,8 @@ class ModelVersions:
         served: dict[str, list[tuple[Stamp, str]]] = {}
         for version in versions:
             if model_key(version.name, version.version) in ready:
-                stamped = (self._stamp(version), version.version)
+                key = Key("model", f"{version.name}:{version.version}")
+                stamped = (stamp_of(self._catalog, key), version.version)
                 served.setdefault(version.name, []).append(stamped)
         found = {}
         for name, number in self._deployed().items():
@@ -257,7 +252,3 @@ class ModelVersions:
             is_served = not numbers or any(one == number for _, one in numbers)
             found[name] = number if is_served else max(numbers)[1]
         return found
-
-    def _stamp(self, version: ModelVersion) -> Stamp:
-        entry = self._catalog.get(Key("model", f"{version.name}:{version.version}"))
-        return entry.document.stamp if entry is not None else Stamp(0, 0)

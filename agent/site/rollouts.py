@@ -355,12 +355,12 @@ class Rollouts:
             member, identity, trial = members[site], self._identities.get(site), trials.get(site)
             if identity is None or member.state == "left" or version is None:
                 continue
-            is_one = selects(
+            is_included = selects(
                 deployment, version, place_of(identity.claims), self._identities.groups
             )
             if deployment.replicas and chosen:
-                is_one = site in chosen
-            if not is_one and not (trial is not None and trial.stage in _FAILURES):
+                is_included = site in chosen
+            if not is_included and not (trial is not None and trial.stage in _FAILURES):
                 continue
             is_taking = member.state != "dead" and member.record.status == "alive"
             presence: Literal["alive", "suspect", "away"] = "away"

@@ -33,7 +33,7 @@ from agent.membership.settings import Settings as SwimSettings
 from agent.site.blob_garbage_collection import BlobRetention
 from agent.site.code_permission import CodePermission, not_run
 from agent.site.jobs import SiteJobContext, SiteJobs
-from agent.site.membership_discovery_and_sync import SiteMembership, Then, record_of
+from agent.site.membership_discovery_and_sync import SiteMembership, record_of
 from agent.site.model_and_blob_reconciliation import SiteBlobs
 from agent.site.model_load_overrides import ModelOverrides
 from agent.site.restored_state import SiteCapabilities, StoredState
@@ -71,6 +71,7 @@ from agent.site.site_events_and_effects import (
     SiteEvent,
     StopAnnounced,
     Submitted,
+    Then,
     Throttled,
     TrustFetched,
     TrustSubmitted,
@@ -144,12 +145,8 @@ class Site:
         (``duplicate_identities.MARK_BYTES``).
         """
         self.me = me = identity.site
-        self.identity, self.settings, self.identities, self.trust = (
-            identity,
-            settings,
-            identities,
-            trust,
-        )
+        self.identity, self.settings = identity, settings
+        self.identities, self.trust = identities, trust
         self._wall_offset_s = wall_offset_s
         self.catalog, self._clock = Catalog(), HybridClock()
         start = boot_epoch << 32
@@ -164,13 +161,9 @@ class Site:
             settings=swim_settings, identities=identities, trust=trust, catalog=self.catalog,
             clock=self._clock, history=DocumentHistory(stored.history), rng=rng, now=now,
         )  # fmt: skip
-        self.swim, self.discovery, self.reachability = (
-            members.swim,
-            members.discovery,
-            members.reachability,
-        )
+        self.swim, self.discovery = members.swim, members.discovery
         self.state_sync, self.duplicates = members.state_sync, members.duplicates
-        self.inbound = members.inbound
+        self.reachability, self.inbound = members.reachability, members.inbound
         self.held: set[Digest] = set(stored.blobs)
         self.throttled = Throttled(0, "")
         self.code_permission = CodePermission(
@@ -202,15 +195,12 @@ class Site:
             emit=self.emit, update_record=self._members.step,
         )  # fmt: skip
         self.blob_retention = BlobRetention(
-            site_blobs=site_blobs, catalog=self.catalog, site_jobs=self.site_jobs, swim=self.swim,
-            identities=identities, retention=Retention(unnamed_s=settings.unnamed_s, now=now),
-            parts=set(stored.parts), rng=rng, emit=self.emit, ask=self.ask,
+            site_blobs=site_blobs, catalog=self.catalog, site_jobs=self.site_jobs,
+            retention=Retention(unnamed_s=settings.unnamed_s, now=now),
+            parts=set(stored.parts), emit=self.emit, ask=self.ask,
         )  # fmt: skip
-        self.labels, self.site_models, self.versions = (
-            site_blobs.labels,
-            site_blobs.site_models,
-            site_blobs.versions,
-        )
+        self.labels, self.versions = site_blobs.labels, site_blobs.versions
+        self.site_models = site_blobs.site_models
         self.upgrade = SiteUpgrade(
             me=me, name=identity.claims.name, program=settings.program, catalog=self.catalog,
             swim=self.swim, identities=identities, site_blobs=site_blobs, transfers=transfers, stored=stored.upgrade,
@@ -263,14 +253,14 @@ class Site:
             case BlobStored(digest):
                 self.blob_retention.stored(digest)
                 self.site_blobs.stored(digest, now)
-                self._job_effects(self.site_jobs.blob(job.BlobArrived(digest), now), now)
+                self._job_effects(self.site_jobs.blob(event, now), now)
             case BlobFailed(digest, reason):
                 self.blob_retention.fetch_failed(digest)
                 self.upgrade.fetch_failed(digest, now)
                 if self.site_models.fetch_failed(digest, reason, now):
                     self.site_blobs.serving_changed(now)
                 self._outbox.append(GatewayChanged())
-                self._job_effects(self.site_jobs.blob(job.BlobMissing(digest, reason), now), now)
+                self._job_effects(self.site_jobs.blob(event, now), now)
             case BlobDamaged(digest):
                 self.site_blobs.damaged(digest, now)
             case BlobsFull():
@@ -279,7 +269,7 @@ class Site:
                 self._outbox.append(Resolved(token, self.blob_retention.collect(now)))
             case BlobLoaded(digest, data):
                 self._code_read(digest, data, now)
-                self._job_effects(self.site_jobs.blob(job.BlobRead(digest, data), now), now)
+                self._job_effects(self.site_jobs.blob(event, now), now)
             case JobEventReceived(job_id, job_event):
                 self._job_effects(self.site_jobs.step(job_id, job_event, now), now)
             case ModelReady(key, providers, metadata, service_us):
@@ -330,9 +320,9 @@ class Site:
                 self.upgrade.installer_reported(journal, now)
             case DrainRequested(is_draining):
                 self._job_context.is_draining = is_draining
-                is_told = is_draining or self._is_gateway_draining
+                says_draining = is_draining or self._is_gateway_draining
                 self._members.step(
-                    swim_events.LocalChanged(status="draining" if is_told else "alive"), now
+                    swim_events.LocalChanged(status="draining" if says_draining else "alive"), now
                 )
                 self.members_changed(now)
                 self._outbox.append(GatewayChanged())
@@ -416,9 +406,9 @@ class Site:
         self._job_effects(self.site_jobs.woke(now), now)
 
     # --- MembersHost -----------------------------------------------------------------------------
-    def emit(self, effect: SiteEffect) -> None:
+    def emit(self, *effects: SiteEffect) -> None:
         """See ``MembersHost``."""
-        self._outbox.append(effect)
+        self._outbox += effects
 
     def ask(
         self, site: SiteId | None, endpoint: Endpoint, message: Call, timeout_s: float, then: Then
@@ -481,7 +471,7 @@ class Site:
                 self._outbox.append(SendReply(event.call, HaveReply(held)))
             case ModelReasonWanted(key):
                 item = self.site_models.items.get(key)
-                reason = "it is not to serve this model" if item is None else item.reason
+                reason = "this model is not deployed there" if item is None else item.reason
                 self._outbox.append(SendReply(event.call, Declined(reason)))
             case InventoriesWanted():
                 reply = self._members.inventories.answer(message)
@@ -672,7 +662,7 @@ def _job_summary(finished: job.Finished) -> str:
     made = f", model {finished.exported.hex()[:12]}" if finished.exported is not None else ""
     final = finished.final
     metrics = {} if final is None else measured(final.all_metrics)
-    good = "".join(f", {name} {number:.4g}" for name, number in metrics.items())
+    scores = "".join(f", {name} {number:.4g}" for name, number in metrics.items())
     if final is not None and final.is_at_chance:
-        good += ", which is no better than guessing"
-    return f"job {finished.job.id} ended after {finished.round} rounds{made}{good}"
+        scores += ", which is no better than guessing"
+    return f"job {finished.job.id} ended after {finished.round} rounds{made}{scores}"

@@ -4,7 +4,7 @@ Those of its parts (membership, federation) that pass through unchanged are defi
 ``agent.membership.events`` and ``agent.federation.events``.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from agent.catalog.rollout_gates import RequestCounts
@@ -20,6 +20,13 @@ from agent.wire.installer_messages import Journal
 from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.membership_records import Endpoint, Passport
 from agent.wire.mesh_calls import Call, Reply
+
+# These mean the same to a job and to every other part of a site.
+BlobStored = job.BlobStored
+BlobFailed = job.BlobFailed
+BlobLoaded = job.BlobLoaded
+Persist = job.Persist
+SendReply = job.SendReply
 
 
 # --- events --------------------------------------------------------------------------------------
@@ -42,6 +49,12 @@ class CallEnded:
     error: str = ""
     cause: UnreachableReason = UnreachableReason.OTHER
     """Reason for ``error``."""
+
+
+Then = Callable[[CallEnded, float], None]
+"""Takes the result of a call, and the time."""
+AskSite = Callable[[SiteId | None, Endpoint, Call, float, Then], None]
+"""Calls a site; see ``membership_discovery_and_sync.MembersHost.ask``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,21 +108,6 @@ class TrustFetched:
 
 
 @dataclass(frozen=True, slots=True)
-class BlobStored:
-    """The blob is complete on this site's disk."""
-
-    digest: Digest
-
-
-@dataclass(frozen=True, slots=True)
-class BlobFailed:
-    """The blob could not be fetched or read."""
-
-    digest: Digest
-    reason: str
-
-
-@dataclass(frozen=True, slots=True)
 class BlobDamaged:
     """The blob on this site's disk is damaged or gone."""
 
@@ -126,14 +124,6 @@ class CollectRequested:
     """The operator removes blobs that nothing refers to; ``Resolved(token, ...)`` lists them in hex."""
 
     token: int
-
-
-@dataclass(frozen=True, slots=True)
-class BlobLoaded:
-    """The content requested by ``ReadBlob``."""
-
-    digest: Digest
-    data: bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -293,11 +283,6 @@ SiteEvent = (
 
 
 # --- effects -------------------------------------------------------------------------------------
-# Every part of a site stores rows and answers calls with the same effects as a job.
-Persist = job.Persist
-SendReply = job.SendReply
-
-
 @dataclass(frozen=True, slots=True)
 class Ask:
     """Call the site at ``endpoint``; ``site`` None: any site that answers there."""

@@ -46,7 +46,7 @@ and gossip is handled in between."""
 TRUST_PER_MESSAGE_MAX = 128
 TRUST_BYTES_MAX = 512 << 10
 """An entry usually has 250 bytes, and members and documents share the message."""
-FORGOTTEN = "it was over long ago"
+FORGOTTEN = "it expired long ago"
 """Why a document from a site that still holds it is refused."""
 WARNED_MAX = 256
 """Most warnings remembered of versions that were published twice with different content; each is a human mistake."""

@@ -21,19 +21,17 @@ def published(
     tombstone: Callable[[JobId], Tombstone | None],
 ) -> list[Published]:
     """Each finished job's model and the names of the sites to serve it (empty: all), oldest job first."""
-    found: list[tuple[Stamp, str, Published]] = []
+    found: list[tuple[Job, ModelVersion]] = []
     for machine in machines:
         job, value = machine.job, machine.value
-        if value is None or value.exported is None or not job.publish or job.is_cancelled:
-            continue
-        version = _version(job, value.exported, value.exported_bytes, value.round)
-        found.append((_stamp(job, catalog), job.id, (version, job.deploy_sites)))
+        if value is not None and value.exported and job.publish and not job.is_cancelled:
+            found.append((job, _version(job, value.exported, value.exported_bytes, value.round)))
     for job in catalog.of_kind(Job):
         stone = tombstone(job.id) if job.publish and not job.is_cancelled else None
         if stone is not None and stone.model_bytes and stone.result is not None:
-            version = _version(job, stone.result, stone.model_bytes, stone.round)
-            found.append((_stamp(job, catalog), job.id, (version, job.deploy_sites)))
-    return [one for _, _, one in sorted(found, key=lambda item: item[:2])]
+            found.append((job, _version(job, stone.result, stone.model_bytes, stone.round)))
+    found.sort(key=lambda one: (stamp_of(catalog, Key("job", one[0].id)), one[0].id))
+    return [(version, job.deploy_sites) for job, version in found]
 
 
 def _version(job: Job, exported: Digest, size: int, rounds: int) -> ModelVersion:
@@ -43,8 +41,9 @@ def _version(job: Job, exported: Digest, size: int, rounds: int) -> ModelVersion
     )  # fmt: skip
 
 
-def _stamp(job: Job, catalog: Catalog) -> Stamp:
-    entry = catalog.get(Key("job", job.id))
+def stamp_of(catalog: Catalog, key: Key) -> Stamp:
+    """The stamp of a document; the lowest one if the catalog lacks it."""
+    entry = catalog.get(key)
     return entry.document.stamp if entry is not None else Stamp(0, 0)
 
 

@@ -23,7 +23,7 @@ RESERVED: Final = frozenset(
 
 NO_MODEL: Final = "the code defines neither Model nor model"
 NEEDS_DATA: Final = "the model's shape depends on the data, and this site has none"
-CANNOT_TRAVEL: Final = "a tensor of the model cannot travel as float32"
+CANNOT_TRAVEL: Final = "a tensor of the model cannot be sent as float32"
 NOTHING_SHARED: Final = "share matches no parameter of the model"
 DIVERGED: Final = "training diverged: lower learning_rate"
 NO_LOSS: Final = "the round's parameters give no finite loss on the hold-out"
@@ -36,7 +36,7 @@ NO_SHAPE: Final = "lazy layers get their shape from an input of the model: defin
 BASE_DIFFERS: Final = "the base does not fit the code's model; atoll job try says where"
 NOT_EXPORTED: Final = "the model cannot be exported to ONNX"
 NO_MEMORY: Final = "the job's code needs more memory than there is"
-EXCEEDED: Final = "the job's code took more than this site grants"
+EXCEEDED: Final = "the job's code exceeded this site's resource limits"
 COLUMN_UNCLEAR: Final = "the site's data are unclear in a column that the code uses"
 SUMMARIES: Final = frozenset(
     {COLUMN_UNCLEAR, NOTHING_SHARED, NO_METRICS, NO_MODEL, NEEDS_DATA, CANNOT_TRAVEL, DIVERGED, NO_LOSS, MISSING_VALUES, NOT_PAIRS, OWN_LOOP,
@@ -71,9 +71,9 @@ def checked_metrics(given: Metrics, words: Words) -> Metrics:
         if name not in COMPUTED and name not in words:
             raise AttemptFailed(
                 f"the code reports a metric {name!r}",
-                why="names must stand in its source",
+                why="names must appear in its source",
                 mend="write the name as a string in evaluate",
-                summary="a metric's name does not stand in the code",
+                summary="a metric's name does not appear in the code",
                 cause="code",
             )
     if len(names) > METRICS_MAX or len(set(names)) < len(names):

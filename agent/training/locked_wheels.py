@@ -41,7 +41,7 @@ def check_lock(wheels: Sequence[Wheel]) -> None:
         try:
             parse_wheel_filename(one.file)
         except ValueError:
-            raise Malformed(f"the code brings a file {one.file!r}, which is no wheel") from None
+            raise Malformed(f"the code brings a file {one.file!r}, which is not a wheel") from None
     if sum(one.size for one in wheels) > WHEELS_BYTES_MAX:
         raise Malformed("the code's wheels are too large", why=f"the bound is {WHEELS_BYTES_MAX}")
 

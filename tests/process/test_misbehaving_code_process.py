@@ -171,7 +171,7 @@ CASES = {
     ),
     "asks for a column named after a row": Case("raise KeyError(row)", "Rosebud", "KeyError" + AT_A_LINE),
     "names a metric after a row": Case(
-        "pass", "metric 'Rosebud'.*must stand in its source", "a metric's name does not stand in the code",
+        "pass", "metric 'Rosebud'.*must appear in its source", "a metric's name does not appear in the code",
         "{row: 1.0}",
     ),
     "reports a row as a metric": Case(
@@ -190,7 +190,7 @@ CASES = {
         time.sleep(20)
         """,
         "cannot read|is not there|metric 'Rosebud'",
-        "a metric's name does not stand in the code|AttemptFailed at training_processes.py:.*",
+        "a metric's name does not appear in the code|AttemptFailed at training_processes.py:.*",
     ),
     "sends an error itself": Case(
         """

@@ -176,7 +176,7 @@ class Selfish(Rumors):
 
 def selfish(swim: Swim) -> None:
     swim._rumors.__class__ = Selfish
-    swim._rumors.me = swim.record.site  # type: ignore[attr-defined]
+    swim._rumors.me = swim.record.site
 
 
 class Hoarder(Rumors):

@@ -54,11 +54,11 @@ class World:
         source, target, kind, content = self.waiting.popleft()
         here = self.sites[target]
         if kind == "heads":
-            difference = here.missing(content)  # type: ignore[arg-type]
+            difference = here.missing(content)
             self.send((target, source, "documents", difference.newer_here))
             self.send((target, source, "wanted", difference.wanted))
         elif kind == "wanted":
-            self.send((target, source, "documents", here.of_keys(content)))  # type: ignore[arg-type]
+            self.send((target, source, "documents", here.of_keys(content)))
         else:
             for document in content:
                 assert isinstance(document, Document)

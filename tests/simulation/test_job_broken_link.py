@@ -17,7 +17,7 @@ CALM = JobScenario(
 class Broken(SimulatedEffects):
     """Sites 2 and 3 give each other no blobs."""
 
-    def fetch(self, site, digest, sources):  # type: ignore[no-untyped-def]
+    def fetch(self, site, digest, sources):
         other = {2: 3, 3: 2}.get(site.index)
         super().fetch(site, digest, [one for one in sources if self._fleet.index[one] != other])
 

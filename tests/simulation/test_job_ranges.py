@@ -62,7 +62,7 @@ def test_a_list_that_changes_while_it_is_summed_is_caught(monkeypatch: pytest.Mo
     """Mutant: only some ranges are made again without an update that is missing."""
     original = RangeCoordinator._answered
 
-    def answered(self: RangeCoordinator, one, site, reply, now):  # type: ignore[no-untyped-def]
+    def answered(self: RangeCoordinator, one, site, reply, now):
         if isinstance(reply, RangeNotSummed) and len(self._counted) > 1:
             bad = {*reply.missing, *reply.spoiled}
             self._counted = tuple(

@@ -1,13 +1,12 @@
 """Simulated jobs under faults; each mutant without a safeguard must break a rule."""
 
 from argparse import ArgumentParser
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import replace
 from typing import Literal
 
 import pytest
 
-from agent.election.proposer import Refusal
 from agent.election.reader import Reader
 from agent.federation import aggregator as aggregator_module
 from agent.federation import job_register as register_module
@@ -21,7 +20,7 @@ from agent.federation.blob_pins import Replication
 from agent.federation.committee_repair import CommitteeChange
 from agent.federation.effect_queue import Outbox
 from agent.federation.history import RoundHistory
-from agent.federation.job_register_transitions import Change, JobValue, State, decode
+from agent.federation.job_register_transitions import JobValue, State
 from agent.federation.job_state_machine import JobMachine
 from agent.federation.participant import Participant, Update
 from agent.federation.region_job_bridge import RegionDelegate
@@ -34,7 +33,6 @@ from agent.simulation.job_checks import contents
 from agent.simulation.job_fleet import JobScenario, JobsUnderTest
 from agent.simulation.job_world import add_arguments, run, simulate
 from agent.wire.mesh_calls import Done
-from agent.wire.messagepack_codec import pack
 from tests.effort import portion
 
 BAD = JobScenario(fault_every_s=1.5, kills=6, seconds=40.0)
@@ -159,21 +157,8 @@ def test_a_job_that_removes_what_another_needs_is_caught(monkeypatch: pytest.Mon
 
 
 # --- mutants: the register's value ---------------------------------------------------------------
-def unfenced(
-    epoch: int,  # noqa: ARG001 - what the mutant does not look at
-    operation: bytes,
-    apply: Callable[[JobValue], JobValue | str],
-) -> Change:
-    def change(value: bytes | None) -> bytes | Refusal:
-        now = decode(value)
-        if now is None:
-            return Refusal("nobody has claimed the job", None)
-        if operation in now.operations:
-            return pack(now)
-        after = apply(now)
-        return Refusal(after, value) if isinstance(after, str) else pack(after)
-
-    return change
+def unfenced(_epoch, operation, apply):
+    return value_module._idempotent(operation, apply)
 
 
 def test_a_commit_that_does_not_check_its_epoch_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -187,7 +172,7 @@ def test_a_best_round_that_is_only_the_newest_is_caught(monkeypatch: pytest.Monk
 
 
 def test_a_second_commit_of_a_round_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    def unchecked(round_, parameters, contributions, epoch, operation, **how):  # type: ignore[no-untyped-def]
+    def unchecked(round_, parameters, contributions, epoch, operation, **how):
         def apply(now: JobValue) -> JobValue:
             last: State = "exporting" if how["has_end"] else "finished"
             state: State = "running" if round_ < how["rounds"] else last
@@ -205,8 +190,8 @@ def test_a_second_commit_of_a_round_is_caught(monkeypatch: pytest.MonkeyPatch) -
 
 class ReadsFromOne(Reader):
     def __init__(self, **arguments: object) -> None:
-        super().__init__(**arguments)  # type: ignore[arg-type]
-        self._voters.have = bool  # type: ignore[assignment]
+        super().__init__(**arguments)
+        self._voters.have = bool
 
 
 def test_going_on_from_what_one_member_tells_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -267,7 +252,7 @@ def test_a_job_outlives_its_first_committee() -> None:
 def test_a_new_member_that_need_not_hold_the_parameters_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def after_keeping(self: CommitteeChange, by, value, change, now) -> None:  # type: ignore[no-untyped-def]  # noqa: ARG001
+    def after_keeping(self: CommitteeChange, by, value, change, now) -> None:  # noqa: ARG001
         self._change(change, now)
 
     monkeypatch.setattr(CommitteeChange, "_after_keeping", after_keeping)
@@ -305,7 +290,7 @@ def test_a_job_that_lost_its_majority_does_not_go_on_by_itself(
 def test_a_recovery_that_leaves_the_parameters_behind_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def have_kept(self: CommitteeChange, members, best, now, then) -> None:  # type: ignore[no-untyped-def]  # noqa: ARG001
+    def have_kept(self: CommitteeChange, members, best, now, then) -> None:  # noqa: ARG001
         then(now)
 
     monkeypatch.setattr(CommitteeChange, "_have_kept", have_kept)
@@ -346,7 +331,7 @@ def test_counting_who_arrived_while_the_mean_was_made_is_caught(
 ) -> None:
     original = Aggregator._secure_round
 
-    def secure_round(self: Aggregator, *arguments) -> None:  # type: ignore[no-untyped-def]
+    def secure_round(self: Aggregator, *arguments) -> None:
         self._counted = self._cohort.counted(
             place for place, entry in sorted(self.entries.items()) if entry.state == "fetched"
         )
@@ -382,7 +367,7 @@ def test_late_updates_are_counted_once_and_the_optimizer_goes_on_where_it_was() 
 def test_a_late_update_that_is_taken_without_reading_the_rounds_before_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def late_by(_site, round_, _base, open_round, staleness_max, _known):  # type: ignore[no-untyped-def]
+    def late_by(_site, round_, _base, open_round, staleness_max, _known):
         late = open_round - round_
         return late if 0 < late <= staleness_max else None
 
@@ -465,12 +450,12 @@ def test_a_job_that_is_buried_before_its_end_is_decided_is_caught(
     original = JobMachine.step
 
     def step(self: JobMachine, event: object, now: float) -> list[object]:
-        effects = original(self, event, now)  # type: ignore[arg-type]
+        effects = original(self, event, now)
         if self.value is not None and self.value.round == 1 and self.value.epoch > 2:
             self._end(now)
             self.value = replace(self.value, state="finished")
             self._has_tidied = True
-        return effects  # type: ignore[return-value]
+        return effects
 
     monkeypatch.setattr(JobMachine, "step", step)
     found = (simulate(seed, BURIED) for seed in range(1, 1001))
@@ -520,7 +505,7 @@ def test_regions_that_were_cut_off_go_on_alone_and_are_counted_late_and_once() -
 def test_a_regions_update_that_is_taken_without_reading_the_rounds_before_is_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def late_by(_region, offer, open_round, staleness_max, _known):  # type: ignore[no-untyped-def]
+    def late_by(_region, offer, open_round, staleness_max, _known):
         late = open_round - offer.round
         return late if 0 < late <= staleness_max else None
 
@@ -541,7 +526,7 @@ def test_a_region_that_goes_on_without_writing_down_what_was_told_is_caught(
     def counted(self: RegionDelegate, region: JobValue, value: JobValue) -> int | None:  # noqa: ARG001
         return 0 if region.above is None else region.above.after
 
-    def late_by(_region, offer, open_round, staleness_max, _known):  # type: ignore[no-untyped-def]
+    def late_by(_region, offer, open_round, staleness_max, _known):
         late = open_round - offer.round
         return late if 0 < late <= staleness_max else None
 
@@ -569,7 +554,7 @@ def test_a_retry_without_a_pause_is_caught(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_a_watch_that_asks_again_at_once_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    def answered(self: AggregatorWatch, target, reply, now) -> None:  # type: ignore[no-untyped-def]
+    def answered(self: AggregatorWatch, target, reply, now) -> None:
         if self._target == target:
             self._target = None
             if (value := self._value()) is not None:

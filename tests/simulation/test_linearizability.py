@@ -16,7 +16,7 @@ def operation(
     outcome: str = "decided",
 ) -> ClientOperation:
     observed = None if seen is None else Ledger(*seen, ())
-    return ClientOperation(number, kind, 7, epoch, began_at, ended_at, outcome, observed)  # type: ignore[arg-type]
+    return ClientOperation(number, kind, 7, epoch, began_at, ended_at, outcome, observed)
 
 
 CLAIM = operation(1, "claim", 0.0, 1.0, (1, 7, 0))

@@ -28,7 +28,7 @@ ROOM_BYTES = 700
 def lengthened(tagged: Tagged, message: object) -> list[Any]:
     """A message as the next version packs it: every field of ours, and one more."""
     tag, plain = msgpack.unpackb(tagged.pack(message), use_list=True)
-    for column in fields(message)[len(plain) :]:  # type: ignore[arg-type]
+    for column in fields(message)[len(plain) :]:
         plain.append(column.default)
     return [tag, [*plain, LATER]]
 

@@ -122,7 +122,7 @@ def test_a_liar_does_not_spoil_what_the_others_know_of_each_other() -> None:
     world, ids = wan_fleet(on_a_map(10, 0.06, Random(8)), 8)
     world.swim(ids[0])._locations.__class__ = Liar
     world.run(180.0)
-    assert world.swim(ids[1])._roster.get(ids[0]).coordinate[-1] == 0, "the lie arrives"  # type: ignore[union-attr]
+    assert world.swim(ids[1])._roster.get(ids[0]).coordinate[-1] == 0, "the lie arrives"
     world.kill(ids[0])  # only the honest ones are judged
     assert accuracy(world).error_median <= 0.25
     assert max(abs(part) for me in ids[1:] for part in world.swim(me).coordinate.place) <= 0.5

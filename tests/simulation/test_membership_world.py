@@ -259,7 +259,7 @@ def mutant(
     def build(**parts: object) -> Swim:
         if settings is not None:
             parts["settings"] = settings
-        swim = Swim(**parts)  # type: ignore[arg-type]
+        swim = Swim(**parts)
         if roster is not None:
             swim._roster.__class__ = roster
         return swim

@@ -72,14 +72,14 @@ def test_the_command_reports_good_seeds(capsys: pytest.CaptureFixture[str]) -> N
 # --- mutants: quorums ----------------------------------------------------------------------------
 class OneIsEnough(Proposer):
     def __init__(self, **arguments: object) -> None:
-        super().__init__(**arguments)  # type: ignore[arg-type]
-        self._voters.have = bool  # type: ignore[assignment]
+        super().__init__(**arguments)
+        self._voters.have = bool
 
 
 class ReadsFromOne(Reader):
     def __init__(self, **arguments: object) -> None:
-        super().__init__(**arguments)  # type: ignore[arg-type]
-        self._voters.have = bool  # type: ignore[assignment]
+        super().__init__(**arguments)
+        self._voters.have = bool
 
 
 def test_a_quorum_of_one_in_three_is_caught() -> None:
@@ -148,7 +148,7 @@ class SameName(Proposer):
     """One identity for every leadership of a site (palantir/atlasdb#1937)."""
 
     def __init__(self, **arguments: object) -> None:
-        super().__init__(**arguments)  # type: ignore[arg-type]
+        super().__init__(**arguments)
         self._name = self._me + bytes(PROPOSER_BYTES - len(self._me))
 
 
@@ -177,10 +177,10 @@ def test_a_reused_proposer_id_and_equal_ballots_break_the_history() -> None:
 class SaysItFailed(Proposer):
     """Calls an unknown outcome a failure."""
 
-    def _end(self, outcome: object) -> list:  # type: ignore[type-arg]
+    def _end(self, outcome: object) -> list:
         if isinstance(outcome, OutcomeUnknown):
             outcome = NoQuorum(outcome.reason)
-        return super()._end(outcome)  # type: ignore[arg-type]
+        return super()._end(outcome)
 
 
 class BelievesTheNewest(Proposer):
@@ -191,14 +191,14 @@ class BelievesTheNewest(Proposer):
 
 
 class ReadsTheNewest(Reader):
-    def _looked(self, now: float) -> list:  # type: ignore[type-arg]  # noqa: ARG002
+    def _looked(self, now: float) -> list:  # noqa: ARG002
         if not self._voters.have(self._replies):
             return []
         newest = max(self._replies.values(), key=lambda reply: reply.accepted or Ballot(0, b""))
         return self._end(Decided(newest.value, newest.accepted))
 
 
-def without_operation_ids(operation: ClientOperation):  # type: ignore[no-untyped-def]
+def without_operation_ids(operation: ClientOperation):
     def change(value: bytes | None) -> bytes | Refusal:
         ledger = Ledger(0, 0, 0, ()) if value is None else read(value)
         operations = (*ledger.operations, operation.id)
@@ -211,7 +211,7 @@ def without_operation_ids(operation: ClientOperation):  # type: ignore[no-untype
     return change
 
 
-def without_fence(operation: ClientOperation):  # type: ignore[no-untyped-def]
+def without_fence(operation: ClientOperation):
     def change(value: bytes | None) -> bytes | Refusal:
         ledger = Ledger(0, 0, 0, ()) if value is None else read(value)
         if operation.id in ledger.operations:
@@ -248,7 +248,7 @@ def test_a_commit_without_the_fencing_token_is_caught() -> None:
     assert any("committed for epoch" in violation for violation in found)
 
 
-def with_ids_of_a_counter_that_starts_anew(operation: ClientOperation):  # type: ignore[no-untyped-def]
+def with_ids_of_a_counter_that_starts_anew(operation: ClientOperation):
     """Reuses the id of a former operation, as a restart without a boot epoch would."""
     return change_of(replace(operation, id=operation.id % 16 + 1))
 

@@ -172,7 +172,7 @@ async def test_a_full_disk_fails_promises_lets_the_rest_go_on_and_pays_later(
     rig.give(asking())
     assert rig.world.done[-1] == "Ask"
     assert sum("refuses writes" in text for text in caplog.messages) == 1, "said once"
-    assert "the disk takes writes again" in caplog.messages
+    assert "the disk accepts writes again" in caplog.messages
 
 
 async def test_a_fault_that_leaves_the_disk_unknown_ends_the_daemon(rig: Rig) -> None:

@@ -165,4 +165,4 @@ def test_a_damaged_row_is_corruption(damage: dict[str, object]) -> None:
     (write,) = Acceptor(JOB).step(Accept(JOB, ballot(3), b"v")).writes
     assert isinstance(write, Put)
     with pytest.raises(Corruption, match="damaged"):
-        Acceptor.restored({**write.row, **damage})  # type: ignore[dict-item]
+        Acceptor.restored({**write.row, **damage})

@@ -158,7 +158,7 @@ class Bench:
                 made.append(effect)
                 if isinstance(effect, Persist):
                     for write in effect.writes:
-                        self.rows[write.table] = dict(write.row)  # type: ignore[union-attr]
+                        self.rows[write.table] = dict(write.row)
                     if effect.token is not None:
                         waiting.append(Persisted(effect.token))
         assert not waiting, "no machine has unbounded work at one instant"

@@ -136,7 +136,7 @@ def test_a_site_without_the_parameters_says_why_it_cannot_and_tries_again_later(
     bench.around.held = set()
     bench.committee_change.replace(MemberReplacement(BERT, DORA), held, 0.0)
     assert bench.outbox.take() == []
-    assert "does not hold" in bench.committee_change.trouble
+    assert "lacks the job's current parameters" in bench.committee_change.trouble
     assert bench.committee_change.wake_at() == RETRY_S
     bench.around.held = set(held.blobs)
     bench.committee_change.woke(held, RETRY_S, is_aggregator=False)
@@ -196,11 +196,11 @@ def test_a_recovery_needs_the_parameters_here_and_on_a_majority_of_the_new_commi
     (fetch,) = bench.fetches()
     assert "fetching" in bench.committee_change.trouble
     bench.committee_change.blob_missing(fetch.digest, 1.0)
-    assert "does not hold what the register names" in bench.committee_change.trouble
+    assert "lacks the job's parameters and cannot fetch" in bench.committee_change.trouble
     bench.around.held, bench.full = set(value().blobs), {ANNA, DORA}
     bench.committee_change.recover((ME, ANNA), (ME, ANNA, DORA), value(), 0.0)
     bench.settle()
-    assert "does not keep what is named" in bench.committee_change.trouble
+    assert "no majority of the new committee has stored" in bench.committee_change.trouble
     assert bench.adopted == []
     bench.full = {ANNA}
     bench.committee_change.recover((ME, ANNA), (ME, ANNA, DORA), value(), 0.0)
@@ -211,7 +211,7 @@ def test_a_recovery_needs_the_parameters_here_and_on_a_majority_of_the_new_commi
 def test_a_recovery_of_nothing_is_refused() -> None:
     bench = Bench(value())
     bench.committee_change.recover((ME,), (ME,), None, 0.0)
-    assert "submit the job anew" in bench.committee_change.trouble
+    assert "submit the job again" in bench.committee_change.trouble
 
 
 # --- the changes ---------------------------------------------------------------------------------
@@ -238,7 +238,7 @@ def test_a_value_that_names_its_holders_is_unreadable_to_versions_that_know_of_n
         ),
     ],
 )  # fmt: skip
-def test_a_change_that_does_not_fit_is_refused(held, gone, by, kept, reason) -> None:  # type: ignore[no-untyped-def]
+def test_a_change_that_does_not_fit_is_refused(held, gone, by, kept, reason) -> None:
     refusal = replace_member(THE_JOB, gone, by, frozenset(kept), b"x")(encode_value(held))
     assert not isinstance(refusal, bytes)
     assert reason in refusal.reason
@@ -248,7 +248,7 @@ def test_nothing_is_released_before_the_new_member_keeps_what_the_register_names
     joint = value(roster=CommitteeRoster(1, (ME, ANNA, BERT), (ME, ANNA, DORA)))
     assert not isinstance(release_member(frozenset(), b"x")(encode_value(joint)), bytes)
     assert not isinstance(release_member(frozenset(), b"x")(encode_value(value())), bytes)
-    done = decode(release_member(frozenset(joint.blobs), b"x")(encode_value(joint)))  # type: ignore[arg-type]
+    done = decode(release_member(frozenset(joint.blobs), b"x")(encode_value(joint)))
     assert done is not None
     assert done.roster == CommitteeRoster(2, (ME, ANNA, DORA), (ME, ANNA, BERT))
 

@@ -50,13 +50,13 @@ def test_a_job_that_has_not_begun_has_counted_nothing() -> None:
 
 def test_a_round_that_is_not_here_is_told() -> None:
     (finding,) = found(SECOND, {SECOND: SECOND_DATA}).findings
-    assert finding == "round 1: what it counted is not here yet"
+    assert finding == "round 1: its list of updates is not here yet"
 
 
 def test_bytes_that_are_not_the_ones_named_are_told() -> None:
     (finding,) = found(SECOND, {SECOND: SECOND_DATA, FIRST: SECOND_DATA}).findings
     assert "round 1" in finding
-    assert "not what the digest says" in finding
+    assert "does not match its digest" in finding
 
 
 def test_a_chain_that_skips_a_round_is_told() -> None:
@@ -64,7 +64,7 @@ def test_a_chain_that_skips_a_round_is_told() -> None:
     inclusion = verify(ME, committed(3, third), {FIRST: FIRST_DATA, third: data}.get, [])
     assert "round 2" in inclusion.findings[0]
     lone, data, _ = contributions(2, None)
-    assert "nothing names" in found(lone, {lone: data}).findings[0]
+    assert "no later round links" in found(lone, {lone: data}).findings[0]
 
 
 def test_a_round_that_counts_what_this_site_never_made_is_told() -> None:
@@ -172,10 +172,10 @@ def test_what_the_whole_job_says_wrongly_of_a_region_is_told() -> None:
     assert findings == ("round 1 of the region was counted twice",)
     whole, more = a_whole(of_region("other", 0, 1))
     findings = verify_region("north", whole, region, {**blobs, **more}.get).findings
-    assert findings == ("round 1 counts of the region what it has not made",)
+    assert findings == ("round 1 counts an update that the region has not made",)
     whole, more = a_whole(of_region("n1", 0, 1))
     strange = replace(whole, parameters=digest("x"))
-    content = replace(unpack(Contributions, more[whole.contributions]), parameters=digest("x"))  # type: ignore[index]
+    content = replace(unpack(Contributions, more[whole.contributions]), parameters=digest("x"))
     last, more = a_chain(content)
     findings = verify_region(
         "north", replace(strange, contributions=last), region, {**blobs, **more}.get

@@ -18,7 +18,7 @@ def test_a_job_without_a_round_fails_at_its_date_and_not_before() -> None:
     assert bench.machine.value is not None
     assert bench.machine.value.state == "failed"
     assert bench.machine.value.reason == (
-        "no round was made by 1970-01-02 00:00 UTC, when it had to have begun"
+        "no round was made by 1970-01-02 00:00 UTC, its latest start date"
     )
 
 

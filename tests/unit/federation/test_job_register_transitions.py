@@ -53,7 +53,7 @@ def commit(round_: int, epoch: int = 1, operation: bytes = b"c", **more: object)
         digest("c"),
         epoch,
         operation,
-        **options,  # type: ignore[arg-type]
+        **options,
     )
 
 

@@ -22,8 +22,8 @@ from agent.federation.events import (
     Aggregate,
     Ask,
     AttemptEnded,
-    BlobArrived,
-    BlobRead,
+    BlobLoaded,
+    BlobStored,
     Called,
     Cancelled,
     Evaluate,
@@ -84,7 +84,7 @@ def row(held: JobValue) -> dict[str, object]:
 
 
 def restored(held: JobValue, **more: object) -> Restored:
-    return Restored(value=held, register=row(held), **more)  # type: ignore[arg-type]
+    return Restored(value=held, register=row(held), **more)
 
 
 def tell(bench: Bench, effects: list[JobEffect], held: JobValue | None) -> list[JobEffect]:
@@ -98,7 +98,7 @@ def tell(bench: Bench, effects: list[JobEffect], held: JobValue | None) -> list[
 
 def follower(held: JobValue, *alive: bytes, **changes: object) -> tuple[Bench, list[JobEffect]]:
     """A site outside the committee that has just read ``held``."""
-    bench = Bench(job(committee=(ANNA, BERT, CARL), **changes), *(alive or (ANNA, BERT, CARL)))  # type: ignore[arg-type]
+    bench = Bench(job(committee=(ANNA, BERT, CARL), **changes), *(alive or (ANNA, BERT, CARL)))
     bench.around.held.add(digest("p0"))
     bench.start()
     return bench, tell(bench, bench.wake(), held)
@@ -192,7 +192,7 @@ def test_a_restart_in_the_export_phase_goes_on_with_the_export() -> None:
     fetched = {f.digest for f in of(bench.effects, FetchBlob)}
     assert digest("p0") in fetched
     bench.around.held.add(digest("p0"))
-    bench.step(BlobArrived(digest("p0")))
+    bench.step(BlobStored(digest("p0")))
     assert of(bench.effects, Export)
 
 
@@ -444,8 +444,8 @@ def test_a_finished_job_completes_its_history_after_a_restart() -> None:
     effects = bench.wake()
     assert {f.digest for f in of(effects, FetchBlob)} == {first}
     bench.around.held.add(first)
-    (read,) = of(bench.step(BlobArrived(first)), ReadBlob)
-    bench.step(BlobRead(read.digest, first_data))
+    (read,) = of(bench.step(BlobStored(first)), ReadBlob)
+    bench.step(BlobLoaded(read.digest, first_data))
     assert bench.machine.history.rounds[1].round_metrics == CommittedRound(first, one).round_metrics
     assert bench.machine.wake_at() == NEVER
     assert not any(isinstance(one, CommittedRound) for one in bench.machine.history.rounds.values())
@@ -493,7 +493,7 @@ def test_a_member_that_forgot_its_promises_does_not_vote() -> None:
         job(committee=(ME, ANNA, BERT)),
         ANNA,
         BERT,
-        restored=Restored(register=damaged),  # type: ignore[arg-type]
+        restored=Restored(register=damaged),
     ).start()
     reply: Reply = answered(bench.step(Called(5, ANNA, Read(JOB))))
     assert isinstance(reply, Declined)

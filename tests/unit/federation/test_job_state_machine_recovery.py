@@ -28,8 +28,8 @@ from federated_site import (
 from agent.federation.effect_queue import JobEnv
 from agent.federation.events import (
     Ask,
-    BlobArrived,
-    BlobMissing,
+    BlobFailed,
+    BlobStored,
     Called,
     FetchBlob,
     JobEffect,
@@ -158,9 +158,9 @@ def test_a_region_seeks_no_rounds_of_a_job_that_left_a_tombstone() -> None:
             for effect in effects:
                 if isinstance(effect, FetchBlob):
                     fetched += now > 300.0
-                    later += site_jobs.blob(BlobMissing(effect.digest, ""), now)
+                    later += site_jobs.blob(BlobFailed(effect.digest, ""), now)
                 elif isinstance(effect, Ask):
-                    is_whole = effect.message.job == JOB  # type: ignore[union-attr]
+                    is_whole = effect.message.job == JOB
                     told = Buried(JOB, "finished", 3, digest("model"), 9) if is_whole else None
                     later += site_jobs.replied(Replied(effect.call, told), now) or []
             effects = later
@@ -218,7 +218,7 @@ def test_a_stranger_cannot_fill_the_disk_of_a_member() -> None:
         bench.step(Called(call, evil, Keep(JOB, blobs)))
         for blob in blobs:
             bench.around.held.add(blob)
-            bench.step(BlobArrived(blob))
+            bench.step(BlobStored(blob))
     needed = sum(bench.machine.needs(blob) for blob in bench.around.held)
     assert needed < 100, f"{needed} blobs of a stranger are kept"
 

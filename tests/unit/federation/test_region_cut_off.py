@@ -25,7 +25,7 @@ from agent.wire.catalog_documents import Region
 from agent.wire.mesh_calls import Keep, Offer
 
 
-def applied(change, held: JobValue) -> JobValue:  # type: ignore[no-untyped-def]
+def applied(change, held: JobValue) -> JobValue:
     after = change(encode_value(held))
     assert isinstance(after, bytes), after
     found = decode(after)
@@ -56,7 +56,7 @@ def test_a_region_counted_between_two_silences_offers_the_rest_or_starts_anew() 
     again = applied(go_on_alone(2, 1, b"4"), two)  # and gone again
     three = committed(again, 3, b"5")
     # Back: the whole job has counted what it was offered.
-    entry = Contribution(ME, two.parameters, 70, (), region="north", after=0, until=2)  # type: ignore[arg-type]
+    entry = Contribution(ME, two.parameters, 70, (), region="north", after=0, until=2)
     bench.rounds[1] = Contributions(
         ties.WHOLE.id, 1, 1, ME, digest("p0"), digest("p1"), (entry,), None
     )

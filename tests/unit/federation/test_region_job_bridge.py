@@ -25,7 +25,7 @@ def whole_value(round_: int, **changes: object) -> JobValue:
 def region_value(round_: int, above: int, after: int, **more: object) -> JobValue:
     """A region that took the parameters of round ``above`` after ``after`` rounds of its own."""
     parameters = digest(f"n{round_}" if round_ > after else f"p{above}")
-    up = Above(0, above, digest(f"p{above}"), after, 70, **more)  # type: ignore[arg-type]
+    up = Above(0, above, digest(f"p{above}"), after, 70, **more)
     return value(round=round_, parameters=parameters, above=up)
 
 
@@ -92,11 +92,11 @@ def test_the_whole_job_is_told_of_what_is_new() -> None:
 
     done = region_value(1, 0, 0)
     for _ in range(2):
-        region.whole.tell(done, {}, Held(), speaks=True)  # type: ignore[arg-type]
+        region.whole.tell(done, {}, Held(), speaks=True)
     (told,) = of(region.outbox.take(), Tell)
     assert told == Tell(WHOLE.id, FromRegion(done, speaks=True, is_here=False))
     around.update(done.blobs)
-    region.whole.tell(done, {}, Held(), speaks=True)  # type: ignore[arg-type]
+    region.whole.tell(done, {}, Held(), speaks=True)
     (told,) = of(region.outbox.take(), Tell)
     assert told.event == FromRegion(done, speaks=True, is_here=True)
     region.whole.look_again()

@@ -64,7 +64,7 @@ def wanted(part: int = 0, *names: str, **changes: object) -> SumRange:
         Summand(parts_of(name)[part], sites[name], 5, None) for name in names or ("anna", "bert")
     )
     fields = {"epoch": 1, "round": 1} | changes
-    return SumRange(JOB, fields["epoch"], fields["round"], digest("p0"), part, PARTS, summands)  # type: ignore[arg-type]
+    return SumRange(JOB, fields["epoch"], fields["round"], digest("p0"), part, PARTS, summands)
 
 
 class Site:

@@ -3,9 +3,9 @@
 from federated_site import ANNA, BERT, ME, Bench, asked, digest, job, of, value
 
 from agent.federation.events import (
-    BlobArrived,
-    BlobMissing,
-    BlobRead,
+    BlobFailed,
+    BlobLoaded,
+    BlobStored,
     FetchBlob,
     Label,
     LookAgain,
@@ -30,11 +30,11 @@ def test_the_code_is_fetched_read_and_offered_to_others():
     (fetch,) = of(site.step(Woke()), FetchBlob)
     assert (fetch.digest, set(fetch.sources)) == (CODE, {ANNA, BERT})
     assert fetch.bytes_max == 4 << 20, "a job cannot make sites fetch a large model as its code"
-    site.step(BlobMissing(CODE, "nobody has it"))
+    site.step(BlobFailed(CODE, "nobody has it"))
     assert [one.digest for one in of(site.run_to(2.0), FetchBlob)] == [CODE]
     site.around.held.add(CODE)
-    assert of(site.step(BlobArrived(CODE)), ReadBlob) == [ReadBlob(CODE, is_start=True)]
-    assert of(site.step(BlobRead(CODE, BUNDLE)), Label) == [Label(CODE, ("DE",), is_own=True)]
+    assert of(site.step(BlobStored(CODE)), ReadBlob) == [ReadBlob(CODE, is_start=True)]
+    assert of(site.step(BlobLoaded(CODE, BUNDLE)), Label) == [Label(CODE, ("DE",), is_own=True)]
     assert site.machine.needs(CODE)
     assert CODE in site.machine.references().needed
 
@@ -42,8 +42,8 @@ def test_the_code_is_fetched_read_and_offered_to_others():
 def test_a_job_cannot_open_up_a_blob_that_is_no_code():
     site = bench()
     site.around.held.add(CODE)
-    site.step(BlobArrived(CODE))
-    assert of(site.step(BlobRead(CODE, b"parameters of another job")), Label) == []
+    site.step(BlobStored(CODE))
+    assert of(site.step(BlobLoaded(CODE, b"parameters of another job")), Label) == []
 
 
 def test_a_site_outside_the_residency_gives_the_code_away_but_does_not_fetch_it():
@@ -54,7 +54,7 @@ def test_a_site_outside_the_residency_gives_the_code_away_but_does_not_fetch_it(
     site.around.outlaws.add(ME)
     site.around.held.add(CODE)
     assert of(site.start().step(Woke()), ReadBlob) == [ReadBlob(CODE, is_start=True)]
-    assert of(site.step(BlobRead(CODE, BUNDLE)), Label) == [Label(CODE, ("FR",), is_own=True)]
+    assert of(site.step(BlobLoaded(CODE, BUNDLE)), Label) == [Label(CODE, ("FR",), is_own=True)]
 
 
 def test_a_site_offers_the_code_of_an_ended_job_again_after_a_restart():
@@ -62,8 +62,8 @@ def test_a_site_offers_the_code_of_an_ended_job_again_after_a_restart():
     site = Bench(job(recipe="code", code=CODE, residency=("DE",)), ANNA, restored=ended).start()
     assert of(site.run_to(60.0), FetchBlob) == []
     site.around.held.add(CODE)  # fetched for an export, or held since the job ran
-    assert of(site.step(BlobArrived(CODE)), ReadBlob) == [ReadBlob(CODE, is_start=True)]
-    assert of(site.step(BlobRead(CODE, BUNDLE)), Label) == [Label(CODE, ("DE",), is_own=True)]
+    assert of(site.step(BlobStored(CODE)), ReadBlob) == [ReadBlob(CODE, is_start=True)]
+    assert of(site.step(BlobLoaded(CODE, BUNDLE)), Label) == [Label(CODE, ("DE",), is_own=True)]
     site = Bench(site.the_job, ANNA, restored=ended)
     site.around.held.add(CODE)
     assert of(site.start().step(Woke()), ReadBlob) == [ReadBlob(CODE, is_start=True)]
@@ -79,10 +79,10 @@ def test_the_base_is_fetched_where_the_code_may_run_and_the_site_waits_for_it():
     assert (fetch.digest, fetch.bytes_max) == (BASE, 8 << 30)
     assert asked(site.run_to(90.0), Prepare) == [], "it cannot aggregate without the base"
     site.around.held.add(BASE)
-    site.step(BlobArrived(BASE))
+    site.step(BlobStored(BASE))
     header = b'{"a":{"dtype":"F32","shape":[0],"data_offsets":[0,0]}}'
     file = len(header).to_bytes(8, "little") + header
-    assert of(site.step(BlobRead(BASE, file)), Label) == [Label(BASE, (), is_own=True)]
+    assert of(site.step(BlobLoaded(BASE, file)), Label) == [Label(BASE, (), is_own=True)]
     assert BASE in site.machine.references().needed
 
 
@@ -91,7 +91,7 @@ def test_parameters_of_another_job_keep_their_residency_as_a_base():
     site.around.held.add(BASE)
     site.start().step(Woke())
     made = header_of("code/1", {"a": ()})[0]
-    assert of(site.step(BlobRead(BASE, made)), Label) == [Label(BASE, (), is_own=False)]
+    assert of(site.step(BlobLoaded(BASE, made)), Label) == [Label(BASE, (), is_own=False)]
 
 
 def test_after_the_job_only_its_last_aggregator_and_the_committee_keep_the_base():
@@ -112,9 +112,11 @@ def test_packages_are_fetched_only_where_they_are_missing_and_offered_only_if_th
     (fetch,) = of(site.step(LookAgain()) + site.run_to(61.0), FetchBlob)
     assert (fetch.digest, fetch.bytes_max) == (wheels, 1 << 30)
     site.around.held.add(wheels)
-    site.step(BlobArrived(wheels))
-    assert of(site.step(BlobRead(wheels, b"parameters of another job")), Label) == []
+    site.step(BlobStored(wheels))
+    assert of(site.step(BlobLoaded(wheels, b"parameters of another job")), Label) == []
     other = Bench(job(recipe="code", code=CODE, wheels=wheels), ANNA).start()
     other.around.held.add(wheels)
-    other.step(BlobArrived(wheels))
-    assert of(other.step(BlobRead(wheels, b"PK\3\4...")), Label) == [Label(wheels, (), is_own=True)]
+    other.step(BlobStored(wheels))
+    assert of(other.step(BlobLoaded(wheels, b"PK\3\4...")), Label) == [
+        Label(wheels, (), is_own=True)
+    ]

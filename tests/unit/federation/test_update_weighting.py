@@ -25,16 +25,16 @@ def test_the_weight_falls_with_the_root_of_the_rounds(samples: int, late: int) -
 
 def test_an_update_counts_for_the_round_that_it_was_made_for() -> None:
     assert (made_for(FRESH, 1), made_for(LATE, 2)) == (1, 1)
-    assert is_counted(ANNA, 1, ROUNDS, 1) is True
-    assert is_counted(BERT, 1, ROUNDS, 1) is False
-    assert is_counted(BERT, 1, ROUNDS, 2) is True
-    assert is_counted(BERT, 2, ROUNDS, 2) is False
+    assert is_counted(ANNA, 1, ROUNDS.get, 1) is True
+    assert is_counted(BERT, 1, ROUNDS.get, 1) is False
+    assert is_counted(BERT, 1, ROUNDS.get, 2) is True
+    assert is_counted(BERT, 2, ROUNDS.get, 2) is False
 
 
 def test_a_round_that_is_not_known_may_have_counted_it() -> None:
-    assert is_counted(BERT, 1, ROUNDS, 3) is True
-    assert is_counted(ANNA, 2, ROUNDS, 3) is None
-    assert is_counted(ANNA, 2, {}, 1) is False, "no round could have"
+    assert is_counted(BERT, 1, ROUNDS.get, 3) is True
+    assert is_counted(ANNA, 2, ROUNDS.get, 3) is None
+    assert is_counted(ANNA, 2, {}.get, 1) is False, "no round could have"
 
 
 @pytest.mark.parametrize(
@@ -58,5 +58,5 @@ def test_a_round_that_is_not_known_may_have_counted_it() -> None:
 def test_who_may_still_be_counted(
     site: bytes, round_: int, base: str, open_round: int, staleness_max: int, late: int | None
 ) -> None:
-    found = late_by(site, round_, digest(base), open_round, staleness_max, ROUNDS.get)  # type: ignore[arg-type]
+    found = late_by(site, round_, digest(base), open_round, staleness_max, ROUNDS.get)
     assert found == late

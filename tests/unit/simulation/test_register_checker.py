@@ -26,7 +26,7 @@ def look(number: int, began_at: float, ended_at: float, *ledger: int) -> ClientO
 
 
 def lost(number: int, began_at: float, outcome: str) -> ClientOperation:
-    return ClientOperation(number, "claim", 0, 0, began_at, inf, outcome)  # type: ignore[arg-type]
+    return ClientOperation(number, "claim", 0, 0, began_at, inf, outcome)
 
 
 def found(*operations: ClientOperation) -> str:

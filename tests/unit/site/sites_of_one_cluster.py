@@ -251,7 +251,7 @@ class World:
             case Persist(writes, token):
                 node.persisted += [write for write in writes if isinstance(write, Put)]
                 gone = [one for one in writes if isinstance(one, Delete) and one.table == "peers"]
-                node.forgotten += [SiteId(bytes(one.key[0])) for one in gone]  # type: ignore[arg-type]
+                node.forgotten += [SiteId(bytes(one.key[0])) for one in gone]
                 if token is not None:
                     self._queue.append((node, job.Persisted(token)))
             case FetchBlob(digest, sources):
@@ -298,16 +298,16 @@ def remembered(node: Node) -> StoredState:
     upgrade = b""
     for put in node.persisted:
         if put.table == "peers":
-            passport = unpack(Passport, bytes(put.row["passport"]))  # type: ignore[arg-type]
+            passport = unpack(Passport, bytes(put.row["passport"]))
             peers[put.row["site"]] = (passport, put.row["record"], put.row["signature"])
         elif put.table == "documents":
             documents[put.row["kind"], put.row["name"]] = put.row["document"]
         elif put.table == "rollouts":
             stage, gate = Stage(int(str(put.row["stage"]))), Gate(int(str(put.row["gate"])))
             standing = RolloutState(stage, gate, str(put.row["reason"]))
-            rollouts[str(put.row["model"])] = (bytes(put.row["rollout"]), standing)  # type: ignore[arg-type]
+            rollouts[str(put.row["model"])] = (bytes(put.row["rollout"]), standing)
         elif put.row.get("key") == "upgrade":
-            upgrade = bytes(put.row["value"])  # type: ignore[arg-type]
+            upgrade = bytes(put.row["value"])
         elif put.table == "register":
             registers[str(put.row["job"])] = put
     from agent.federation.job_state_machine import Restored  # noqa: PLC0415
@@ -316,10 +316,10 @@ def remembered(node: Node) -> StoredState:
 
     return StoredState(
         peers=tuple(
-            Introduction(passport, Signed(bytes(record), bytes(signature)))  # type: ignore[arg-type]
+            Introduction(passport, Signed(bytes(record), bytes(signature)))
             for passport, record, signature in peers.values()
         ),
-        documents=tuple(unpack(Document, bytes(one)) for one in documents.values()),  # type: ignore[arg-type]
+        documents=tuple(unpack(Document, bytes(one)) for one in documents.values()),
         jobs={JobId(name): Restored(register=put.row) for name, put in registers.items()},
         rollouts=rollouts,
         upgrade=upgrade,

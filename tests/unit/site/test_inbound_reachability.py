@@ -10,8 +10,8 @@ import pytest
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.site import inbound_reachability as module
-from agent.site.inbound_reachability import InboundReachability, Then, closed_reason
-from agent.site.site_events_and_effects import CallEnded
+from agent.site.inbound_reachability import InboundReachability, closed_reason
+from agent.site.site_events_and_effects import CallEnded, Then
 from agent.wire.membership_records import Closed, Endpoint
 from agent.wire.mesh_calls import Declined, DialBack, DialedBack
 
@@ -57,7 +57,7 @@ class World:
 
 
 def test_before_its_ports_are_open_nobody_is_asked() -> None:
-    inbound = InboundReachability(Any, Random(1), print, print)  # type: ignore[arg-type]
+    inbound = InboundReachability(Any, Random(1), print, print)
     inbound.network_changed(0.0)
     assert inbound.wake_at() == NEVER
 

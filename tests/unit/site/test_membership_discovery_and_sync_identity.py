@@ -33,7 +33,7 @@ def trio(world: World) -> list[Node]:
 
 def certified(world: World, node: Node, **claimed: object) -> tuple[Identity, Passport]:
     """A certificate of the same key, issued an hour later."""
-    claims = replace(node.site.identity.claims, **claimed)  # type: ignore[arg-type]
+    claims = replace(node.site.identity.claims, **claimed)
     key, issuer = node.private.public_key(), world.keys.issuer
     leaf = issue_site(issuer, key, claims, NOW + timedelta(hours=1))
     passport = Passport((leaf, issuer.certificate))

@@ -108,7 +108,7 @@ def test_a_model_that_crashes_the_worker_is_counted_durably_and_quarantined() ->
     for count in range(1, CRASHES_MAX + 1):
         effects = place.site_models.failed(KEY, "SIGSEGV", is_crash=True)
         (persist,) = [effect for effect in effects if isinstance(effect, Persist)]
-        assert persist.writes[0].row["crashes"] == count  # type: ignore[union-attr]
+        assert persist.writes[0].row["crashes"] == count
         place.site_models.worker_down("SIGSEGV", {KEY}, count, is_any_up=False)
         place.site_models.worker_up(count)
     assert place.site_models.items[KEY].stage == "refused"

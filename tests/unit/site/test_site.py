@@ -266,7 +266,7 @@ def promised(node: Node) -> int:
 
 def call(world: World, node: Node, sender: Node, message: object) -> object:
     """The answer of ``node``, looked at outside the world's own calls."""
-    effects = node.site.step(CallReceived(77, sender.site.me, message), world.now)  # type: ignore[arg-type]
+    effects = node.site.step(CallReceived(77, sender.site.me, message), world.now)
     answers = [effect for effect in effects if isinstance(effect, SendReply)]
     return answers[0].reply if answers else None
 

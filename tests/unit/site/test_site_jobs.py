@@ -39,7 +39,7 @@ from agent.wire.mesh_calls import Buried, Read
 )
 def test_a_site_says_why_it_does_not_train(changes: dict[str, object], said: str) -> None:
     one = World().add()
-    wanted = replace(a_job("j-1", one.site.me), **changes)  # type: ignore[arg-type]
+    wanted = replace(a_job("j-1", one.site.me), **changes)
     refusal = one.site.site_jobs.refusal(wanted)
     assert said in refusal
     assert bool(said) == bool(refusal)

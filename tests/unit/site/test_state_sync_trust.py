@@ -116,7 +116,7 @@ def test_a_restarted_site_has_forgotten_the_member_and_not_the_revocation() -> N
     again = world.add(stored=stored, again=two)
     rows = [put.row for put in two.persisted if put.table == "trust"]
     for row in rows:
-        again.site.trust.append(bytes(row["entry"]))  # type: ignore[arg-type]
+        again.site.trust.append(bytes(row["entry"]))
     world.run(5)
     assert refuses(again, gone)
     assert again.site.trust.head == one.site.trust.head
@@ -178,7 +178,7 @@ def test_members_of_a_removed_issuer_are_refused_and_others_stay() -> None:
     root = world.keys.root.private_key
     genesis = world.keys.trust().entries()
     world.keys.issuer = second
-    world.keys.trust = lambda: TrustLog.restore(one.site.trust.cluster, enumerate(genesis, 1))  # type: ignore[method-assign]
+    world.keys.trust = lambda: TrustLog.restore(one.site.trust.cluster, enumerate(genesis, 1))
     third = world.add()
     world.meet(third, one)
     world.run(5)

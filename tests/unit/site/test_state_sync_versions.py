@@ -92,7 +92,7 @@ def test_a_member_whose_documents_are_refused_is_named_once() -> None:
     for _ in range(3):
         world.meet(right, wrong)
         world.run(1.0)
-    told = [text for text in right.noted if "not taken" in text]
+    told = [text for text in right.noted if "documents are refused" in text]
     assert len(told) == 1
     assert "1 of site-2's documents" in told[0]
     assert "in the future" in told[0]
@@ -124,7 +124,7 @@ def test_a_site_of_an_older_version_is_sent_heads() -> None:
     world = World()
     one, two = world.add(), world.add()
     answer = two.site.state_sync.answer
-    two.site.state_sync.answer = lambda *a: replace(answer(*a), knows_prints=False)  # type: ignore[method-assign]
+    two.site.state_sync.answer = lambda *a: replace(answer(*a), knows_prints=False)
     world.submit(one, model(name="a"))
     world.meet(one, two)
     world.run(1.0)
@@ -152,7 +152,7 @@ def test_many_pages_are_looked_at_together() -> None:
         looks.append(world.now)
         return placements(as_written=as_written)
 
-    versions.placements = counted  # type: ignore[method-assign]
+    versions.placements = counted
     world.meet(two, one)
     world.run(3.0)
     assert len(two.site.catalog) == pages * DOCUMENTS_PER_MESSAGE_MAX
@@ -204,7 +204,7 @@ def test_a_document_that_was_over_long_ago_is_not_taken_back_from_a_site_that_wa
     world.meet(one, two)
     world.run(5.0)
     assert len(one.site.catalog) == 0
-    assert not [text for text in one.noted if "not taken" in text]
+    assert not [text for text in one.noted if "documents are refused" in text]
     world.run(3700.0)
     assert len(two.site.catalog) == 0
     assert two.site.swim.record.catalog == one.site.swim.record.catalog

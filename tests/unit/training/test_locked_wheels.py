@@ -51,5 +51,5 @@ def test_the_digest_of_the_bundle_covers_its_wheels():
     other = CodeBundle("a.py", source, wheels=(Wheel(TOOL, 1, b"\1" * 32),)).packed()
     assert len({plain, locked, other}) == 3
     assert parse_bundle(locked).wheels == lock(TOOL)
-    with pytest.raises(Malformed, match="is no wheel"):
+    with pytest.raises(Malformed, match="is not a wheel"):
         parse_bundle(CodeBundle("a.py", source, wheels=lock("../tool.whl")).packed())
