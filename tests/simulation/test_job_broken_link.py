@@ -3,15 +3,13 @@
 from dataclasses import replace
 
 import pytest
+from job_scenarios import CALM
 
-from agent.simulation.job_fleet import JobScenario, JobsUnderTest
+from agent.simulation.job_fleet import JobsUnderTest
 from agent.simulation.job_site_effects import SimulatedEffects
 from agent.simulation.job_world import simulate
 
-CALM = JobScenario(
-    sites=4, fault_every_s=1e9, kills=0, gone=0, loss=0, duplicate=0, fetch_failure=0, attempt_failure=0,
-    poison=0, work_failure=0, idle_sites=0.0, late=0.0, sites_min=4, ranges=4, rounds=3,
-)  # fmt: skip
+FOUR = replace(CALM, sites=4, idle_sites=0.0, late=0.0, sites_min=4, rounds=3)
 
 
 class Broken(SimulatedEffects):
@@ -25,5 +23,5 @@ class Broken(SimulatedEffects):
 @pytest.mark.parametrize("ranges", [1, 4])
 @pytest.mark.parametrize("seed", [1, 4, 5, 7, 8, 12])
 def test_a_job_ends_although_two_sites_cannot_reach_each_other(seed: int, ranges: int) -> None:
-    report = simulate(seed, replace(CALM, ranges=ranges), JobsUnderTest(effects=Broken))
+    report = simulate(seed, replace(FOUR, ranges=ranges), JobsUnderTest(effects=Broken))
     assert report.violations == []

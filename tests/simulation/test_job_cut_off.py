@@ -3,12 +3,11 @@
 from dataclasses import replace
 
 import pytest
+from job_scenarios import BAD
 
-from agent.simulation.job_fleet import JobScenario
 from agent.simulation.job_world import simulate
 from tests.effort import portion
 
-BAD = JobScenario(fault_every_s=1.5, kills=6, seconds=40.0)
 BOTH = replace(
     BAD, sites=8, regions=2, has_loners=False, sites_min=2, rounds=5, idle_sites=0.0, poison=0.0,
     gone=0, staleness_max=2, local_rounds_max=3,

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import job_scenarios
 import pytest
 
 from agent.federation.aggregator import Aggregator
@@ -12,12 +13,9 @@ from agent.simulation.job_world import simulate
 from agent.wire.mesh_calls import RangeNotSummed, SumRange
 from tests.effort import portion
 
-BAD = JobScenario(fault_every_s=1.5, kills=6, seconds=40.0, ranges=4)
-CALM = JobScenario(
-    fault_every_s=1e9, kills=0, gone=0, loss=0, duplicate=0, fetch_failure=0, attempt_failure=0,
-    poison=0, work_failure=0, ranges=3,
-)  # fmt: skip
-LATE = replace(BAD, staleness_max=2, outer="momentum", rounds=6, sites_min=3, train_mean_s=4.0)
+BAD = replace(job_scenarios.BAD, ranges=4)
+CALM = replace(job_scenarios.CALM, ranges=3)
+LATE = replace(job_scenarios.LATE, ranges=4)
 REGIONS = replace(BAD, sites=13, regions=3, gone=0, staleness_max=2, local_rounds_max=3)
 
 
@@ -40,12 +38,8 @@ def test_a_calm_job_makes_the_same_rounds_as_one_aggregator_and_leaves_nothing_b
             assert all(len(content.entries) >= 2 for content in counted)
 
 
-def first_violations(saying: str, scenario: JobScenario = BAD) -> list[str]:
-    for seed in range(1, 1001):
-        found = [one for one in simulate(seed, scenario).violations if saying in one]
-        if found:
-            return found
-    return []
+def first_violations(saying: str, first: int = 1) -> list[str]:
+    return job_scenarios.first_violations(BAD, saying, range(1, 1001), first)
 
 
 def test_a_range_that_is_made_of_another_list_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -73,7 +67,7 @@ def test_a_list_that_changes_while_it_is_summed_is_caught(monkeypatch: pytest.Mo
         original(self, one, site, reply, now)
 
     monkeypatch.setattr(RangeCoordinator, "_answered", answered)
-    assert first_violations("of several means")
+    assert first_violations("of several means", first=2)
 
 
 def test_a_round_that_says_it_counted_what_no_range_had_is_caught(

@@ -1,11 +1,11 @@
 """Simulated jobs under faults; each mutant without a safeguard must break a rule."""
 
 from argparse import ArgumentParser
-from collections.abc import Iterable
 from dataclasses import replace
 from typing import Literal
 
 import pytest
+from job_scenarios import BAD, CALM, LATE, first_violations
 
 from agent.election.reader import Reader
 from agent.federation import aggregator as aggregator_module
@@ -35,21 +35,6 @@ from agent.simulation.job_world import add_arguments, run, simulate
 from agent.wire.mesh_calls import Done
 from tests.effort import portion
 
-BAD = JobScenario(fault_every_s=1.5, kills=6, seconds=40.0)
-LATE = replace(BAD, staleness_max=2, outer="momentum", rounds=6, sites_min=3, train_mean_s=4.0)
-SEEDS = range(1, 41)
-
-
-def first_violations(
-    scenario: JobScenario = BAD, saying: str = "", seeds: Iterable[int] = SEEDS, first: int = 1
-) -> list[str]:
-    """Violations of the first seed that has any; ``first`` is known to have some, so it is tried before the others."""
-    for seed in dict.fromkeys((first, *seeds)):
-        found = [one for one in simulate(seed, scenario).violations if saying in one]
-        if found:
-            return found
-    return []
-
 
 # --- the real parts ------------------------------------------------------------------------------
 @pytest.mark.parametrize(
@@ -75,17 +60,13 @@ def test_every_rule_holds_under_faults(scenario: JobScenario) -> None:
 
 
 def test_a_calm_job_needs_one_epoch_and_leaves_nothing_behind() -> None:
-    calm = JobScenario(
-        fault_every_s=1e9, kills=0, gone=0, loss=0, duplicate=0, fetch_failure=0,
-        attempt_failure=0, poison=0, work_failure=0,
-    )  # fmt: skip
     for seed in range(1, 1 + portion(5)):
-        report = simulate(seed, calm)
+        report = simulate(seed, CALM)
         assert report.violations == []
         assert report.evidence.leftovers == []
         assert report.epochs <= 2
-        assert report.asks < 100 * calm.rounds + 400
-        late = simulate(seed, replace(calm, staleness_max=2, outer="momentum", sites_min=3))
+        assert report.asks < 100 * CALM.rounds + 400
+        late = simulate(seed, replace(CALM, staleness_max=2, outer="momentum", sites_min=3))
         assert late.violations == []
         assert late.evidence.leftovers == []
 
@@ -98,10 +79,9 @@ def test_many_sites_finish_a_job() -> None:
     assert report.rounds == 2
 
 
-STAR = JobScenario(
-    sites=5, rounds=3, sites_min=4, hub="committee", seconds=1.0, patience_s=120.0, idle_sites=0,
-    fault_every_s=1e9, kills=0, gone=0, late=0, loss=0, duplicate=0, fetch_failure=0,
-    attempt_failure=0, poison=0, work_failure=0,
+STAR = replace(
+    CALM, sites=5, rounds=3, sites_min=4, hub="committee", seconds=1.0, patience_s=120.0,
+    idle_sites=0, late=0,
 )  # fmt: skip
 """Sites behind routers: one reaches all others, which do not reach each other."""
 

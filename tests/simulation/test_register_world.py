@@ -32,16 +32,21 @@ SEEDS = (22, *range(1, 41))
 """The first shows most mutants."""
 
 
-def first_violations(parts: RegisterUnderTest, scenario: RegisterScenario = BAD) -> list[str]:
-    for seed in SEEDS:
+def first_violations(
+    parts: RegisterUnderTest, scenario: RegisterScenario = BAD, first: int = SEEDS[0]
+) -> list[str]:
+    for seed in dict.fromkeys((first, *SEEDS)):
         if found := simulate(seed, scenario, parts).violations:
             return found
     return []
 
 
-def is_caught_by_search(parts: RegisterUnderTest, scenario: RegisterScenario = BAD) -> bool:
+def is_caught_by_search(
+    parts: RegisterUnderTest, scenario: RegisterScenario = BAD, first: int = SEEDS[0]
+) -> bool:
     """The second judge, which sees no ledger."""
-    return any(not is_linearizable(simulate(seed, scenario, parts).history) for seed in SEEDS)
+    seeds = dict.fromkeys((first, *SEEDS))
+    return any(not is_linearizable(simulate(seed, scenario, parts).history) for seed in seeds)
 
 
 # --- the real parts ------------------------------------------------------------------------------
@@ -108,7 +113,7 @@ class ForgetsToCarryTheRow(Acceptor):
 
 
 def test_a_read_of_what_is_not_yet_durable_is_caught() -> None:
-    assert first_violations(RegisterUnderTest(acceptor=ForgetsToCarryTheRow), SLOW_DISK)
+    assert first_violations(RegisterUnderTest(acceptor=ForgetsToCarryTheRow), SLOW_DISK, first=4)
 
 
 def test_a_wiped_site_that_votes_again_is_caught() -> None:
@@ -285,8 +290,8 @@ def test_a_change_of_holders_that_carries_nothing_over_is_caught(
     monkeypatch.setattr(CommitteeRoster, "parts", one_set_alone)
     monkeypatch.setattr(proposer_module, "is_behind", lambda *_: False)
     monkeypatch.setattr(reader_module, "is_behind", lambda *_: False)
-    assert first_violations(RegisterUnderTest(), TURNOVER)
-    assert is_caught_by_search(RegisterUnderTest(), TURNOVER)
+    assert first_violations(RegisterUnderTest(), TURNOVER, first=3)
+    assert is_caught_by_search(RegisterUnderTest(), TURNOVER, first=3)
 
 
 # --- the second judge ----------------------------------------------------------------------------

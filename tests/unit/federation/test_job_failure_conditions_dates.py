@@ -1,6 +1,5 @@
 """``agent.federation.job_failure_conditions``: jobs that do not begin or end in time."""
 
-import pytest
 from federated_site import job, value
 from test_job_state_machine import a_round, alone
 
@@ -9,16 +8,15 @@ from agent.federation.job_failure_conditions import ends_at_s, over_because
 from agent.foundation.state_machine_interface import NEVER
 
 
-@pytest.mark.slow
 def test_a_job_without_a_round_fails_at_its_date_and_not_before() -> None:
-    bench = alone(begin_by_s=86_400)
-    bench.run_to(86_300.0)
+    bench = alone(begin_by_s=10_800)
+    bench.run_to(10_700.0)
     assert not bench.machine.is_over
-    bench.run_to(86_410.0)
+    bench.run_to(10_810.0)
     assert bench.machine.value is not None
     assert bench.machine.value.state == "failed"
     assert bench.machine.value.reason == (
-        "no round was made by 1970-01-02 00:00 UTC, its latest start date"
+        "no round was made by 1970-01-01 03:00 UTC, its latest start date"
     )
 
 

@@ -11,8 +11,9 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from agent.catalog.rollout import RolloutState
 from agent.distribution.retention import UNNAMED_S
 from agent.federation import events as job
+from agent.federation.job_state_machine import Restored
 from agent.foundation.database_write_requests import Delete, Put
-from agent.foundation.ids import Digest, SiteId
+from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.identity.certificates import (
     cluster_id,
@@ -50,8 +51,9 @@ from agent.site.site_events_and_effects import (
     WorkerUp,
 )
 from agent.wire.catalog_documents import Body, Deployment, Document, Job, ModelVersion, Stamp
-from agent.wire.membership_records import Endpoint, Gate, Passport, Stage
+from agent.wire.membership_records import Endpoint, Gate, Passport, Signed, Stage
 from agent.wire.mesh_calls import Introduction, Reply
+from agent.wire.messagepack_codec import unpack
 from tests.unit.identity.cluster_of_keys import NOW, Cluster
 
 OFFSET_S = NOW.timestamp() - 1000.0
@@ -84,8 +86,6 @@ def deployment(version: str = "1", name: str = "m", sites: tuple[str, ...] = ())
 
 
 def a_job(identifier: str, *committee: SiteId) -> Job:
-    from agent.foundation.ids import JobId  # noqa: PLC0415
-
     return Job(JobId(identifier), "mnist-2nn", "d", committee, 1, 1, 8, 0.1, 1, 1, 60.0, "", ())
 
 
@@ -290,8 +290,6 @@ class World:
 
 def remembered(node: Node) -> StoredState:
     """Rows that a restart of ``node`` reads: the last one persisted for each key."""
-    from agent.wire.messagepack_codec import unpack  # noqa: PLC0415
-
     peers, documents = {}, {}
     rollouts: dict[str, tuple[bytes, RolloutState]] = {}
     registers: dict[str, Put] = {}
@@ -310,10 +308,6 @@ def remembered(node: Node) -> StoredState:
             upgrade = bytes(put.row["value"])
         elif put.table == "register":
             registers[str(put.row["job"])] = put
-    from agent.federation.job_state_machine import Restored  # noqa: PLC0415
-    from agent.foundation.ids import JobId  # noqa: PLC0415
-    from agent.wire.membership_records import Signed  # noqa: PLC0415
-
     return StoredState(
         peers=tuple(
             Introduction(passport, Signed(bytes(record), bytes(signature)))

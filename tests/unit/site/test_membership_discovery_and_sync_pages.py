@@ -12,11 +12,15 @@ from agent.wire.mesh_calls import Done, Push, SyncRequest
 NOW = 1000.0
 
 
-def knowing(world: World, pages: int) -> Node:
-    node = world.add()
-    for number in range(pages * DOCUMENTS_PER_MESSAGE_MAX // 2):
-        world.submit(node, model(name=f"m{number}"), deployment(name=f"m{number}"))
+def fill(world: World, node: Node, pages: int) -> Node:
+    """Give a site that many pages of documents."""
+    names = [f"m{number}" for number in range(pages * DOCUMENTS_PER_MESSAGE_MAX // 2)]
+    world.submit(node, *(make(name=name) for name in names for make in (model, deployment)))
     return node
+
+
+def knowing(world: World, pages: int) -> Node:
+    return fill(world, world.add(), pages)
 
 
 def sync(asker: Node, other: Node, now: float) -> list[SiteEffect]:
@@ -68,8 +72,7 @@ def test_if_the_one_that_tells_goes_away_another_goes_on() -> None:
     first, second = world.add(), world.add()
     world.meet(first, second)
     world.run(10)
-    for number in range(2 * DOCUMENTS_PER_MESSAGE_MAX):
-        world.submit(first, model(name=f"m{number}"), deployment(name=f"m{number}"))
+    fill(world, first, 4)
     world.run(30)
     learner = world.add()
     world.meet(learner, first)

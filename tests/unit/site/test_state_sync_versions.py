@@ -205,6 +205,7 @@ def test_a_document_that_was_over_long_ago_is_not_taken_back_from_a_site_that_wa
     world.run(5.0)
     assert len(one.site.catalog) == 0
     assert not [text for text in one.noted if "documents are refused" in text]
-    world.run(3700.0)
+    world.now += 3600.0
+    world.run(100.0)
     assert len(two.site.catalog) == 0
     assert two.site.swim.record.catalog == one.site.swim.record.catalog
