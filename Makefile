@@ -62,8 +62,9 @@ all-tests: $(MNIST)
 	$(BIN)/python tests/run_all.py
 
 prove: export ATOLL_PROVE = 1
-prove: $(READY) ## the random tests with all their cases and seeds
-	$(PYTEST) -n auto tests/properties tests/simulation
+prove: $(MNIST) ## all tests, the random ones with all their cases, seeds and faults
+	$(PYTEST) -n auto tests/properties tests/simulation tests/unit
+	$(PYTEST) -n auto tests/process
 
 bench: $(READY) $(MNIST) ## every benchmark; results go to benchmarks/results
 	@set -e; for file in $(wildcard benchmarks/bench_*.py); do \
