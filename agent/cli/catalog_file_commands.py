@@ -57,7 +57,7 @@ def apply(args: argparse.Namespace) -> int:
         confirm_losses(client, args, list(differing.values()))
         submit_bodies(client, signer, sorted(differing.values(), key=_submit_order))
     if args.json:
-        print_json({"changed": [{"kind": key.kind, "name": key.name} for key in differing]})
+        _print_changed_as_json(differing)
         return 0
     for key, body in wanted.items():
         if key in differing:
@@ -166,7 +166,10 @@ def rollback(args: argparse.Namespace) -> int:
     if key_of(found) != key:
         raise Refused(f"the site returned a document other than {key.kind} {key.name}")
     if found == present:
-        print(f"{key.kind} {key.name} is unchanged: it has this content already")
+        if args.json:
+            _print_changed_as_json([])
+        else:
+            print(f"{key.kind} {key.name} is unchanged: it has this content already")
         return 0
     if (
         isinstance(found, ModelVersion)
@@ -186,7 +189,10 @@ def rollback(args: argparse.Namespace) -> int:
     else:
         # The signed bytes, as a newer version may have written fields that this one does not know.
         submit_packed(client, load_signer(args), [base64.b64decode(row["body"])])
-    _print_change(key, present, found)
+    if args.json:
+        _print_changed_as_json([key])
+    else:
+        _print_change(key, present, found)
     return 0
 
 
@@ -317,6 +323,10 @@ def _of_stamp(
 
 
 # --- printing -------------------------------------------------------------------------------------------
+def _print_changed_as_json(keys: Iterable[Key]) -> None:
+    print_json({"changed": [{"kind": key.kind, "name": key.name} for key in keys]})
+
+
 def _print_change(key: Key, former: Body | None, body: Body) -> None:
     print(f"{key.kind} {clean(key.name)} {'is new' if former is None else 'changes'}")
     for line in changes(former, body):

@@ -17,13 +17,13 @@ def retire(args: argparse.Namespace) -> int:
     client = admin_client(args)
     name, _, number = args.model.partition(":")
     version = find_version(client, name, number)
-    if version.is_retired:
-        print(f"{args.model} is retired already")
-        return 0
-    refuse_if_deployed(client, name, number)
-    submit_bodies(client, load_signer(args), [replace(version, is_retired=True)])
+    if not version.is_retired:
+        refuse_if_deployed(client, name, number)
+        submit_bodies(client, load_signer(args), [replace(version, is_retired=True)])
     if args.json:
         print_json({"name": name, "version": number, "is_retired": True})
+    elif version.is_retired:
+        print(f"{args.model} is retired already")
     else:
         print(f"{args.model} is retired: sites that do not serve it may delete it")
     return 0

@@ -89,13 +89,13 @@ def _change(args: argparse.Namespace, *, is_paused: bool) -> int:
             mend="push a corrected version, or try this one again with --again",
         )
     changed = replace(body, rollout=replace(terms, is_paused=is_paused))
-    if changed == body:
-        word = "paused" if is_paused else "not paused"
-        print(f"the rollout of {args.model}:{body.version} is {word} already")
-        return 0
-    submit_bodies(client, load_signer(args), [changed])
+    if changed != body:
+        submit_bodies(client, load_signer(args), [changed])
     if args.json:
         print_json({"model": body.model, "version": body.version, "is_paused": is_paused})
+    elif changed == body:
+        word = "paused already" if is_paused else "not paused"
+        print(f"the rollout of {args.model}:{body.version} is {word}")
     else:
         word = "is paused" if is_paused else "starts again" if args.again else "continues"
         print(f"the rollout of {args.model}:{body.version} {word}")

@@ -159,6 +159,16 @@ def test_a_rollback_is_at_once_whatever_waves_the_former_document_had(
     assert submitted(canned) == replace(older, rollout=Rollout("", 0, (50.0,), observe_s=5.0))
 
 
+def test_scripts_get_json_whether_or_not_something_changes(run: Run, canned: "CannedSite") -> None:
+    assert json.loads(run("rollout", "resume", "m", "--json").out)["is_paused"] is False
+    rollback = ("rollback", "deployment", "m", "--json")
+    canned.known = [Deployment("m", "2", ("berlin",))] * 2
+    assert json.loads(run(*rollback).out) == {"changed": []}
+    assert canned.bodies == []
+    canned.known[0] = Deployment("m", "3", ("berlin",))
+    assert json.loads(run(*rollback).out) == {"changed": [{"kind": "deployment", "name": "m"}]}
+
+
 def test_a_rollback_signs_nothing_but_the_document_that_it_names(
     run: Run, canned: "CannedSite", monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,5 +1,6 @@
 """``agent.cli.model_retire``: versions that nobody will want again."""
 
+import json
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -33,6 +34,7 @@ def test_a_version_is_retired_with_an_admins_key(run: Run, canned: "CannedSite")
     assert canned.bodies == [replace(VERSION, is_retired=True)]
     canned.known = [*canned.bodies]
     assert "retired already" in run("model", "retire", "m:1").out
+    assert json.loads(run("model", "retire", "m:1", "--json").out)["is_retired"]
     assert len(canned.bodies) == 1
 
 
