@@ -6,7 +6,7 @@ rename of ``current``, and each step is on disk before the next one. Whoever is 
 pointing to a complete version, and ``Started`` goes on from there. The new version stays once the site has reported
 that it is healthy. If it does not in time, crashes repeatedly, or takes the machine down with it, the former one is
 back. The agent then observes the version and may give it up, which it cannot do if it keeps crashing. So crashes are
-counted until the version has run for a whole observation without one.
+counted until the version has run for a whole observation without one. The journal has the start of that observation.
 """
 
 from collections.abc import Sequence
@@ -198,7 +198,12 @@ class VersionSwitch:
         elif seen.crashes >= CRASHES_MAX:
             return self._go_back(f"it crashed {seen.crashes} times after it had been healthy")
         elif seen.crashes != self._crashes:  # the agent begins its observation anew, too
+            has_restarted = self._crashes is not None
             self._observed_at, self._crashes = now + journal.observe_s, seen.crashes
+            # Not when the installer starts: the agent can cause that at will, and would never run out of time.
+            if has_restarted:
+                self.journal = replace(journal, kept_s=seen.wall_s)
+                return [StoreJournal(self.journal)]
         elif now >= self._observed_at:
             self._observed_at = NEVER
         return []

@@ -53,7 +53,10 @@ LOOK_S = 1.0
 LOOK_PASSED_S = 10.0
 LOOK_UNABLE_S = 60.0
 ANNOUNCED_S = 30.0
-"""A site that has not told anything of the release by then is older than releases, and takes no part."""
+"""A site that has not reported anything of the release by then is older than releases, and takes no part."""
+SILENT_S_MAX = ORDER_S_MAX
+"""A site that is alive but has stopped reporting the release for so long takes no part any more: an older version was
+installed there. By then its installer would have brought back the version that reports a failure."""
 BASELINE_S_MAX = 60.0
 """Longest time for which the present version is measured, as the measure of the new one."""
 RETRY_S = 30.0
@@ -101,17 +104,19 @@ class SiteUpgrade:
         self._catalog, self._swim, self._identities = catalog, swim, identities
         self._site_blobs, self._emit, self._update_record = site_blobs, emit, update_record
         self._transfers = transfers
-        self._memory = _restored(stored)
+        self._stored = _restored(stored)
         self.part: ReleasePart | None = None
         self._peers: dict[SiteId, RolloutPeer] = {}
         """The other sites that take part, as of the last check."""
+        self._silent_since: dict[SiteId, float] = {}
+        """Since when living sites have reported nothing of the release."""
         self._journal: Journal | None = None
         """None until the installer's journal was read."""
         self._check_at = NEVER
         self._known_at = 0.0
         self._ordered_at = NEVER
         self._fetch_at = 0.0
-        self._told: ReportHealth | None = None
+        self._reported_health: ReportHealth | None = None
         self._is_serving = False
 
     # --- reading ---------------------------------------------------------------------------------
@@ -144,7 +149,7 @@ class SiteUpgrade:
         id_ = release_id(release)
         found: dict[SiteId, RolloutPeer] = {}
         for site, member in self._swim.members().items():
-            identity, trial = self._identities.get(site), self._trial_of(member, id_)
+            identity, trial = self._identities.get(site), self._trial_of(member, id_, now)
             if identity is None or (release.sites and identity.claims.name not in release.sites):
                 continue
             if trial is None and (member.state == "left" or now > self._known_at + ANNOUNCED_S):
@@ -212,6 +217,11 @@ class SiteUpgrade:
         if self._is_cut_off(release):
             # Others seem to take no part only because nothing is heard; alone, every site is in the first wave.
             self._known_at = now
+        self._silent_since = {
+            site: self._silent_since.get(site, now)
+            for site, member in self._swim.members().items()
+            if member.state == "alive" and _reported(member, part.id) is None
+        }
         self._peers = self.peers_of(release, now)
         here = self._here(part, release, now)
         before = part.state
@@ -227,7 +237,7 @@ class SiteUpgrade:
     def _part_of(self, release: Release, now: float) -> ReleasePart:
         id_ = release_id(release)
         if self.part is None or self.part.id != id_:
-            memory = self._memory if self._memory.attempt == id_ else UpgradeState()
+            memory = self._stored if self._stored.attempt == id_ else UpgradeState()
             state = RolloutState(memory.stage, memory.gate, memory.reason)
             self.part = ReleasePart(self._me, id_, release.version, state)
             self._known_at, self._ordered_at, self._fetch_at = now, NEVER, now
@@ -242,9 +252,9 @@ class SiteUpgrade:
             unable = self._why_unable(release, is_done=is_done)
             return LocalVersion("unable" if unable else "absent", unable)
         if is_done:
-            why = self._why_unwell()
+            why = self._why_unhealthy()
             part.is_up = not why
-            return LocalVersion("loading" if why else "ready", why, counts, self._memory.counts)
+            return LocalVersion("loading" if why else "ready", why, counts, self._stored.counts)
         journal = self._journal
         if journal is not None and journal.attempt == part.id and journal.is_settled:
             if release.is_withdrawn and journal.phase is Phase.RETURNED:
@@ -302,31 +312,31 @@ class SiteUpgrade:
         """Whether the package waits for the hours of a paid link; one that is signed for this site alone does not."""
         return release.sites != (self._name,) and self._transfers.closed_for_s(now) > 0
 
-    def _why_unwell(self) -> str:
+    def _why_unhealthy(self) -> str:
         """What is missing to how this site was before; empty if it is healthy."""
         if not self._is_serving:
             return "it is starting"
         items = self._site_blobs.site_models.items
-        for key in self._memory.served:
+        for key in self._stored.served:
             if key in items and items[key].stage != "ready":
                 version = items[key].version
                 return f"{version.name}:{version.version} is {items[key].stage} {items[key].reason}"
         alive = sum(member.state == "alive" for member in self._swim.members().values())
-        if 2 * alive < self._memory.met:
-            return f"it hears {alive} of {self._memory.met} sites"
+        if 2 * alive < self._stored.met:
+            return f"it hears {alive} of {self._stored.met} sites"
         return ""
 
     def _remember(self, part: ReleasePart, before: RolloutState) -> None:
         """Store the new state before anything follows from it."""
         state = part.state
         memory = replace(
-            self._memory, attempt=part.id, stage=state.stage, gate=state.gate, reason=state.reason
+            self._stored, attempt=part.id, stage=state.stage, gate=state.gate, reason=state.reason
         )
         if state.stage is Stage.TRYING and before.stage is not Stage.TRYING:
             met = sum(member.state == "alive" for member in self._swim.members().values())
             counts = self._site_blobs.rollouts.all_counts()
             memory = replace(memory, served=tuple(sorted(self._ready())), met=met, counts=counts)
-        self._memory = memory
+        self._stored = memory
         self._emit(Persist((Put("meta", {"key": MEMORY_KEY, "value": pack(memory)}),)))
         why = f": {state.reason}" if state.reason else ""
         text = f"upgrade to {part.version}: this site is {state.stage.name.lower()}{why}"
@@ -366,10 +376,10 @@ class SiteUpgrade:
         if journal is None or journal.is_settled or journal.version != self._program.version:
             return
         self._check_at = now + LOOK_S
-        told = ReportHealth(journal.attempt, self._why_unwell())
-        if told != self._told:
-            self._told = told
-            self._emit(told)
+        health = ReportHealth(journal.attempt, self._why_unhealthy())
+        if health != self._reported_health:
+            self._reported_health = health
+            self._emit(health)
 
     def _announce(self, now: float) -> None:
         """Tell the others how far this site is, and count requests while that matters."""
@@ -388,17 +398,19 @@ class SiteUpgrade:
         machine = self._program.machine
         return next((one for one in release.builds if one.machine == machine), None)
 
-    def _trial_of(self, member: Member, id_: bytes) -> RolloutProgress | None:
-        """How far a member is with this release; None if it has never told.
+    def _trial_of(self, member: Member, id_: bytes, now: float) -> RolloutProgress | None:
+        """How far a member is with this release; None if it has never reported that, or has stopped for good.
 
-        Its first record after a restart tells nothing. What it told before holds then: without it, the waves would be
-        planned anew, and another site would find itself in the first one.
+        Its first record after a restart reports nothing, so its last report holds. Otherwise the waves would be planned
+        anew, and another site would find itself in the first one.
         """
-        told = next((one for one in member.record.trials if one.rollout == id_), None)
+        if (reported := _reported(member, id_)) is not None:
+            return reported
         known = self._peers.get(member.site)
-        if told is None and known and known.trial and known.trial.rollout == id_:
+        is_awaited = now - self._silent_since.get(member.site, now) < SILENT_S_MAX
+        if is_awaited and known and known.trial and known.trial.rollout == id_:
             return replace(known.trial, is_up=False)
-        return told
+        return None
 
     def _neighbours(self, release: Release, now: float) -> list[Neighbour]:
         planned = self.planned_waves(release, self._peers)
@@ -408,7 +420,7 @@ class SiteUpgrade:
         for site, member in self._swim.members().items():
             if (identity := self._identities.get(site)) is None:
                 continue
-            trial = self._trial_of(member, id_)
+            trial = self._trial_of(member, id_, now)
             is_alive = member.state == "alive" and member.record.status == "alive"
             state: Literal["alive", "away", "restarting"] = "alive" if is_alive else "away"
             if _is_restarting(trial):
@@ -427,6 +439,10 @@ def _restored(stored: bytes) -> UpgradeState:
         return unpack(UpgradeState, stored) if stored else UpgradeState()
     except Malformed:
         return UpgradeState()  # of a version that keeps it in another way
+
+
+def _reported(member: Member, id_: bytes) -> RolloutProgress | None:
+    return next((one for one in member.record.trials if one.rollout == id_), None)
 
 
 def _is_restarting(trial: RolloutProgress | None) -> bool:

@@ -77,7 +77,7 @@ class Journal:
     observe_s: Counter = 0
     """How long the agent observes the version once it is healthy, seconds."""
     kept_s: Counter = 0
-    """When the version was reported healthy, Unix time."""
+    """When the version was reported healthy, or crashed last while it was observed, Unix time."""
     removed: Annotated[tuple[Identifier, ...], AtMost(REMOVED_MAX)] = ()
     """Admins that were removed: the agent could show an older trust log the next time."""
     further_removed: Annotated[tuple[Identifier, ...], AtMost(TRUST_ENTRIES_MAX)] = omitted(())

@@ -134,7 +134,8 @@ def healthy_at_first() -> VersionSwitch:
 def test_a_version_that_keeps_crashing_after_it_was_healthy_is_taken_back() -> None:
     switch = healthy_at_first()
     for crashes in range(1, CRASHES_MAX):  # together for longer than one observation
-        assert switch.step(Observed("", crashes, 5000), 50.0 * crashes) == []
+        effects = switch.step(Observed("", crashes, 5000), 50.0 * crashes)
+        assert (effects, switch.journal.phase) == ([StoreJournal(switch.journal)], Phase.KEPT)
         assert switch.step(Observed("", crashes, 5000), 50.0 * crashes + 49) == []
     assert SetSymlink("current", "1") in switch.step(Observed("", CRASHES_MAX, 5000), 150.0)
     assert switch.journal.reason == "it crashed 3 times after it had been healthy"
@@ -154,3 +155,15 @@ def test_an_installer_that_starts_again_goes_on_only_with_an_observation_under_w
         switch.step(Started(), 0.0)
         switch.step(Observed("", CRASHES_MAX, wall_s), 1.0)
         assert (switch.journal.phase, switch.is_observing) == (phase, False)
+
+
+def test_an_observation_that_a_crash_has_extended_goes_on_when_the_installer_starts_again() -> None:
+    switch = healthy_at_first()
+    journal = switch.journal
+    for effect in switch.step(Observed("", 1, 5050), 50.0):
+        journal = effect.journal
+    switch = VersionSwitch(journal)
+    switch.step(Started(), 0.0)
+    assert switch.step(Observed("", 1, 5070), 0.0) == [], "a start alone extends nothing on disk"
+    assert SetSymlink("current", "1") in switch.step(Observed("", CRASHES_MAX, 5080), 10.0)
+    assert may_give_up(journal, 5050 + 60 + OBSERVED_MORE_S), "the agent observes it anew, too"

@@ -44,6 +44,8 @@ PACKAGE = Digest(b"p" * 32)
 START_S = 3.0
 """How long a site takes to start."""
 STEP_S = 0.5
+QUIET_S = 5.0
+"""Longer than a release takes to reach all sites, and a failed site to order its former version."""
 KEY = model_key("m", "1")
 
 
@@ -101,6 +103,15 @@ class Fleet:
                 self._look(machine)
             up = [one.node for one in self.machines if not one.back_at]
             self.serving.append(sum(node.stage() == "ready" for node in up))
+
+    def finish(self, seconds_max: float) -> None:
+        """Run until the upgrade has been over at every site for ``QUIET_S``, or for ``seconds_max``."""
+        until, busy_at = self.world.now + seconds_max, self.world.now
+        while self.world.now < min(until, busy_at + QUIET_S):
+            self.run(STEP_S)
+            is_installing = any(one.back_at or not one.journal.is_settled for one in self.machines)
+            if is_installing or self.stages() & {"WAITING", "TRYING", "PASSED"}:
+                busy_at = self.world.now
 
     def crash(self, machine: Machine) -> None:
         """The power of the machine goes, and comes back."""
@@ -193,7 +204,7 @@ class Fleet:
 def test_one_site_after_the_other_restarts_with_the_new_version() -> None:
     fleet = Fleet()
     fleet.submit(release())
-    fleet.run(90)
+    fleet.finish(90)
     assert fleet.versions() == ["2.0"] * 6
     assert fleet.stages() <= {"PASSED", "ENDED"}
     assert min(fleet.serving) == 5
@@ -202,7 +213,8 @@ def test_one_site_after_the_other_restarts_with_the_new_version() -> None:
     assert times[1] - times[0] > 5.0, "the second wave waits until the first has observed it"
 
 
-def test_the_next_wave_waits_for_a_site_whose_first_record_tells_nothing_of_the_upgrade() -> None:
+def test_a_site_that_stops_reporting_its_upgrade_is_awaited_but_not_for_ever(monkeypatch) -> None:
+    monkeypatch.setattr("agent.site.upgrade.SILENT_S_MAX", 15.0)
     fleet = Fleet()
     fleet.submit(release(rollout=Rollout(attempt=1, waves=(10.0,), observe_s=ANNOUNCED_S + 5)))
     while not fleet.restarts:
@@ -213,7 +225,9 @@ def test_the_next_wave_waits_for_a_site_whose_first_record_tells_nothing_of_the_
     first.site.site_blobs.rollouts.release_trial = None
     first.site.upgrade._update_record(LocalChanged(trials=()), fleet.world.now)
     fleet.run(10)
-    assert len(fleet.restarts) == 1
+    assert len(fleet.restarts) == 1, "the first record after a restart reports nothing, too"
+    fleet.run(15)
+    assert len(fleet.restarts) == 2, "one more site is the first wave now"
 
 
 def test_the_way_back_has_not_failed_while_the_restart_is_still_to_come() -> None:
@@ -239,7 +253,7 @@ def test_a_site_that_never_had_the_former_version_does_not_stop_the_way_back() -
         machine.journal = machine.switch.journal = Journal(b"before", Phase.KEPT, "2.0", "1.0")
     terms = Rollout(attempt=2, waves=(100.0,), observe_s=1.0)
     fleet.submit(release(is_withdrawn=True, rollout=terms))
-    fleet.run(45)
+    fleet.finish(45)
     assert fleet.versions() == ["2.0", *["1.0"] * 5]
     assert "install the package of the former version" in new.node.site.upgrade.part.why_waiting
 
@@ -278,15 +292,14 @@ def test_a_site_that_was_away_catches_up_although_the_wave_before_it_is_gone() -
     fleet.crash(second)
     second.back_at = float("inf")
     late.back_at = fleet.world.now + 20
-    fleet.run(80)
+    fleet.finish(80)
     assert late.version == "2.0", late.node.site.upgrade.part.why_waiting
 
 
-@pytest.mark.slow
 def test_a_version_that_does_not_start_is_gone_from_its_site_and_reaches_no_other() -> None:
     fleet = Fleet(broken=("2.0",))
     fleet.submit(release())
-    fleet.run(60)
+    fleet.finish(60)
     assert fleet.versions() == ["1.0"] * 6
     assert fleet.stages() == {"FAILED", "STOPPED"}
     assert [version for _, version in fleet.restarts] == ["2.0", "1.0"]
@@ -299,7 +312,7 @@ def test_a_version_that_does_not_start_is_gone_from_its_site_and_reaches_no_othe
     assert any("`atoll status " in reason for reason in told), told
     fleet.broken = ()
     fleet.submit(release("2.1"))
-    fleet.run(90)
+    fleet.finish(90)
     assert fleet.versions() == ["2.1"] * 6
 
 
@@ -307,14 +320,13 @@ def test_a_version_that_answers_more_slowly_is_given_up_by_its_first_site() -> N
     fleet = Fleet()
     fleet.slow = {"2.0"}
     fleet.submit(release())
-    fleet.run(60)
+    fleet.finish(60)
     assert fleet.versions() == ["1.0"] * 6
     assert [version for _, version in fleet.restarts] == ["2.0", "1.0"]
     (reason,) = (text for one in fleet.machines for text in one.node.site.upgrade.reasons())
     assert "of the previous version" in reason
 
 
-@pytest.mark.slow
 def test_it_stops_in_a_pause_and_an_admin_brings_the_former_version_back() -> None:
     fleet = Fleet()
     one = release()
@@ -325,11 +337,11 @@ def test_it_stops_in_a_pause_and_an_admin_brings_the_former_version_back() -> No
     fleet.run(30)
     assert fleet.versions().count("2.0") == 1
     fleet.submit(one)
-    fleet.run(60)
+    fleet.finish(60)
     assert fleet.versions() == ["2.0"] * 6
     terms = Rollout(attempt=2, waves=(100.0,), observe_s=1.0)
     fleet.submit(release(is_withdrawn=True, rollout=terms))
-    fleet.run(60)
+    fleet.finish(60)
     assert fleet.versions() == ["1.0"] * 6
     assert min(fleet.serving) == 5
 
@@ -341,7 +353,7 @@ def test_another_release_does_not_end_the_trial_of_the_present_one(sites: tuple[
     while not fleet.restarts:
         fleet.run(1)
     fleet.submit(release("3.0", sites=sites))
-    fleet.run(120)
+    fleet.finish(120)
     assert sorted(fleet.versions()) == ([*["1.0"] * 5, "2.0"] if sites else ["3.0"] * 6)
     assert "1.0" not in [version for _, version in fleet.restarts]
 
@@ -365,7 +377,7 @@ def test_the_status_shows_every_site_as_it_is_now_also_where_none_is_upgraded() 
     fleet = Fleet()
     names = tuple(one.node.site.identity.claims.name for one in fleet.machines[1:3])
     fleet.submit(release(sites=names, rollout=Rollout(attempt=1, waves=(100.0,), observe_s=1.0)))
-    fleet.run(40)
+    fleet.finish(40)
     for machine in fleet.machines[:3]:
         (wave,) = AdminUpgrade(machine.node.site).upgrade()["release"]["waves"]
         assert {row["name"]: row["stage"] for row in wave} == dict.fromkeys(names, "ended")
@@ -379,7 +391,7 @@ def test_sites_that_cannot_take_it_are_left_out() -> None:
     other.node.site.upgrade._program = Program("1.0", "m2", "")
     old.node.site.upgrade.schedule_check = lambda _: None  # it does not know of releases
     fleet.submit(release())
-    fleet.run(120)
+    fleet.finish(120)
     assert fleet.versions() == ["1.0"] * 4 + ["2.0"] * 2
     parts = [one.node.site.upgrade.part for one in (by_hand, newer, other)]
     assert [part.why_waiting for part in parts] == [
@@ -387,7 +399,6 @@ def test_sites_that_cannot_take_it_are_left_out() -> None:
     ]  # fmt: skip
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(portion(10)))
 def test_whatever_is_switched_off_meanwhile_the_fleet_gets_there(seed: int) -> None:
     fleet, rng = Fleet(), Random(seed)
@@ -397,6 +408,6 @@ def test_whatever_is_switched_off_meanwhile_the_fleet_gets_there(seed: int) -> N
         machine = rng.choice(fleet.machines)
         if not machine.back_at:
             fleet.crash(machine)
-    fleet.run(200)
+    fleet.finish(200)
     assert fleet.versions() == ["2.0"] * 6
     assert fleet.stages() <= {"PASSED", "ENDED"}
