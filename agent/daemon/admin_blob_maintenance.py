@@ -118,9 +118,9 @@ class AdminBlobs:
             if size is None:
                 raise UsageError("an upload needs a Content-Length")
             if size > BLOB_BYTES_MAX:
-                raise Refused(f"a blob of {size:,} bytes", why=f"the bound is {BLOB_BYTES_MAX:,}")
+                raise Refused(f"a blob of {size:,} bytes", why=f"the limit is {BLOB_BYTES_MAX:,}")
             if uploads.locked():
-                raise Busy("too many uploads at once", why=f"the bound is {UPLOADS_MAX}")
+                raise Busy("too many uploads at once", why=f"the limit is {UPLOADS_MAX}")
             async with uploads:
                 return answer(await self.store_blob(_body(request, size)))
 

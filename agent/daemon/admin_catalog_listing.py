@@ -7,7 +7,7 @@ from aiohttp import web
 from agent.admin_api.json_bodies import Json, answer
 from agent.catalog.catalog import Catalog
 from agent.catalog.history import TABLE
-from agent.drivers.sqlite_utils_light_import import Database
+from agent.daemon.store_queries import read_rows
 from agent.drivers.store import Store
 from agent.foundation.errors import NotFound, UsageError
 from agent.wire.catalog_documents import KINDS, RELEASE, Document, Key, key_of
@@ -38,12 +38,9 @@ class AdminCatalog:
         present = self._catalog.get(key)
         if present is None:
             raise NotFound(f"there is no {key.kind} {key.name!r}", mend="atoll get shows all")
-
-        def former(database: Database) -> list[bytes]:
-            query = f"SELECT document FROM {TABLE} WHERE kind = ? AND name = ?"  # noqa: S608 - constant
-            return [row["document"] for row in database.query(query, [key.kind, key.name])]
-
-        documents = [unpack(Document, data) for data in await self._store.read(former)]
+        query = f"SELECT document FROM {TABLE} WHERE kind = ? AND name = ?"  # noqa: S608 - constant
+        rows = await read_rows(self._store, query, key.kind, key.name)
+        documents = [unpack(Document, row["document"]) for row in rows]
         documents.sort(key=lambda one: one.stamp, reverse=True)
         return [_row(key, one) for one in (present.document, *documents)]
 

@@ -5,6 +5,7 @@ import base64
 import re
 from collections import defaultdict
 from dataclasses import dataclass, field
+from functools import partial
 
 from aiohttp import web
 
@@ -156,7 +157,7 @@ class AdminCode:
         found = self._find(digest)
         if is_approved and len(self.driver.site.code_permission.approved) >= JOBS_MAX:
             raise Busy(
-                f"{JOBS_MAX} codes are approved here",
+                f"{JOBS_MAX} code bundles are approved here already",
                 mend="revoke what is not used any more: atoll code list",
             )
         token, answer = self.effect_runner.expect()
@@ -176,7 +177,9 @@ class AdminCode:
         if not found:
             raise NotFound(f"no job or model has code {digest}", mend="atoll code list shows all")
         if len(found) > 1:
-            raise UsageError(f"{len(found)} codes begin with {digest}", mend="give more digits")
+            raise UsageError(
+                f"{len(found)} digests of code begin with {digest}", mend="give more digits"
+            )
         return found[0]
 
     def routes(self) -> list[web.RouteDef]:
@@ -188,12 +191,6 @@ class AdminCode:
         async def bundle(request: web.Request) -> web.Response:
             return answer(await self.bundle(_digest(request.match_info["digest"])))
 
-        async def approve(request: web.Request) -> web.Response:
-            return await decide(request, is_approved=True)
-
-        async def revoke(request: web.Request) -> web.Response:
-            return await decide(request, is_approved=False)
-
         async def decide(request: web.Request, *, is_approved: bool) -> web.Response:
             body = await read_object(request, {"digest"})
             digest = _digest(body.get("digest"))
@@ -202,8 +199,8 @@ class AdminCode:
         return [
             web.get("/1/code", listed),
             web.get("/1/code/{digest}", bundle),
-            web.post("/1/code/approve", approve),
-            web.post("/1/code/revoke", revoke),
+            web.post("/1/code/approve", partial(decide, is_approved=True)),
+            web.post("/1/code/revoke", partial(decide, is_approved=False)),
         ]
 
 

@@ -116,7 +116,7 @@ async def _guard(request: web.Request, handler: Handler) -> web.StreamResponse:
         return failure(error)
     except web.HTTPRequestEntityTooLarge:
         return failure(
-            UsageError("the request is too large", why=f"the bound is {BODY_BYTES_MAX:,} bytes")
+            UsageError("the request is too large", why=f"the limit is {BODY_BYTES_MAX:,} bytes")
         )
     except web.HTTPException as error:
         return answer(
@@ -171,7 +171,7 @@ async def stream_json(request: web.Request, items: AsyncGenerator[Json]) -> web.
     """
     streams, task = request.app[_STREAMS], asyncio.current_task()
     if len(streams) >= WATCHERS_MAX:
-        raise Busy("too many open job streams", why=f"the bound is {WATCHERS_MAX}")
+        raise Busy("too many open job streams", why=f"the limit is {WATCHERS_MAX}")
     assert task is not None
     streams.add(task)
     try:

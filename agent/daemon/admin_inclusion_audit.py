@@ -7,6 +7,8 @@ from aiohttp import web
 from agent.admin_api.json_bodies import Json, answer
 from agent.daemon.effect_runner import SMALL_BLOB_BYTES_MAX
 from agent.daemon.site_names import name_of
+from agent.daemon.startup_state_loading import read_small_blob
+from agent.daemon.store_queries import read_rows
 from agent.drivers.blobs import BlobStore
 from agent.drivers.store import Store
 from agent.federation.inclusion_audit import RegionAudit, UpdateOutcome, verify, verify_region
@@ -36,12 +38,7 @@ class AdminInclusionAudit:
         whole = self._site.site_jobs.find(job)
         region = self._site.site_jobs.region(whole.job.id)
         machine = whole if region is None else region  # whose rounds this site's updates are in
-        rows = await self._store.read(
-            lambda database: [
-                dict(row)
-                for row in database.query("SELECT * FROM updates WHERE job = ?", [machine.job.id])
-            ]
-        )
+        rows = await read_rows(self._store, "SELECT * FROM updates WHERE job = ?", machine.job.id)
         updates = [
             Update(row["round"], Digest(row["base"]), Digest(row["digest"]), row["samples"], ())
             for row in rows
@@ -78,8 +75,7 @@ class AdminInclusionAudit:
         try:
             if self._blobs.size(digest) > SMALL_BLOB_BYTES_MAX:
                 return None
-            chunks = range(len(self._blobs.manifest(digest).chunks))
-            return b"".join(self._blobs.read_chunk(digest, index) for index in chunks)
+            return read_small_blob(digest, self._blobs)
         except AtollError:
             return None
 

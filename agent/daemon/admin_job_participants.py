@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Mapping
 
 from agent.admin_api.json_bodies import Json
 from agent.daemon.admin_reachability import own_reasons
+from agent.daemon.site_names import name_of
 from agent.drivers.mesh import MeshClient
 from agent.federation.job_state_machine import JobMachine
 from agent.federation.update_collection import NO_ANSWER
@@ -24,14 +25,10 @@ class JobCohorts:
     """Lists the participants of a job's open round."""
 
     def __init__(
-        self,
-        site: Site,
-        mesh: MeshClient,
-        name: Callable[[SiteId], str],
-        obstacles: Callable[[], Mapping[SiteId, str]],
+        self, site: Site, mesh: MeshClient, obstacles: Callable[[], Mapping[SiteId, str]]
     ) -> None:
-        """``name`` returns a site's name, ``obstacles`` why living members cannot be called from here."""
-        self._site, self._mesh, self._name, self._obstacles = site, mesh, name, obstacles
+        """``obstacles`` returns why living members cannot be called from here."""
+        self._site, self._mesh, self._obstacles = site, mesh, obstacles
 
     async def participants(self, machine: JobMachine) -> tuple[list[Json], str]:
         """A row for each participant, and what the aggregator is waiting for."""
@@ -92,7 +89,7 @@ class JobCohorts:
             {
                 "site": one.site.hex(), "state": one.state,
                 "reason": one.reason or _cannot_be_called(obstacles.get(one.site, "")),
-                "name": f"region {one.region}" if one.region else self._name(one.site),
+                "name": f"region {one.region}" if one.region else name_of(self._site, one.site),
             }
             for one in members
         ]  # fmt: skip
@@ -103,7 +100,7 @@ class JobCohorts:
         refusal = "" if machine.is_over else self._site.site_jobs.refusal(machine.job)
         reasons = [refusal] if refusal else [*own_reasons(self._site), part.trouble]
         return {
-            "site": me.hex(), "name": self._name(me),
+            "site": me.hex(), "name": name_of(self._site, me),
             "state": "out" if refusal else part.activity, "reason": "; ".join(filter(None, reasons)),
         }  # fmt: skip
 

@@ -27,6 +27,7 @@ from agent.daemon.admin_job_metrics import (
 )
 from agent.daemon.admin_job_participants import JobCohorts
 from agent.daemon.site_names import name_of
+from agent.daemon.store_queries import read_rows
 from agent.drivers.clock import monotonic_s, wall_s
 from agent.election.committee_selection import Seat, choose_committee, choose_regions
 from agent.federation.job_register_transitions import JobValue
@@ -44,6 +45,7 @@ SETTLE_S = 1.0
 """In a quick round the awaited site changes all the time, so watchers are told only of waits that last this long."""
 
 _LAST_ROUNDS = "SELECT * FROM rounds WHERE job = ? ORDER BY round DESC LIMIT ?"
+"""A negative limit is none."""
 
 
 class AdminJobs:
@@ -52,7 +54,7 @@ class AdminJobs:
     def __init__(self, parts: AdminContext) -> None:
         self._parts, self._site = parts, parts.site
         self._name = partial(name_of, parts.site)
-        self._cohorts = JobCohorts(parts.site, parts.mesh, self._name, parts.obstacles)
+        self._cohorts = JobCohorts(parts.site, parts.mesh, parts.obstacles)
 
     def jobs(self) -> list[Json]:
         """Every training job of the catalog.
@@ -127,11 +129,7 @@ class AdminJobs:
         machine = self._site.site_jobs.find(job)
         results = self._parts.results
         participants, waiting_for = await self._cohorts.participants(machine)
-        rows = await self._parts.store.read(
-            lambda database: list(
-                database.query(_LAST_ROUNDS, [job, rounds_max])  # a negative limit is none
-            )[::-1]
-        )
+        rows = (await read_rows(self._parts.store, _LAST_ROUNDS, job, rounds_max))[::-1]
         value = machine.value
         return {
             **self._brief(machine),

@@ -226,7 +226,7 @@ class AdminModels:
         else:
             self._driver.site.site_blobs.check_unloadable(name, version or ALL)
             await self._decide(name, version or ALL, who, is_served=False)
-        await self._inference.show()
+        await self._inference.send_view()
 
     async def _load(self, name: str, version: str, who: str) -> None:
         """Serve a model here from now on; returns when it is ready.
@@ -240,7 +240,9 @@ class AdminModels:
         site_models = self._driver.site.site_models
         targets = self._driver.site.site_blobs.check_loadable(name, version)
         if self._waiting >= LOADS_MAX:
-            raise Busy("too many loads are waited for", why=f"the bound is {LOADS_MAX}")
+            raise Busy(
+                "too many requests wait for a model to load", why=f"the limit is {LOADS_MAX}"
+            )
         failures = {key: item.failures for key, item in site_models.items.items()}
         changed = asyncio.Event()
         unwatch = self._effect_runner.watch_models(changed.set)

@@ -14,6 +14,7 @@ from agent.admin_api.json_bodies import Json, answer
 from agent.config.settings import SiteSettings
 from agent.daemon.admin_commands import AdminCommands
 from agent.daemon.site_questions import SiteQuestions
+from agent.daemon.store_queries import read_meta
 from agent.drivers.clock import wall_s
 from agent.drivers.gateway_certificate import ServedCertificate
 from agent.drivers.store import Store
@@ -87,9 +88,7 @@ class AdminPage:
 
     async def _resume(self) -> int:
         """Go on with the sessions of the agent before; returns the port for those on this machine, or 0."""
-        query = "SELECT value FROM meta WHERE key = ?"
-        rows = await self._store.read(lambda database: list(database.query(query, [KEY])))
-        if not rows:
+        if (stored := await read_meta(self._store, KEY)) is None:
             return 0
         await self._store.commit((Delete("meta", (KEY,)),))
         async with self._opening:
@@ -97,7 +96,7 @@ class AdminPage:
             from agent.page.access import KeptPage  # noqa: PLC0415 - loaded by now
 
             try:
-                kept = unpack(KeptPage, rows[0]["value"])
+                kept = unpack(KeptPage, stored)
             except Malformed as error:
                 _log.warning("people must sign in to the page again: %s", error)
                 return 0

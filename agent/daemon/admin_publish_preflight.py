@@ -3,7 +3,6 @@
 import asyncio
 import base64
 import binascii
-import os
 from collections.abc import Mapping, Sequence
 from typing import cast
 
@@ -15,6 +14,7 @@ from agent.catalog.deployment_site_matching import place_of, selects
 from agent.daemon.dedicated_model_workers import CodeWorkers
 from agent.daemon.model_trial import UNCHECKED, ModelTrial
 from agent.daemon.model_workers import WorkerPlan
+from agent.daemon.worker_processes import OpenModelFiles
 from agent.drivers.blobs import BlobStore
 from agent.drivers.mesh import MeshClient
 from agent.foundation.errors import Busy, NotFound, Unreachable, UsageError
@@ -25,7 +25,7 @@ from agent.wire.catalog_documents import BODIES, Body, Deployment, Key, ModelVer
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.limits import GOLDEN_CHARS_MAX, UPSTREAM_CHARS_MAX
 from agent.wire.mesh_calls import Declined, ModelReasonWanted
-from agent.wire.worker_messages import LoadModel, ModelLoaded
+from agent.wire.worker_messages import ModelLoaded
 
 BODIES_MAX = 64
 """Most documents in one change of the catalog."""
@@ -174,43 +174,32 @@ class AdminPublishing:
             Busy: it cannot be tried here; says why.
         """
         if self._waiting >= TRIALS_WAITING_MAX:
-            raise Busy("too many models wait to be tried", why=f"the bound is {TRIALS_WAITING_MAX}")
+            raise Busy("too many models wait to be tried", why=f"the limit is {TRIALS_WAITING_MAX}")
         self._waiting += 1
         try:
             async with self._one_at_a_time:
                 if version.is_code:
-                    loaded = await self._tried_code(version)
+                    loaded = await self._try_code(version)
                 elif version.is_language:
-                    loaded = await self._code.tried(version)
+                    loaded = await self._code.try_model(version)
                 else:
-                    loaded = await self._tried(version)
+                    loaded = await self._try_onnx(version)
         finally:
             self._waiting -= 1
         return {"providers": list(loaded.providers), "service_us": loaded.service_us}
 
-    async def _tried(self, version: ModelVersion) -> ModelLoaded:
-        descriptors, hashes = list[int](), list[bytes]()
-        try:
-            for digest in version.blobs:
-                descriptor, sha256 = await self._blobs.open_checked(digest)
-                descriptors.append(descriptor)
-                hashes.append(sha256)
-            message = LoadModel(
-                model_key(version.name, version.version), version.name, version.version,
-                self._plan.site_name, hashes[0], self._plan.providers, version.golden, 0.0, b"".join(hashes[1:]),
-            )  # fmt: skip
-            device = self._plan.devices[-1]
-            trial = ModelTrial(
-                "agent.workers.model_worker",
-                (*self._plan.arguments, "--workers", "1", "--threads", "1", "--batch-rows-max", "1", "--extensions"),
-                environment={"CUDA_VISIBLE_DEVICES": device} if device else {},
-            )  # fmt: skip
-            return await trial.run(message, descriptors)
-        finally:
-            for one in descriptors:
-                os.close(one)
+    async def _try_onnx(self, version: ModelVersion) -> ModelLoaded:
+        device = self._plan.devices[-1]
+        trial = ModelTrial(
+            "agent.workers.model_worker",
+            (*self._plan.arguments, "--workers", "1", "--threads", "1", "--batch-rows-max", "1", "--extensions"),
+            environment={"CUDA_VISIBLE_DEVICES": device} if device else {},
+        )  # fmt: skip
+        with OpenModelFiles(self._blobs, version) as files:
+            message = await files.open(self._plan.site_name, self._plan.providers)
+            return await trial.run(message, files.descriptors)
 
-    async def _tried_code(self, version: ModelVersion) -> ModelLoaded:
+    async def _try_code(self, version: ModelVersion) -> ModelLoaded:
         path = await self._blobs.verified_path(version.manifest)
         permission = self._site.code_permission
         fault = permission.fault_of(await asyncio.to_thread(path.read_bytes))
@@ -221,7 +210,7 @@ class AdminPublishing:
                 why=why,
                 mend=UNCHECKED if permission.why_no_models else mend,
             )
-        return await self._code.tried(version)
+        return await self._code.try_model(version)
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""

@@ -5,7 +5,8 @@ says.
 """
 
 from agent.catalog.hybrid_clock import DIFFERS_MS
-from agent.foundation.ids import SiteId, short
+from agent.daemon.site_names import name_of
+from agent.foundation.ids import SiteId
 from agent.site.inbound_reachability import closed_reason
 from agent.site.site import Site
 from agent.site.unreachable_reason_codes import UnreachableReason
@@ -61,10 +62,7 @@ def checks(site: Site, found: dict[SiteId, str]) -> list[Check]:
         f"open TCP {where.mesh_port} and {where.data_port} and UDP {where.mesh_port} to {where.host} in"
         " the firewall, or forward them there; if the clock is named, set it (timedatectl status)"
     )
-    named = []
-    for member, why in list(found.items())[:NAMED_MAX]:
-        identity = site.identities.get(member)
-        named.append(f"{identity.claims.name if identity else short(member)}: {why}")
+    named = [f"{name_of(site, member)}: {why}" for member, why in list(found.items())[:NAMED_MAX]]
     if len(found) > NAMED_MAX:
         named.append(f"and {len(found) - NAMED_MAX} more")
     outbound = "; ".join(named) or "every living member can be called"

@@ -7,6 +7,7 @@ from aiohttp import web
 from agent.admin_api.json_bodies import Json, answer
 from agent.catalog.rollout import GONE_BACK, RolloutPeer, SiteRollout
 from agent.catalog.toml_format import RolloutTable
+from agent.daemon.site_metrics import metric
 from agent.site.site import Site
 from agent.wire.catalog_documents import Deployment
 from agent.wire.membership_records import Gate, RolloutProgress, Stage
@@ -34,13 +35,11 @@ class AdminRollouts:
 
     def metrics(self) -> str:
         """This site's stage in each rollout, in the Prometheus text format."""
-        name = "atoll_rollout_stage"
-        lines = [f"# HELP {name} This site's part in a rollout", f"# TYPE {name} gauge"]
+        samples = {}
         for model, part in sorted(self._site.site_blobs.rollouts.parts.items())[:METRICS_MAX]:
-            version = part.version.partition(":")[2]
-            stage = part.state.stage.name.lower()
-            lines.append(f'{name}{{model="{model}",version="{version}",stage="{stage}"}} 1')
-        return "\n".join([*lines, ""])
+            version, stage = part.version.partition(":")[2], part.state.stage.name.lower()
+            samples[f'model="{model}",version="{version}",stage="{stage}"'] = 1
+        return metric("atoll_rollout_stage", "gauge", "This site's part in a rollout", samples)
 
     def _row(self, deployment: Deployment) -> Json:
         rollouts, terms = self._site.site_blobs.rollouts, deployment.rollout

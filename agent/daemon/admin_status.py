@@ -126,15 +126,7 @@ class AdminStatus:
             {"name": "control", "pid": os.getpid(), "state": "running", "restarts": 0,
              "rss_bytes": resident_bytes(os.getpid())}
         ]  # fmt: skip
-        found += [
-            {
-                "name": child.name, "pid": child.pid, "state": child.state,
-                "restarts": child.restarts, "rss_bytes": resident_bytes(child.pid),
-            }
-            for child in (inference.gateway, *(one.child for one in inference.workers.all))
-        ]  # fmt: skip
-        for row, more in zip(found[2:], inference.workers.rows(), strict=True):
-            row.update(more)
+        found += [inference.gateway.status(), *inference.workers.rows()]
         found += [
             {
                 "name": f"{_RELEASED_NAMES.get(trainer.name, trainer.name)} {trainer.job}".strip(),

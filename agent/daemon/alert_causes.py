@@ -15,6 +15,7 @@ from agent.config.settings import SiteSettings
 from agent.daemon.admin_context import AdminContext
 from agent.daemon.admin_doctor import AdminDoctor
 from agent.daemon.site_names import name_of
+from agent.daemon.store_queries import read_meta
 from agent.drivers.clock import monotonic_s, wall, wall_s
 from agent.drivers.gateway_certificate import SERVED_DAYS_MIN
 from agent.drivers.hardware_nvml import read_nvml
@@ -129,9 +130,7 @@ class Causes:
         """Count the GPUs now and then, and at once again when one is missing."""
         store = self._parts.store
         if self._gpus is None:
-            query = "SELECT value FROM meta WHERE key = ?"
-            rows = await store.read(lambda database: list(database.query(query, [GPUS_KEY])))
-            count, since_s = str(rows[0]["value"]).split() if rows else ("0", "0")
+            count, since_s = str(await read_meta(store, GPUS_KEY) or "0 0").split()
             self._gpus = KnownGpus(int(count), float(since_s))
         if not (self._gpus.count or self._parts.hardware.gpus):
             self._gpu_problem = ""  # a GPU that was taken out is forgotten after a while

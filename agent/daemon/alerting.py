@@ -23,6 +23,7 @@ from agent.config.settings import AlertsPart
 from agent.daemon.admin_reachability import Check
 from agent.daemon.site_names import name_of
 from agent.daemon.site_questions import SiteQuestions
+from agent.daemon.store_queries import read_meta
 from agent.drivers.clock import monotonic_s, wall_s
 from agent.drivers.python_command import module_command, without_python_settings
 from agent.drivers.store import Store
@@ -80,7 +81,7 @@ class Alerting:
         try:
             kept = unpack(_Stored, stored, STORED_BYTES_MAX) if stored else _Stored()
         except Malformed as error:
-            _log.warning("what was told before is not known: %s", error)
+            _log.warning("the alerts that were sent before cannot be read: %s", error)
             kept = _Stored()
         self._is_sender = settings.is_on
         self._channels = channels(settings) or (ANOTHER,)
@@ -88,9 +89,9 @@ class Alerting:
         self._latest: Sequence[Cause] = ()
         self._alerts = Alerts(kept.alerts, settings.after_s, monotonic_s())
         self._outbox = AlertOutbox(kept.messages, self._channels)
-        self._news = {name: asyncio.Event() for name in self._channels}
+        self._has_messages = {name: asyncio.Event() for name in self._channels}
         if self._is_sender:
-            questions.register(QUESTION, self._exchanged, is_for_members=True)
+            questions.register(QUESTION, self._answer_exchange, is_for_members=True)
             questions.register(TELL, self._relay, is_for_members=True)
 
     @classmethod
@@ -103,10 +104,8 @@ class Alerting:
         causes: Callable[[], Awaitable[Sequence[Cause]]],
     ) -> Self:
         """Go on where the last run has ended; ``causes`` returns all that is wrong now."""
-        rows = await store.read(
-            lambda database: list(database.query("SELECT value FROM meta WHERE key = ?", [KEY]))
-        )
-        return cls(settings, site, store, questions, causes, rows[0]["value"] if rows else b"")
+        stored = await read_meta(store, KEY) or b""
+        return cls(settings, site, store, questions, causes, stored)
 
     async def run(self) -> None:
         """Look, tell and deliver until cancelled."""
@@ -150,7 +149,7 @@ class Alerting:
         if dropped := self._outbox.add(messages):
             _log.warning("%d alerts were dropped: too many wait", dropped)
         await self._save()
-        for event in self._news.values():
+        for event in self._has_messages.values():
             event.set()
         if is_shared and others:
             await self._exchange(others)
@@ -171,9 +170,11 @@ class Alerting:
             try:
                 self._learn(await self._questions.ask(identity.claims.name, QUESTION, ours))
             except AtollError as error:
-                _log.info("%s does not say what it has told: %s", identity.claims.name, error)
+                _log.info(
+                    "%s does not report which alerts it has sent: %s", identity.claims.name, error
+                )
 
-    async def _exchanged(self, arguments: Mapping[str, Any], _: str) -> Json:
+    async def _answer_exchange(self, arguments: Mapping[str, Any], _: str) -> Json:
         self._learn(arguments)
         await self._save()
         return {"told": self._alerts.shared()}
@@ -185,30 +186,28 @@ class Alerting:
             self._alerts.learn(theirs, (*sites, *self._latest), wall_s())
 
     def _names(self) -> dict[SiteId, str]:
-        known = self._site.identities
-        found = {site: known.known(site) for site in self._site.swim.members()}
-        return {site: one.claims.name if one else short(site) for site, one in found.items()}
+        return {site: name_of(self._site, site) for site in self._site.swim.members()}
 
     async def _save(self) -> None:
         stored = pack(_Stored(self._alerts.told, self._outbox.waiting))
         try:
             await self._store.commit((Put("meta", {"key": KEY, "value": stored}),))
         except AtollError as error:  # a full disk is told all the same
-            _log.warning("what was told cannot be stored: %s", error)
+            _log.warning("the state of the alerts cannot be stored: %s", error)
 
     # --- delivery --------------------------------------------------------------------------------
     async def _deliver(self, channel: str) -> None:
         """Send what waits for this channel, one message after the other."""
         while True:
-            self._news[channel].clear()
+            self._has_messages[channel].clear()
             message = self._outbox.next(channel, monotonic_s(), wall_s())
             if message is None:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(EVERY_S):
-                        await self._news[channel].wait()
+                        await self._has_messages[channel].wait()
                 continue
             try:
-                outcome = await self._sent(channel, message)
+                outcome = await self._send(channel, message)
             except Exception:  # noqa: BLE001 - the message is stored, so the site would stop again and again
                 _log.exception("sending an alert")
                 outcome = _failed("a defect in the agent; its log has the details")
@@ -219,7 +218,7 @@ class Alerting:
                 self._outbox.failed(message, channel, outcome["problem"], monotonic_s())
                 _log.warning("an alert waits: %s", outcome["problem"])
 
-    async def _sent(self, channel: str, message: Message) -> Json:
+    async def _send(self, channel: str, message: Message) -> Json:
         if channel == ANOTHER:
             return await self._hand_over(message)
         return await send(self._settings, channel, as_json(message))
@@ -253,7 +252,7 @@ class Alerting:
         at_s = message.at_s if 0 <= wall_s() - message.at_s < KEPT_S else wall_s()
         self._outbox.add([replace(message, site=site, at_s=at_s, to=self._channels)])
         await self._save()
-        for event in self._news.values():
+        for event in self._has_messages.values():
             event.set()
         return {}
 

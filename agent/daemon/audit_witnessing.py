@@ -115,7 +115,7 @@ class AuditWitnessing:
             _log.warning("audit log of %s: accepted by %s, though %s", short(found), by, alarm)
         return {"was_alarm": bool(alarm)}
 
-    async def tell(self) -> None:
+    async def run(self) -> None:
         """Send the head of this site's log to its witnesses every ``TELL_EVERY_S``, until cancelled."""
         while True:
             await asyncio.sleep(TELL_EVERY_S)
@@ -131,7 +131,7 @@ class AuditWitnessing:
         )
         await asyncio.gather(
             *(
-                self._tell(witness, Testify(testimony))
+                self._send_head(witness, Testify(testimony))
                 for witness in self._chosen()
                 if (known := self._receipts.get(witness)) is None
                 or known.testimony.head.sequence != head.sequence
@@ -143,7 +143,7 @@ class AuditWitnessing:
         members = self._site.swim.members()
         return choose(self._site.me, (s for s, one in members.items() if one.state == "alive"))
 
-    async def _tell(self, witness: SiteId, message: Testify) -> None:
+    async def _send_head(self, witness: SiteId, message: Testify) -> None:
         try:
             reply = await self._call(witness, message)
             if isinstance(reply, Declined):
@@ -214,7 +214,7 @@ class AuditWitnessing:
         return found
 
 
-def _is_same_end(receipt: Receipt, told: Testimony) -> bool:
+def _is_same_end(receipt: Receipt, sent: Testimony) -> bool:
     """Whether a receipt is for this end of the log, perhaps as this site has told it before."""
-    seen, head = receipt.testimony.head, told.head
+    seen, head = receipt.testimony.head, sent.head
     return (seen.site, seen.sequence, seen.hash) == (head.site, head.sequence, head.hash)

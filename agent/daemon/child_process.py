@@ -14,9 +14,11 @@ from contextlib import nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from types import MappingProxyType
+from typing import Any
 
 from agent.drivers.blocking_channel import pair
 from agent.drivers.clock import monotonic_s
+from agent.drivers.memory_tuning import resident_bytes
 from agent.drivers.process_channel import Channel
 from agent.drivers.process_hang_detection import hang_of
 from agent.drivers.python_command import code_path, module_command
@@ -49,9 +51,9 @@ def bare_environment() -> dict[str, str]:
 class Callbacks:
     """Called in the event loop when something happens to the child."""
 
-    started: Callable[[Channel], None]
-    received: Callable[[bytes, list[int]], None]
+    received: Callable[[bytes], None]
     gone: Callable[[str], None]
+    started: Callable[[], None] = lambda: None
     ping: bytes = b""
     """Message that a healthy child answers at once; empty: it is not checked for hanging."""
     working_looks: int = 60
@@ -94,6 +96,13 @@ class ChildProcess:
         process = self._process
         return process.pid if process is not None and process.returncode is None else None
 
+    def status(self) -> dict[str, Any]:
+        """Its row among the ``processes`` of ``atoll status``."""
+        return {
+            "name": self.name, "pid": self.pid, "state": self.state, "restarts": self.restarts,
+            "rss_bytes": resident_bytes(self.pid),
+        }  # fmt: skip
+
     def unsteady(self, now: float) -> str:
         """Why and when it ended recently; empty if it did not."""
         ago_s = now - self._ended_at
@@ -108,7 +117,7 @@ class ChildProcess:
         delay_s = BACKOFF_MIN_S
         while not self._is_stopping:
             began = monotonic_s()
-            reason = await self._live()
+            reason = await self._run_once()
             if self._is_ended():
                 break
             if monotonic_s() - began > STEADY_S:
@@ -131,7 +140,7 @@ class ChildProcess:
     def _is_ended(self) -> bool:
         return self._is_stopping  # ``stop`` may have been called during an await
 
-    async def _live(self) -> str:
+    async def _run_once(self) -> str:
         ours, theirs = pair()
         try:
             with nullcontext() if self._log is None else self._log.open("ab") as output:
@@ -155,12 +164,15 @@ class ChildProcess:
         self.state, self._hang = "running", ""
         self._liveness = Liveness(START_LOOKS, max(START_LOOKS, self._callbacks.working_looks))
         self._is_pinged = True  # the first message comes from the child, when it has started
-        self._callbacks.started(channel)
+        self._callbacks.started()
         watching = asyncio.create_task(self._watch(process))
         try:
             while (frame := await channel.receive()) is not None:
-                self._heard()
-                self._callbacks.received(*frame)
+                data, descriptors = frame
+                for descriptor in descriptors:  # no message of a child needs any
+                    os.close(descriptor)
+                self._answered()
+                self._callbacks.received(data)
         except AtollError as error:
             _log.warning("%s sent an invalid message: %s", self.name, error)
         finally:
@@ -190,7 +202,7 @@ class ChildProcess:
         if not self._is_pinged:
             self._is_pinged = self.post(self._callbacks.ping)
 
-    def _heard(self) -> None:
+    def _answered(self) -> None:
         self._is_pinged, liveness = False, self._liveness
         liveness.answered()
         liveness.idle_looks, liveness.working_looks = IDLE_LOOKS, self._callbacks.working_looks

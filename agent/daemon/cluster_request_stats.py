@@ -14,6 +14,7 @@ import orjson
 from agent.admin_api.json_bodies import Json
 from agent.catalog.rollout_gates import RequestCounts
 from agent.daemon.recent_model_requests import SAMPLE_S, SAMPLES, RecentModelRequests
+from agent.daemon.site_names import living_names
 from agent.daemon.site_questions import SiteQuestions
 from agent.drivers.clock import monotonic_s
 from agent.foundation.errors import AtollError
@@ -75,25 +76,20 @@ class ClusterModelRequests:
 
     async def _ask_all(self, model: str, sites: Collection[str] | None) -> dict[str, Json]:
         own = self._site.identity.claims.name
-        alive = [
-            identity.claims.name
-            for member in self._site.swim.members().values()
-            if member.state == "alive"
-            and (identity := self._site.identities.get(member.site)) is not None
-        ]
+        alive = living_names(self._site)
         arguments = orjson.dumps({"model": model} if model else {})
         places, found = asyncio.Semaphore(ASKED_AT_ONCE), dict[str, Json]()
 
         async def ask(name: str) -> None:
             async with places:
                 try:
-                    told = await self._questions.ask(name, QUESTION, arguments)
+                    reply = await self._questions.ask(name, QUESTION, arguments)
                 except AtollError:  # an older version, or out of reach
                     return
                 except Exception:  # noqa: BLE001 - a defect must not reach the loop, whose handler would stop the site
                     _log.exception("the figures of %s", name)
                     return
-                found[name] = checked(told.get("models"))
+                found[name] = checked(reply.get("models"))
 
         asked = [ask(name) for name in (own, *alive) if sites is None or name in sites]
         tasks = [asyncio.create_task(one) for one in asked]
@@ -104,12 +100,12 @@ class ClusterModelRequests:
         return found
 
 
-def checked(told: object) -> dict[str, Json]:
+def checked(reply: object) -> dict[str, Json]:
     """Validate another site's answer: keep only known keys with numbers, of a limited number of models."""
     found: dict[str, Json] = {}
-    if not isinstance(told, dict):
+    if not isinstance(reply, dict):
         return found
-    for model, given in list(told.items())[:MODELS_TOLD_MAX]:
+    for model, given in list(reply.items())[:MODELS_TOLD_MAX]:
         figures = given if isinstance(given, dict) else {}
         sums = {key: figures.get(key) for key in _SUMS}
         series = {key: figures[key] for key in _SERIES if key in figures}

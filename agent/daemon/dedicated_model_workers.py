@@ -14,7 +14,7 @@ import logging
 import os
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from types import MappingProxyType
@@ -24,15 +24,15 @@ from aiohttp import web
 
 from agent.admin_api.json_bodies import answer
 from agent.config.settings import ServingPart, UpstreamPart
-from agent.daemon.child_process import Callbacks, ChildProcess
+from agent.daemon.child_process import ChildProcess
 from agent.daemon.delayed_unloads import UNLOAD_AFTER_S, DelayedUnloads
 from agent.daemon.model_trial import ModelTrial
-from agent.daemon.model_workers import was_ended_by_others
+from agent.daemon.site_metrics import metric
 from agent.daemon.worker_gateway_links import CODE_INDEX_MIN, CodeAttachment, ToGateway
+from agent.daemon.worker_processes import OpenModelFiles, was_ended_by_others, worker_callbacks
 from agent.drivers import oom_kills
 from agent.drivers.blobs import BlobStore
 from agent.drivers.clock import monotonic_s
-from agent.drivers.memory_tuning import resident_bytes
 from agent.drivers.model_logs import ModelLogs
 from agent.drivers.shared_memory import slot_bytes
 from agent.drivers.trainer_client import check_confined
@@ -51,7 +51,7 @@ from agent.site.site_events_and_effects import (
 )
 from agent.training.code_bundle import BUNDLE_BYTES_MAX, parse_bundle
 from agent.training.trainer_messages import AttemptFailed
-from agent.wire import gateway_control_messages, worker_messages
+from agent.wire import worker_messages
 from agent.wire.catalog_documents import ModelVersion
 
 PROCESSES_MAX = 8
@@ -216,7 +216,7 @@ class _Model:
     """When and why its processes ended last."""
 
     @property
-    def named(self) -> str:
+    def label(self) -> str:
         return f"{self.source.version.name}:{self.source.version.version}"
 
 
@@ -250,14 +250,7 @@ class CodeWorkers:
 
     def rows(self) -> list[dict[str, Any]]:
         """Each process, as ``processes`` in ``AdminStatus.status``."""
-        return [
-            {
-                "name": one.child.name, "pid": one.child.pid, "state": one.child.state,
-                "restarts": one.child.restarts, "rss_bytes": resident_bytes(one.child.pid),
-                **self._texts(one),
-            }
-            for one in self._processes()
-        ]  # fmt: skip
+        return [one.child.status() | self._texts(one) for one in self._processes()]
 
     def _texts(self, process: _Process) -> dict[str, int]:
         """Return the memory of a language model's texts, once it has any."""
@@ -268,7 +261,7 @@ class CodeWorkers:
     def troubles(self, now: float) -> list[str]:
         """The models whose processes keep ending, one sentence each."""
         return [
-            f"the processes of model {model.named} keep ending, the last one {now - at:.0f} s ago: {reason};"
+            f"the processes of model {model.label} keep ending, the last one {now - at:.0f} s ago: {reason};"
             f" atoll model logs {model.source.version.name}"
             for model in self._models.values()
             if len(model.ends) == ENDS_SHOWN and now - model.ends[0][0] < ENDS_WITHIN_S
@@ -278,7 +271,7 @@ class CodeWorkers:
     def waiting(self) -> list[str]:
         """The models whose servers do not answer, one sentence each."""
         return [
-            f"model {model.named} is not served here: {model.waits_because}"
+            f"model {model.label} is not served here: {model.waits_because}"
             for model in self._models.values()
             if model.waits_because
         ]
@@ -287,7 +280,7 @@ class CodeWorkers:
     def fallbacks(self) -> list[str]:
         """Why models run on the CPU instead of the GPU, each a sentence."""
         return [
-            f"model {model.named} runs on {model.ready.providers[0]}: {reason}"
+            f"model {model.label} runs on {model.ready.providers[0]}: {reason}"
             for model in self._models.values()
             if model.ready is not None
             for reason in model.passed_over
@@ -296,26 +289,21 @@ class CodeWorkers:
     def render(self) -> str:
         """Metrics in the Prometheus text format."""
         up = sum(one.is_loaded for one in self._processes())
+        texts = {
+            f'model="{model.source.version.name}",version="{model.source.version.version}"': one.text_bytes
+            for model in self._models.values()
+            for one in model.processes
+            if one.text_bytes
+        }
         metrics = (
-            ("atoll_code_processes", "gauge", "Processes that run the code of models", up),
+            ("atoll_code_processes", "gauge", "Processes that run the code of models", {"": up}),
             ("atoll_code_process_ends_total", "counter",
-             "Processes with the code of models that have ended by themselves", self._ended),
+             "Processes with the code of models that have ended by themselves", {"": self._ended}),
             ("atoll_text_memory_max_bytes", "gauge", "Memory for the texts of each language model",
-             self._plan.text_bytes_max),
+             {"": self._plan.text_bytes_max}),
+            ("atoll_text_memory_bytes", "gauge", "Memory of a model's texts", texts),
         )  # fmt: skip
-        found = [
-            f"# HELP {name} {text}\n# TYPE {name} {kind}\n{name} {value}\n"
-            for name, kind, text, value in metrics
-        ]
-        name = "atoll_text_memory_bytes"
-        found.append(f"# HELP {name} Memory of a model's texts\n# TYPE {name} gauge\n")
-        for model in self._models.values():
-            version = model.source.version
-            label = f'model="{version.name}",version="{version.version}"'
-            found += [
-                f"{name}{{{label}}} {one.text_bytes}\n" for one in model.processes if one.text_bytes
-            ]
-        return "".join(found)
+        return "".join(itertools.starmap(metric, metrics))
 
     def _processes(self) -> Iterator[_Process]:
         return (one for model in self._models.values() for one in model.processes)
@@ -347,7 +335,7 @@ class CodeWorkers:
                 if process.is_loaded:
                     process.gateway.hold(key)
 
-    async def tried(self, version: ModelVersion) -> worker_messages.ModelLoaded:
+    async def try_model(self, version: ModelVersion) -> worker_messages.ModelLoaded:
         """Try a model before it is published; it may call other models.
 
         Raises:
@@ -363,13 +351,11 @@ class CodeWorkers:
             needs="atoll doctor says more",
             mend=f"atoll model logs {version.name} shows what it has printed",
         )  # fmt: skip
-        descriptors = list[int]()
         try:
-            return await trial.run(await self._open(version, descriptors), descriptors)
+            with OpenModelFiles(self._blobs, version) as files:
+                return await trial.run(await self._open(files, version), files.descriptors)
         finally:
             gateway.end()
-            for one in descriptors:
-                os.close(one)
 
     def _log_of(self, version: ModelVersion) -> Path:
         return self._plan.logs.begin(version.name, self._names())
@@ -382,20 +368,13 @@ class CodeWorkers:
         return CodeAttachment(self._to_gateway, size, self._numbers, version.residency, requests)
 
     async def _open(
-        self, version: ModelVersion, descriptors: list[int], providers: tuple[str, ...] = ()
+        self, files: OpenModelFiles, version: ModelVersion, providers: tuple[str, ...] = ()
     ) -> worker_messages.LoadModel:
-        """Open the model's files for a process that is to load them; the caller closes ``descriptors``."""
-        hashes = list[bytes]()
-        for digest in version.blobs[:1] if version.is_code else version.blobs:
-            descriptor, sha256 = await self._blobs.open_checked(digest)
-            descriptors.append(descriptor)
-            hashes.append(sha256)
-        packages = await self._packages(version, *descriptors) if version.is_code else ""
-        key = gateway_control_messages.model_key(version.name, version.version)
-        return worker_messages.LoadModel(
-            key, version.name, version.version, self._plan.site_name, hashes[0], providers, version.golden,
-            0.0, b"".join(hashes[1:]), packages=packages,
-        )  # fmt: skip
+        """Open the model's files and unpack its packages; return the message that loads it."""
+        message = await files.open(self._plan.site_name, providers)
+        if not version.is_code:
+            return message
+        return replace(message, packages=await self._packages(version, *files.descriptors))
 
     async def _packages(self, version: ModelVersion, code: int) -> str:
         """Unpack the packages that ``code`` brings and this site lacks; return their folder, or an empty text."""
@@ -421,7 +400,7 @@ class CodeWorkers:
                     process.gateway.hold(model.source.key)
                 else:
                     _log.warning(
-                        "model %s did not end after the deadline; its process is ended", model.named
+                        "model %s did not end after the deadline; its process is ended", model.label
                     )
                     process.fault = "the code did not end"
                     process.child.kill()
@@ -465,10 +444,9 @@ class CodeWorkers:
         kind = self._plan.kind_of(model.source.version)
         process = _Process(self._attachment(model.source.version))
         process.child = ChildProcess(
-            f"{kind.name} {model.named}", kind.module, kind.arguments,
-            Callbacks(
-                lambda _: None, partial(self._received, model, process), partial(self._gone, model, process),
-                worker_messages.TO_WORKER.pack(worker_messages.LivenessCheck()), WORKING_LOOKS,
+            f"{kind.name} {model.label}", kind.module, kind.arguments,
+            worker_callbacks(
+                partial(self._received, model, process), partial(self._gone, model, process), WORKING_LOOKS
             ),
             kind.environment | self._device(model.source.version), model.log,
         )  # fmt: skip
@@ -503,23 +481,22 @@ class CodeWorkers:
         """Give the process the model, if it waits for that."""
         if not self._is_awaited(model, process):
             return  # ``model`` is called if the site wants it again
-        version, descriptors = model.source.version, list[int]()
-        try:
-            is_for_gpu = bool(self._plan.gpus) and version.is_language and not model.gpu_fault
-            providers = self._plan.providers if is_for_gpu else ()
-            message = await self._open(version, descriptors, providers)
-            if self._is_awaited(model, process):  # the process may be a new one
-                process.is_waiting, process.tries_gpu = False, is_for_gpu
-                process.child.post(worker_messages.TO_WORKER.pack(message), descriptors)
-        except (Corruption, NotFound):  # ``model`` is called again once it was fetched
-            self._feed(BlobDamaged(version.blobs[len(descriptors)]))
-        except AttemptFailed as error:  # the packages that its code brings cannot be used here
-            self._refuse(model, str(error))
-        except (AtollError, OSError) as error:
-            self._refuse(model, f"its bytes cannot be read: {error}")
-        finally:
-            for one in descriptors:
-                os.close(one)
+        version = model.source.version
+        is_for_gpu = bool(self._plan.gpus) and version.is_language and not model.gpu_fault
+        with OpenModelFiles(self._blobs, version) as files:
+            try:
+                message = await self._open(
+                    files, version, self._plan.providers if is_for_gpu else ()
+                )
+                if self._is_awaited(model, process):  # the process may be a new one
+                    process.is_waiting, process.tries_gpu = False, is_for_gpu
+                    process.child.post(worker_messages.TO_WORKER.pack(message), files.descriptors)
+            except (Corruption, NotFound):  # ``model`` is called again once it was fetched
+                self._feed(BlobDamaged(files.failed))
+            except AttemptFailed as error:  # the packages that its code brings cannot be used here
+                self._refuse(model, str(error))
+            except (AtollError, OSError) as error:
+                self._refuse(model, f"its bytes cannot be read: {error}")
 
     def _is_awaited(self, model: _Model, process: _Process) -> bool:
         """Whether the process waits for the model."""
@@ -534,11 +511,7 @@ class CodeWorkers:
         return self._is_known(model) and model.source.key not in self.unloads
 
     # --- messages from processes -----------------------------------------------------------------
-    def _received(
-        self, model: _Model, process: _Process, data: bytes, descriptors: list[int]
-    ) -> None:
-        for descriptor in descriptors:
-            os.close(descriptor)
+    def _received(self, model: _Model, process: _Process, data: bytes) -> None:
         if not self._is_known(model):
             return
         message = worker_messages.FROM_WORKER.unpack(data)
@@ -573,14 +546,14 @@ class CodeWorkers:
         self, model: _Model, process: _Process, message: worker_messages.ModelRefused
     ) -> None:
         if model.source.version.upstream:  # the process goes on, and says when the server answers
-            _log.warning("model %s is not served here: %s", model.named, message.reason)
+            _log.warning("model %s is not served here: %s", model.label, message.reason)
             model.waits_because, model.ready = message.reason, None
             self._feed(ModelFailed(message.key, message.reason, is_temporary=True))
             return
         if not (message.is_temporary or any(one.is_loaded for one in model.processes)):
             self._refuse(model, message.reason)
             return
-        _log.warning("model %s is loaded again: %s", model.named, message.reason)
+        _log.warning("model %s is loaded again: %s", model.label, message.reason)
         if model.ready is None:
             self._feed(ModelFailed(model.source.key, message.reason, is_temporary=True))
         process.fault = message.reason
@@ -592,7 +565,7 @@ class CodeWorkers:
         process.is_loaded, process.tries_gpu, model.waits_because = True, False, ""
         model.passed_over = message.passed_over or ((model.gpu_fault,) if model.gpu_fault else ())
         for reason in model.passed_over:
-            _log.warning("model %s runs on %s: %s", model.named, message.providers[0], reason)
+            _log.warning("model %s runs on %s: %s", model.label, message.providers[0], reason)
         process.gateway.connect(message.requests, process.child)
         process.gateway.hold(message.key)  # before the view that calls it ready
         if model.ready is not None:

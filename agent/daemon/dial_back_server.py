@@ -27,7 +27,7 @@ class DialBackServer:
             if not isinstance(message, DialBack):
                 return await others(sender, message)
             if self._under_way >= UNDER_WAY_MAX:
-                return Declined("too many members ask for that just now")
+                return Declined("too many sites ask for a check of their ports just now")
             self._under_way += 1
             try:
                 return await self._dialed(sender)

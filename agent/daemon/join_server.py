@@ -17,6 +17,7 @@ from typing import Any
 from aiohttp import web
 
 from agent.admin_api.json_bodies import answer, read_object
+from agent.daemon.store_queries import read_rows
 from agent.drivers.clock import wall
 from agent.drivers.keystore import SiteKeys
 from agent.drivers.store import Store
@@ -170,9 +171,7 @@ class JoinServer:
         return self._keys.issuer
 
     async def _load(self, token_id: bytes) -> TokenRow | None:
-        rows = await self._store.read(
-            lambda database: list(database.query("SELECT row FROM tokens WHERE id = ?", [token_id]))
-        )
+        rows = await read_rows(self._store, "SELECT row FROM tokens WHERE id = ?", token_id)
         return unpack(TokenRow, rows[0]["row"]) if rows else None
 
     async def _save(self, row: TokenRow) -> None:
@@ -186,9 +185,7 @@ class JoinServer:
     async def _forget_expired(self) -> None:
         """Delete tokens a day after they expire; until then their use is refused with the true reason."""
         before = wall().timestamp() - 86_400
-        rows = await self._store.read(
-            lambda database: list(database.query("SELECT id, expires_at FROM tokens"))
-        )
+        rows = await read_rows(self._store, "SELECT id, expires_at FROM tokens")
         old = [Delete("tokens", (row["id"],)) for row in rows if row["expires_at"] < before]
         if len(rows) - len(old) >= TOKENS_MAX:
             raise Refused(

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from agent.admin_api.json_bodies import Json
+from agent.daemon.site_metrics import metric
 from agent.drivers.clock import monotonic_s
 from agent.drivers.gpu_sensors import GpuSensors
 from agent.hardware.load_shedding import SHED, Throttle
@@ -99,7 +100,7 @@ class MachineSensors:
             ("atoll_throttling", "Work given up for heat or power: 1 of other sites, 2 training, 3 all", self.step),
         )  # fmt: skip
         return "".join(
-            f"# HELP {name} {text}\n# TYPE {name} gauge\n{name} {value:.6g}\n"
+            metric(name, "gauge", text, {"": f"{value:.6g}"})
             for name, text, value in families
             if value is not None
         )

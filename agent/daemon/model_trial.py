@@ -12,7 +12,6 @@ from pathlib import Path
 from types import MappingProxyType
 
 from agent.daemon.child_process import Callbacks, ChildProcess
-from agent.drivers.process_channel import Channel
 from agent.drivers.trainer_client import check_confined
 from agent.foundation.errors import Busy, UsageError
 from agent.training.trainer_messages import AttemptFailed
@@ -53,7 +52,7 @@ class ModelTrial:
         self._ready: asyncio.Future[None] = loop.create_future()
         self._answer: asyncio.Future[TrialResult] = loop.create_future()
         self._child = ChildProcess(
-            "model-trial", module, arguments, Callbacks(self._started, self._received, self._gone),
+            "model-trial", module, arguments, Callbacks(self._received, self._gone, self._started),
             environment, log,
         )  # fmt: skip
 
@@ -68,7 +67,7 @@ class ModelTrial:
         """
         life = asyncio.create_task(self._child.run(), name="model-trial")
         try:
-            answer = await self._answered(message, descriptors)
+            answer = await self._await_result(message, descriptors)
         finally:
             await self._child.stop()
             with contextlib.suppress(asyncio.CancelledError):
@@ -84,7 +83,7 @@ class ModelTrial:
             raise Busy("the model cannot be tried now", why=answer.reason, mend=UNCHECKED)
         raise UsageError("the model cannot be served", why=answer.reason)
 
-    async def _answered(
+    async def _await_result(
         self, message: worker_messages.LoadModel, descriptors: Sequence[int]
     ) -> TrialResult:
         try:
@@ -96,18 +95,16 @@ class ModelTrial:
         except TimeoutError:
             raise Busy(
                 "the model could not be tried at this site in time",
-                why=f"the bound is {TRIAL_TIMEOUT_S:g} s", mend=UNCHECKED,
+                why=f"the limit is {TRIAL_TIMEOUT_S:g} s", mend=UNCHECKED,
             ) from None  # fmt: skip
 
-    def _started(self, _: Channel) -> None:
+    def _started(self) -> None:
         # Set it before threads start, because they inherit it.
         if (pid := self._child.pid) is not None:
             with contextlib.suppress(OSError):
                 os.setpriority(os.PRIO_PROCESS, pid, NICENESS)
 
-    def _received(self, data: bytes, descriptors: list[int]) -> None:
-        for descriptor in descriptors:
-            os.close(descriptor)
+    def _received(self, data: bytes) -> None:
         message = worker_messages.FROM_WORKER.unpack(data)
         if isinstance(message, worker_messages.WorkerReady):
             if not self._ready.done():
@@ -138,7 +135,7 @@ class ModelTrial:
         if "SIGKILL" in reason:
             ended: Exception = Busy(
                 "the model could not be tried at this site",
-                why="the process was killed, probably for want of memory",
+                why="the process was killed, probably because memory ran out",
                 mend=f"push it at a site with more memory; {UNCHECKED}",
             )
         else:

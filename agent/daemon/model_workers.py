@@ -6,25 +6,25 @@
 
 import asyncio
 import logging
-import os
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, assert_never
 
 from agent.config.settings import DatasetPart, ServingPart
-from agent.daemon.child_process import Callbacks, ChildProcess
+from agent.daemon.child_process import ChildProcess
 from agent.daemon.delayed_unloads import UNLOAD_AFTER_S, DelayedUnloads
+from agent.daemon.site_metrics import metric
 from agent.daemon.worker_gateway_links import ToGateway, attach
+from agent.daemon.worker_processes import OpenModelFiles, was_ended_by_others, worker_callbacks
 from agent.drivers import oom_kills
 from agent.drivers.blobs import BlobStore
 from agent.drivers.holdout_files import Holdout
 from agent.drivers.memory_tuning import resident_bytes
 from agent.drivers.shared_memory import SharedSlots, slot_bytes
 from agent.foundation.errors import AtollError, Corruption, NotFound
-from agent.foundation.hang_criteria import STOPPED
 from agent.hardware.runtime_settings import Hardware
 from agent.serving.model_worker_assignment import LoadInWorker, Pool, WorkerLoss, worker_count
 from agent.site.site_events_and_effects import (
@@ -38,6 +38,7 @@ from agent.site.site_events_and_effects import (
     WorkerUp,
 )
 from agent.wire import gateway_control_messages, worker_messages
+from agent.wire.catalog_documents import ModelVersion
 
 WORKING_LOOKS = 900
 """Native code may hold the interpreter for many minutes while it loads a large model on a small
@@ -176,7 +177,7 @@ class ModelWorkers:
             feed: passes events to the site.
             spawn: starts a task.
         """
-        self._plan, self._blobs = plan, blobs
+        self.plan, self._blobs = plan, blobs
         self._to_gateway, self._feed, self._spawn = to_gateway, feed, spawn
         self.unloads = DelayedUnloads(plan.unload_after_s, self._unload)
         self.isolate: Callable[[LoadModel], object] = lambda _: None
@@ -187,21 +188,14 @@ class ModelWorkers:
 
     def _worker(self, index: int, device: str) -> Worker:
         child = ChildProcess(
-            f"model-worker-{index}" if len(self._plan.devices) > 1 else "model-worker",
-            "agent.workers.model_worker", self._plan.arguments,
-            Callbacks(
-                lambda _: None, partial(self._received, index), partial(self._gone, index),
-                worker_messages.TO_WORKER.pack(worker_messages.LivenessCheck()), WORKING_LOOKS,
-            ),
+            f"model-worker-{index}" if len(self.plan.devices) > 1 else "model-worker",
+            "agent.workers.model_worker", self.plan.arguments,
+            worker_callbacks(partial(self._received, index), partial(self._gone, index), WORKING_LOOKS),
             environment={"CUDA_VISIBLE_DEVICES": device} if device else {},
         )  # fmt: skip
         return Worker(index, child, device)
 
     # --- status ----------------------------------------------------------------------------------
-    @property
-    def plan(self) -> WorkerPlan:
-        """Settings of the workers."""
-        return self._plan
 
     @property
     def is_any_up(self) -> bool:
@@ -224,24 +218,25 @@ class ModelWorkers:
     @property
     def fallbacks(self) -> list[str]:
         """Why models run on a slower execution provider than wanted, each a sentence."""
-        told = (
+        sentences = (
             f"a model runs on {provider}: {reason}"
             for worker in self.all
             for provider, reasons in worker.passed_over.values()
             for reason in reasons
         )
-        return [*dict.fromkeys(told)]
+        return [*dict.fromkeys(sentences)]
 
     @property
     def sandbox(self) -> str:
         """How the workers are confined, for a person; the weakest confinement if they differ."""
-        told = [worker.sandbox for worker in self.all if worker.sandbox]
-        return next((text for text in told if "none" in text), told[0] if told else "")
+        reported = [worker.sandbox for worker in self.all if worker.sandbox]
+        return next((text for text in reported if "none" in text), reported[0] if reported else "")
 
     def rows(self) -> list[dict[str, Any]]:
-        """Status of each worker, in addition to that of its process."""
+        """Each worker, as ``processes`` in ``AdminStatus.status``."""
         return [
             {
+                **one.child.status(),
                 "worker": one.index, "is_up": one.index in self._pool.up, "device": one.device,
                 "providers": sorted(one.providers), "models": len(self._pool.holds(one.index)),
                 "loading": self._pool.loading(one.index), "runtime": one.runtime, "sandbox": one.sandbox,
@@ -251,22 +246,21 @@ class ModelWorkers:
 
     def render(self) -> str:
         """Metrics in the Prometheus text format, one row per worker."""
-        up = self._pool.up
-        metrics = (
+        workers = {f'worker="{one.index}"': one for one in self.all}
+        metrics: tuple[tuple[str, str, str, Callable[[Worker], object]], ...] = (
             ("atoll_worker_up", "gauge", "Whether it can be given models and requests",
-             [int(one.index in up) for one in self.all]),
+             lambda one: int(one.index in self._pool.up)),
             ("atoll_worker_restarts_total", "counter", "Times that its process was started again",
-             [one.child.restarts for one in self.all]),
+             lambda one: one.child.restarts),
             ("atoll_worker_memory_bytes", "gauge", "Resident memory of its process",
-             [resident_bytes(one.child.pid) for one in self.all]),
+             lambda one: resident_bytes(one.child.pid)),
             ("atoll_worker_fallbacks", "gauge", "Models not on the execution provider wanted first",
-             [len(one.passed_over) for one in self.all]),
+             lambda one: len(one.passed_over)),
         )  # fmt: skip
-        lines = []
-        for name, kind, text, values in metrics:
-            lines += [f"# HELP {name} {text}", f"# TYPE {name} {kind}"]
-            lines += [f'{name}{{worker="{index}"}} {value}' for index, value in enumerate(values)]
-        return "\n".join([*lines, ""])
+        return "".join(
+            metric(name, kind, text, {labels: value(one) for labels, one in workers.items()})
+            for name, kind, text, value in metrics
+        )
 
     # --- life ------------------------------------------------------------------------------------
     def start(self) -> None:
@@ -288,20 +282,20 @@ class ModelWorkers:
 
     def _connect(self, worker: Worker) -> None:
         """Give both sides new memory and a new doorbell, and tell the gateway which models the worker has."""
-        memory = worker.renew_memory(self._plan.slots, self._plan.slot_bytes)
+        memory = worker.renew_memory(self.plan.slots, self.plan.slot_bytes)
         message = gateway_control_messages.AttachWorker(worker.index)
         attach(worker.child, self._to_gateway, message, (memory,))
         self._send_models(worker.index)
 
     def _send_models(self, index: int) -> None:
         held = gateway_control_messages.WorkerHolds(index, tuple(sorted(self._pool.holds(index))))
-        self._to_gateway(gateway_control_messages.TO_GATEWAY.pack(held), ())
+        self._to_gateway(held, ())
 
     def _gone(self, index: int, reason: str) -> None:
         worker, down = self.all[index], self._pool.went_down(index)
         is_blameless = was_ended_by_others(worker.oom_kills, reason)
         detach = gateway_control_messages.DetachWorker(index, is_blameless)
-        self._to_gateway(gateway_control_messages.TO_GATEWAY.pack(detach), ())
+        self._to_gateway(detach, ())
         if is_blameless:
             worker.child.skip_backoff()
         else:
@@ -319,9 +313,7 @@ class ModelWorkers:
             self._feed(ModelFailed(key, text, is_crash=True))
 
     # --- messages from workers -------------------------------------------------------------------
-    def _received(self, index: int, data: bytes, descriptors: list[int]) -> None:
-        for descriptor in descriptors:
-            os.close(descriptor)
+    def _received(self, index: int, data: bytes) -> None:
         message = worker_messages.FROM_WORKER.unpack(data)
         match message:
             case worker_messages.WorkerReady():
@@ -330,11 +322,10 @@ class ModelWorkers:
                 worker.providers.clear()
                 worker.passed_over.clear()
                 worker.oom_kills = oom_kills.kills()
-                told = worker.child.name, message.runtime, message.sandbox
-                _log.info("%s: %s, sandbox %s", *told)
+                _log.info("%s: %s, sandbox %s", worker.child.name, message.runtime, message.sandbox)
                 loads = self._pool.came_up(index)
                 self._connect(worker)
-                self._carry_out(loads)
+                self._start_loads(loads)
                 self._feed(WorkerUp())
             case worker_messages.ModelLoaded():
                 self._loaded(index, message)
@@ -358,15 +349,15 @@ class ModelWorkers:
 
     async def _refused(self, message: worker_messages.ModelRefused) -> None:
         """Report the model as refused, but only if its file is intact."""
-        if await self._is_sound(message.key):
+        if await self._are_files_intact(message.key):
             self._feed(ModelFailed(message.key, message.reason))
 
     async def _read_again(self, key: bytes) -> None:
         """The file that a worker has open is damaged: load the repaired one."""
-        if await self._is_sound(key) and key in self._sources:
-            self._carry_out(self._pool.want(key))
+        if await self._are_files_intact(key) and key in self._sources:
+            self._start_loads(self._pool.want(key))
 
-    async def _is_sound(self, key: bytes) -> bool:
+    async def _are_files_intact(self, key: bytes) -> bool:
         """Whether a model's files are intact; if not, the site is told and fetches it again."""
         if (source := self._sources.get(key)) is None:
             return True
@@ -395,7 +386,7 @@ class ModelWorkers:
             self._feed(
                 ModelReady(message.key, message.providers, message.metadata, message.service_us)
             )
-        self._carry_out(loads)
+        self._start_loads(loads)
 
     # --- models ----------------------------------------------------------------------------------
     def model(self, effect: LoadModel | UnloadModel) -> None:
@@ -405,7 +396,7 @@ class ModelWorkers:
         else:
             self.unloads.cancel(effect.key)  # the new version replaces it
             self._sources[effect.key] = effect
-            self._carry_out(self._pool.want(effect.key))
+            self._start_loads(self._pool.want(effect.key))
 
     def _unload(self, key: bytes) -> None:
         self._sources.pop(key, None)
@@ -417,7 +408,7 @@ class ModelWorkers:
                 worker_messages.TO_WORKER.pack(worker_messages.UnloadModel(key))
             )
 
-    def _carry_out(self, loads: Sequence[LoadInWorker]) -> None:
+    def _start_loads(self, loads: Sequence[LoadInWorker]) -> None:
         if loads:
             self._spawn(self._load_all(loads))
 
@@ -427,55 +418,36 @@ class ModelWorkers:
                 await self._load(load)
 
     async def _load(self, load: LoadInWorker) -> None:
+        """Send a worker a model's files, and the hold-out to check it with."""
         source = self._sources[load.key]
-        descriptors, hashes = list[int](), list[bytes]()
-        digest = source.version.manifest
-        try:
-            for digest in source.version.blobs:
-                descriptor, sha256 = await self._blobs.open_checked(digest)
-                descriptors.append(descriptor)
-                hashes.append(sha256)
-            if self._sources.get(load.key) is source:  # not unloaded or replaced in the meantime
-                self._send(load, source, descriptors, hashes)
-        except (Corruption, NotFound):
-            self._pool.refused(load.worker, load.key)  # until the blob was fetched again
-            self._feed(BlobDamaged(digest))
-        except (AtollError, OSError) as error:
-            if self._pool.refused(load.worker, load.key):
-                self._feed(ModelFailed(load.key, f"its bytes cannot be read: {error}"))
-        finally:
-            for one in descriptors:
-                os.close(one)
+        with OpenModelFiles(self._blobs, source.version) as files:
+            try:
+                message = await files.open(self.plan.site_name, self.plan.providers)
+            except (Corruption, NotFound):
+                self._pool.refused(load.worker, load.key)  # until the blob was fetched again
+                self._feed(BlobDamaged(files.failed))
+                return
+            except (AtollError, OSError) as error:
+                if self._pool.refused(load.worker, load.key):
+                    self._feed(ModelFailed(load.key, f"its bytes cannot be read: {error}"))
+                return
+            if self._sources.get(load.key) is not source:
+                return  # unloaded or replaced in the meantime
+            if source.judged is not None and (
+                holdout := self._holdout(source.version, source.judged.holdout)
+            ):
+                files.descriptors += holdout
+                message = replace(message, accuracy_min=source.judged.accuracy_min)
+            if self.all[load.worker].child.post(
+                worker_messages.TO_WORKER.pack(message), files.descriptors
+            ):
+                self._pool.sent(load)
 
-    def _send(
-        self, load: LoadInWorker, source: LoadModel, descriptors: list[int], hashes: list[bytes]
-    ) -> None:
-        """Send a worker a model's files and the hold-out to check it with, which is added to ``descriptors``."""
-        version, holdout = source.version, self._holdout(source)
-        descriptors += holdout
-        message = worker_messages.LoadModel(
-            load.key,
-            version.name,
-            version.version,
-            self._plan.site_name,
-            hashes[0],
-            self._plan.providers,
-            version.golden,
-            source.judged.accuracy_min if source.judged is not None and holdout else 0.0,
-            b"".join(hashes[1:]),
-        )
-        if self.all[load.worker].child.post(
-            worker_messages.TO_WORKER.pack(message), tuple(descriptors)
-        ):
-            self._pool.sent(load)
-
-    def _holdout(self, source: LoadModel) -> tuple[int, ...]:
+    def _holdout(self, model: ModelVersion, name: str) -> tuple[int, ...]:
         """Descriptors of the images and labels to evaluate the version with; empty if there are none here."""
-        if source.judged is None:
-            return ()
-        name, version = source.judged.holdout, f"{source.version.name}:{source.version.version}"
-        folder = self._plan.holdouts.get(name)
-        if folder is None or not folder.may_judge(source.version.name):
+        version = f"{model.name}:{model.version}"
+        folder = self.plan.holdouts.get(name)
+        if folder is None or not folder.may_judge(model.name):
             _log.info(
                 "model %s is not judged by accuracy here: no hold-out %r for it", version, name
             )
@@ -485,16 +457,3 @@ class ModelWorkers:
         except OSError as error:
             _log.warning("model %s is not judged by accuracy here: %s", version, error)
             return ()
-
-
-def was_ended_by_others(oom_kills_before: int, reason: str) -> bool:
-    """Whether a person or another program ended a worker, and not the model it was running.
-
-    SIGKILL is ambiguous, because the kernel also sends it when memory runs out. ``oom_kills_before``: the machine's
-    count of that when the worker started.
-    """
-    if STOPPED in reason:
-        return True
-    if "SIGKILL" in reason:
-        return oom_kills.kills() <= oom_kills_before
-    return "SIGTERM" in reason

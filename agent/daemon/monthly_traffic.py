@@ -8,6 +8,8 @@ from datetime import datetime
 from typing import Self
 
 from agent.admin_api.json_bodies import Json
+from agent.daemon.site_metrics import metric
+from agent.daemon.store_queries import read_meta
 from agent.drivers.clock import wall
 from agent.drivers.mesh_traffic import NOTHING, TrafficBytes
 from agent.drivers.store import Store
@@ -37,9 +39,7 @@ class MonthlyTraffic:
     @classmethod
     async def open(cls, store: Store, read: Callable[[], TrafficBytes]) -> Self:
         """Go on from what the database has."""
-        query = "SELECT value FROM meta WHERE key = ?"
-        rows = await store.read(lambda database: list(database.query(query, [KEY])))
-        return cls(str(rows[0]["value"]) if rows else "", read)
+        return cls(str(await read_meta(store, KEY) or ""), read)
 
     async def keep(self, store: Store) -> None:
         """Write the sums now and then, until cancelled."""
@@ -62,13 +62,9 @@ class MonthlyTraffic:
     def metrics(self) -> str:
         """The metrics in the Prometheus text format."""
         self._update()
-        name = "atoll_mesh_bytes_total"
-        return (
-            f"# HELP {name} Traffic with other sites since the start, with all headers\n"
-            f"# TYPE {name} counter\n"
-            f'{name}{{direction="sent"}} {self._seen.sent}\n'
-            f'{name}{{direction="received"}} {self._seen.received}\n'
-        )
+        samples = {'direction="sent"': self._seen.sent, 'direction="received"': self._seen.received}
+        text = "Traffic with other sites since the start, with all headers"
+        return metric("atoll_mesh_bytes_total", "counter", text, samples)
 
     def _update(self) -> None:
         month, seen = f"{self._now():%Y-%m}", self._read()

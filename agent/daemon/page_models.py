@@ -14,6 +14,7 @@ from agent.daemon.admin_model_loading import AdminModels
 from agent.daemon.admin_rollout_status import AdminRollouts
 from agent.daemon.cluster_request_stats import ClusterModelRequests
 from agent.daemon.recent_model_requests import SAMPLE_S, SAMPLES
+from agent.daemon.site_names import living_names
 from agent.drivers.clock import monotonic_s
 from agent.foundation.countries import folded
 from agent.foundation.errors import NotFound, UsageError
@@ -122,9 +123,9 @@ class PageModels:
     # --- requests --------------------------------------------------------------------------------
     async def requests(self) -> Json:
         """See ``ModelViews.requests``."""
-        told = await self._requests.by_site()
+        by_site = await self._requests.by_site()
         total: dict[str, Json] = {}
-        for models in told.values():
+        for models in by_site.values():
             for model, figures in models.items():
                 known = total.setdefault(model, dict.fromkeys(_FIGURES, 0))
                 known["requests"] += figures["requests"]
@@ -132,17 +133,8 @@ class PageModels:
                 known["p99_ms"] = max(known["p99_ms"], figures["p99_ms"])
         return {
             "window_s": SAMPLE_S * SAMPLES, "models": total,
-            "silent": sorted(self._alive() - told.keys()),
+            "silent": sorted(set(living_names(self._site)) - by_site.keys()),
         }  # fmt: skip
-
-    def _alive(self) -> set[str]:
-        site = self._site
-        return {
-            identity.claims.name
-            for member in site.swim.members().values()
-            if member.state == "alive"
-            and (identity := site.identities.get(member.site)) is not None
-        }
 
     async def model(self, name: str) -> Json:
         """See ``ModelViews.model``."""
@@ -150,12 +142,12 @@ class PageModels:
         if not rows:
             raise NotFound(f"there is no model {name!r:.80}", mend="it may have been removed")
         serving = {place["name"] for row in rows for place in row["sites"]}
-        told = await self._requests.by_site(name, serving)
+        by_site = await self._requests.by_site(name, serving)
         for row in rows:
             key = f"{name}:{row['version']}"
             for place in row["sites"]:
-                place["figures"] = told.get(place["name"], {}).get(key)
-                place["is_silent"] = place["name"] not in told
+                place["figures"] = by_site.get(place["name"], {}).get(key)
+                place["is_silent"] = place["name"] not in by_site
         rollouts = self._rollouts.rollouts(name)
         return {
             "window_s": SAMPLE_S * SAMPLES, "sample_s": SAMPLE_S, "versions": rows,
@@ -171,7 +163,7 @@ class PageModels:
             raise NotFound(f"no deployment says which version of {name!r:.80} is served")
         wanted = await self._former(present) if change == "back" else _changed(present, change)
         if wanted == present:
-            raise UsageError(f"the rollout of {name} is so already")
+            raise UsageError(f"the rollout of {name} is in that state already")
         return {
             "bodies": [base64.b64encode(BODIES.pack(wanted)).decode()],
             "version": wanted.version, "former": present.version,

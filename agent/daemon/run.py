@@ -98,7 +98,7 @@ from agent.drivers.store import Store
 from agent.drivers.systemd import Notifier
 from agent.drivers.trainer_oom_restart_limit import TrainerMemoryLimits
 from agent.drivers.training_processes import Trainers
-from agent.foundation.errors import AtollError, ConfigError, StoreFault
+from agent.foundation.errors import ConfigError, StoreFault
 from agent.foundation.ids import SiteId
 from agent.hardware.power_meters import why_unknown
 from agent.hardware.runtime_settings import Hardware
@@ -118,8 +118,8 @@ from agent.wire.membership_records import Endpoint
 WALL_CHECK_S = 1.0
 """How often the difference between the monotonic and the wall clock is measured."""
 WALL_STEP_S = 0.5
-"""A larger change is reported to the site at once, a smaller one every ``WALL_TOLD_S``."""
-WALL_TOLD_S = 30.0
+"""A larger change is reported to the site at once, a smaller one every ``WALL_REPORT_S``."""
+WALL_REPORT_S = 30.0
 REQUESTS_S_MAX = 62.0
 """Time for requests in progress when the site stops; no request may take longer. With
 ``GATEWAY_END_S`` and ``STOP_TIMEOUT_S`` it stays below ``STOP_S_MAX``."""
@@ -156,8 +156,6 @@ def main(settings: SiteSettings, config: Path | None = None) -> int:
     end_log = keep_recent(settings.recent_log, "control")
     try:
         return asyncio.run(_Daemon(settings, config).run())
-    except AtollError:
-        raise
     except KeyboardInterrupt:
         return 130
     finally:
@@ -397,7 +395,7 @@ class _Daemon:
         await self._opened(serving, "close")
         await page.start(driver.spawn)
         for work in (
-            self._follow_clocks(driver), InstallerLink(settings.runtime_dir, blobs, site.trust).run(effect_runner, driver.feed), self._watchdog(), witnessing.tell(),
+            self._follow_clocks(driver), InstallerLink(settings.runtime_dir, blobs, site.trust).run(effect_runner, driver.feed), self._watchdog(), witnessing.run(),
             alerting.run(),
             RelayWaiting(site, parts.mesh, listen_checks.own_host(binds[-1])).run(),
             follow_power(settings.hardware.power_supply_w, driver.feed, gpus_w=parts.sensors.gpus.power_w),
@@ -584,12 +582,12 @@ class _Daemon:
 
     # --- background tasks ------------------------------------------------------------------------
     async def _follow_clocks(self, driver: Driver) -> None:
-        told_s, told_at = 0.0, -WALL_TOLD_S
+        reported_s, reported_at = 0.0, -WALL_REPORT_S
         while True:
             now = monotonic_s()
             offset_s = wall_s() - now
-            if abs(offset_s - told_s) > WALL_STEP_S or now - told_at >= WALL_TOLD_S:
-                told_s, told_at = offset_s, now
+            if abs(offset_s - reported_s) > WALL_STEP_S or now - reported_at >= WALL_REPORT_S:
+                reported_s, reported_at = offset_s, now
                 driver.feed(WallClock(offset_s))
             await asyncio.sleep(WALL_CHECK_S)
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import os
 import socket
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from types import MappingProxyType
@@ -19,7 +18,6 @@ from agent.daemon.model_workers import ModelWorkers, WorkerPlan
 from agent.daemon.recent_model_requests import RecentModelRequests
 from agent.drivers.blobs import BlobStore
 from agent.drivers.clock import monotonic_s, wall_s
-from agent.drivers.process_channel import Channel
 from agent.foundation.errors import AtollError, Busy
 from agent.foundation.ids import Digest
 from agent.serving.error_responses import status_of
@@ -119,14 +117,13 @@ class GatewayProcess:
         self.control_metrics: Callable[[], str] = str
         """Returns this process's metrics in the Prometheus text format."""
         self.gateway_ready = asyncio.Event()
-        self.http_port = 0
         self.traffic: gateway_control_messages.Traffic | None = None
         self.model_requests = RecentModelRequests()
         self.gateway = ChildProcess(
             "gateway", "agent.gateway",
             [*gateway_arguments, *(f"--{name}-fd={one.fileno()}" for name, one in kept.items())],
             Callbacks(
-                self._gateway_started, self._from_gateway, self._gateway_gone,
+                self._from_gateway, self._gateway_gone, self._gateway_started,
                 gateway_control_messages.TO_GATEWAY.pack(worker_messages.LivenessCheck()),
             ),
             descriptors=[one.fileno() for one in kept.values()],
@@ -145,11 +142,11 @@ class GatewayProcess:
         traffic = self.traffic
         return 0 if traffic is None else traffic.in_flight + traffic.in_flight_code
 
-    def _post(self, data: bytes, descriptors: Sequence[int]) -> bool:
-        return self.gateway.post(data, descriptors)
+    def _post(self, message: object, descriptors: Sequence[int] = ()) -> bool:
+        return self.gateway.post(gateway_control_messages.TO_GATEWAY.pack(message), descriptors)
 
     # --- gateway ---------------------------------------------------------------------------------
-    def _gateway_started(self, _: Channel) -> None:
+    def _gateway_started(self) -> None:
         self._view_sent = b""
         self._post_applications()
         self.push_view()
@@ -161,12 +158,11 @@ class GatewayProcess:
         for number in tuple(self._taken):
             self._applications_taken(number)  # the next gateway starts with the current tokens
 
-    def _from_gateway(self, data: bytes, descriptors: list[int]) -> None:  # noqa: C901, PLR0912 - one case a message
-        _close_all(descriptors)
+    def _from_gateway(self, data: bytes) -> None:  # noqa: C901, PLR0912 - one case a message
         message = gateway_control_messages.FROM_GATEWAY.unpack(data)
         match message:
             case gateway_control_messages.GatewayReady():
-                self.http_port = message.http_port
+                pass  # its ports are open, but it is ready only with its first view
             case gateway_control_messages.WorkerStuck():
                 self.code_workers.stuck(message.index)
             case gateway_control_messages.ApplicationsTaken():
@@ -192,8 +188,7 @@ class GatewayProcess:
             case gateway_control_messages.ReleaseKey():
                 self._spawn(self._release(message.key))
             case gateway_control_messages.MetricsAsked():
-                answer = gateway_control_messages.ControlMetrics(self.control_metrics())
-                self.gateway.post(gateway_control_messages.TO_GATEWAY.pack(answer))
+                self._post(gateway_control_messages.ControlMetrics(self.control_metrics()))
             case gateway_control_messages.RepositoryAsked():
                 self._spawn(self._repository(message))
             case gateway_control_messages.ViewInUse():
@@ -213,8 +208,7 @@ class GatewayProcess:
 
     def chained(self, journaled: int, error: str) -> None:
         """Tell the gateway that the audit chain has the journal's records up to ``journaled``, or why not."""
-        message = gateway_control_messages.Chained(journaled, error[:1000])
-        self.gateway.post(gateway_control_messages.TO_GATEWAY.pack(message))
+        self._post(gateway_control_messages.Chained(journaled, error[:1000]))
 
     def _audit(
         self, message: gateway_control_messages.AuditForward | gateway_control_messages.AuditBlob
@@ -229,11 +223,7 @@ class GatewayProcess:
             if error is not None and not isinstance(error, AtollError):
                 raise error  # a defect: reaches the loop's exception handler, which stops the daemon
             text = f"the audit entry cannot be written: {error}"[:1000] if error else ""
-            self.gateway.post(
-                gateway_control_messages.TO_GATEWAY.pack(
-                    gateway_control_messages.Audited(call, text)
-                )
-            )
+            self._post(gateway_control_messages.Audited(call, text))
 
         try:
             written = self._audit_log.submit(decision, at_ms)
@@ -248,8 +238,7 @@ class GatewayProcess:
             is_new = await self._once_keys.claim(message.key)
         except AtollError as fault:
             error = str(fault)
-        answer = gateway_control_messages.KeyClaimed(message.call, is_new, error[:1000])
-        self.gateway.post(gateway_control_messages.TO_GATEWAY.pack(answer))
+        self._post(gateway_control_messages.KeyClaimed(message.call, is_new, error[:1000]))
 
     async def _release(self, key: bytes) -> None:
         try:
@@ -263,8 +252,7 @@ class GatewayProcess:
             await self.control(message.model, message.who, is_load=message.is_load)
         except AtollError as fault:
             status, error = status_of(fault), str(fault)
-        answer = gateway_control_messages.RepositoryAnswered(message.call, status, error[:1000])
-        self.gateway.post(gateway_control_messages.TO_GATEWAY.pack(answer))
+        self._post(gateway_control_messages.RepositoryAnswered(message.call, status, error[:1000]))
 
     def view_changed(self) -> None:
         """Send a new view to the gateway soon."""
@@ -284,14 +272,11 @@ class GatewayProcess:
 
     def label(self, digest: Digest, residency: tuple[str, ...]) -> None:
         """Send the residency label of one blob at once, as other sites may request the blob next."""
-        message = gateway_control_messages.BlobLabel(digest, residency)
-        self.gateway.post(gateway_control_messages.TO_GATEWAY.pack(message))
+        self._post(gateway_control_messages.BlobLabel(digest, residency))
 
     def certificate_renewed(self) -> None:
         """Have the gateway use the renewed certificate; a gateway that starts later reads it by itself."""
-        self.gateway.post(
-            gateway_control_messages.TO_GATEWAY.pack(gateway_control_messages.CertificateRenewed())
-        )
+        self._post(gateway_control_messages.CertificateRenewed())
 
     async def tell_applications(self) -> bool:
         """Send the tokens that are valid now; return whether the gateway has confirmed that it uses them."""
@@ -315,7 +300,7 @@ class GatewayProcess:
         message = gateway_control_messages.Applications(
             self._applications_number, self._applications_sent
         )
-        return self.gateway.post(gateway_control_messages.TO_GATEWAY.pack(message))
+        return self._post(message)
 
     def _applications_taken(self, number: int) -> None:
         if (waiter := self._taken.get(number)) is not None and not waiter.done():
@@ -329,7 +314,7 @@ class GatewayProcess:
         self._is_view_stale = True
         if not self._is_view_under_way:
             self._is_view_under_way = True
-            self._spawn(self._send_view())
+            self._spawn(self._send_latest_view())
 
     async def _refresh_view(self) -> None:
         """Send views regularly, as round-trip times change without an event."""
@@ -337,16 +322,16 @@ class GatewayProcess:
             await asyncio.sleep(max(VIEW_REFRESH_S, VIEW_REFRESH_REST * self._view_cost_s))
             self.view_changed()
 
-    async def _send_view(self) -> None:
+    async def _send_latest_view(self) -> None:
         self._is_view_stale = False
         try:
-            await self.show()
+            await self.send_view()
         finally:
             self._is_view_under_way = False
         if self._is_view_stale:
             self.view_changed()
 
-    async def show(self) -> None:
+    async def send_view(self) -> None:
         """Send the current view, so that the gateway has it before any later message."""
         if self._applications_sent not in (None, self._applications()):
             self._post_applications()  # a catalog document has changed the tokens
@@ -379,7 +364,7 @@ class GatewayProcess:
         ``is_followed``: see ``StopServing``.
         """
         message = gateway_control_messages.StopServing(within_s, is_followed)
-        if self.gateway.post(gateway_control_messages.TO_GATEWAY.pack(message)):
+        if self._post(message):
             await self.gateway.finish(within_s + GATEWAY_END_S)
 
     async def stop(self) -> None:
@@ -387,11 +372,6 @@ class GatewayProcess:
         if self._view_timer is not None:
             self._view_timer.cancel()
         await asyncio.gather(self.gateway.stop(), self.workers.stop(), self.code_workers.stop())
-
-
-def _close_all(descriptors: Sequence[int]) -> None:
-    for descriptor in descriptors:
-        os.close(descriptor)
 
 
 def _counts(one: gateway_control_messages.Counted) -> RequestCounts:

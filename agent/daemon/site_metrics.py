@@ -1,7 +1,8 @@
-"""Metrics of the site itself: members, certificate, clock and disk."""
+"""Metrics of the site itself (members, certificate, clock, disk), and the text format of this process's metrics."""
 
 import os
 from collections import Counter
+from collections.abc import Mapping
 from pathlib import Path
 
 import agent
@@ -16,20 +17,26 @@ def render_site(site: Site, disk: Path) -> str:
     claims, status = site.identity.claims, os.statvfs(disk)
     states = Counter[str](member.state for member in site.swim.members().values())
     states["alive"] += 1
-    about = f'{{site="{claims.name}",id="{short(site.me)}",region="{claims.region}",version="{agent.__version__}"}}'
-    families = (
-        ("atoll_site_info", "This site and its version", ((about, 1),)),
+    about = f'site="{claims.name}",id="{short(site.me)}",region="{claims.region}",version="{agent.__version__}"'
+    gauges: tuple[tuple[str, str, Mapping[str, float]], ...] = (
+        ("atoll_site_info", "This site and its version", {about: 1}),
         ("atoll_members", "Sites of the cluster as this one sees them",
-         [(f'{{state="{state}"}}', states[state]) for state in STATES]),
+         {f'state="{state}"': states[state] for state in STATES}),
         ("atoll_certificate_expiry_timestamp_seconds", "When this site's certificate ends, Unix time",
-         (("", round(site.identity.not_after.timestamp())),)),
+         {"": round(site.identity.not_after.timestamp())}),
         ("atoll_clock_ahead_seconds", "How far this clock is ahead of the members' median",
-         (("", round(site.clock_ahead_s, 1)),)),
+         {"": round(site.clock_ahead_s, 1)}),
         ("atoll_disk_free_bytes", "Free space on the disk of the site's state",
-         (("", status.f_bavail * status.f_frsize),)),
+         {"": status.f_bavail * status.f_frsize}),
     )  # fmt: skip
-    return "".join(
-        f"# HELP {name} {text}\n# TYPE {name} gauge\n"
-        + "".join(f"{name}{labels} {value}\n" for labels, value in samples)
-        for name, text, samples in families
-    )
+    return "".join(metric(name, "gauge", text, samples) for name, text, samples in gauges)
+
+
+def metric(name: str, kind: str, help_text: str, samples: Mapping[str, object]) -> str:
+    """One metric in the Prometheus text format; ``samples``: values by their labels, which may be empty."""
+    lines = [f"# HELP {name} {help_text}", f"# TYPE {name} {kind}"]
+    lines += [
+        f"{name}{{{labels}}} {value}" if labels else f"{name} {value}"
+        for labels, value in samples.items()
+    ]
+    return "\n".join([*lines, ""])

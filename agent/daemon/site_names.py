@@ -8,3 +8,12 @@ def name_of(site: Site, other: SiteId) -> str:
     """Return the name of ``other`` as ``site`` knows it, also if it is revoked; else the beginning of its id."""
     identity = site.identity if other == site.me else site.identities.known(other)
     return short(other) if identity is None else identity.claims.name
+
+
+def living_names(site: Site) -> list[str]:
+    """Return the names of the other sites that are alive."""
+    return [
+        identity.claims.name
+        for member in site.swim.members().values()
+        if member.state == "alive" and (identity := site.identities.get(member.site)) is not None
+    ]

@@ -1,6 +1,6 @@
 """What every member may know of this site: the answer to the question ``report``.
 
-It has no texts of requests and no log records. Other parts of the agent add keys with ``add``.
+It has no texts of requests and no log records.
 """
 
 import asyncio
@@ -29,26 +29,21 @@ class SiteReport:
     def __init__(self, status: Callable[[], Json], load: Callable[[], float], disk: Path) -> None:
         """``status``: see ``AdminStatus.status``; ``disk``: a folder on the disk of the site's state."""
         self._status, self._load, self._disk = status, load, disk
-        self._parts: list[Callable[[], Json]] = []
         self._latest: Json = {}
         self._made_at = float("-inf")
         self._lock = asyncio.Lock()
-
-    def add(self, read: Callable[[], Json]) -> None:
-        """Add the keys that ``read`` returns, from memory."""
-        self._parts.append(read)
 
     async def answer(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - all get the same
         """Answer the question."""
         async with self._lock:
             now = monotonic_s()
             if now - self._made_at >= FRESH_S:
-                self._latest, self._made_at = await self._made(), now
+                self._latest, self._made_at = await self._collect(), now
             return self._latest
 
-    async def _made(self) -> Json:
+    async def _collect(self) -> Json:
         status = self._status()
-        found = {
+        return {
             **{key: status[key] for key in STATUS_KEYS},
             "reasons": [redacted(reason) for reason in status["reasons"]],
             "load": self._load(),
@@ -56,13 +51,10 @@ class SiteReport:
                 {key: model[key] for key in ("name", "version", "state")}
                 for model in status["models"]
             ],
-            **await asyncio.to_thread(self._measured),
+            **await asyncio.to_thread(self._disk_space),
         }
-        for read in self._parts:
-            found |= read()
-        return found
 
-    def _measured(self) -> Json:
+    def _disk_space(self) -> Json:
         status = os.statvfs(self._disk)
         return {
             "disk": {

@@ -14,9 +14,9 @@ from typing import Any, TypeVar
 from agent.catalog.history import TABLE as FORMER
 from agent.catalog.rollout import RolloutState
 from agent.config.field_validators import split_host_port
+from agent.daemon.store_queries import read_meta, read_rows
 from agent.drivers.blobs import BlobStore
 from agent.drivers.clock import wall, wall_s
-from agent.drivers.sqlite_utils_light_import import Database
 from agent.drivers.store import Store
 from agent.drivers.store_opening import FINDING
 from agent.federation import tombstone
@@ -59,7 +59,7 @@ async def raise_boot_epoch(store: Store, me: SiteId) -> int:
     If the database was damaged, the same transaction bars ``me`` from voting for ever, because its
     promises may be lost. A new identity in the same folder may vote.
     """
-    last = int(await _meta(store, BOOT_EPOCH) or 0)
+    last = int(await read_meta(store, BOOT_EPOCH) or 0)
     jump = BOOT_EPOCH_JUMP if store.findings else 1
     writes: list[Write] = [Put("meta", {"key": BOOT_EPOCH, "value": last + jump})]
     if store.findings:
@@ -83,7 +83,7 @@ async def mark_restored(store: Store, me: SiteId, made_at: float) -> None:
         made_at: when the backup was made, Unix time.
     """
     since_s = max(0, int(wall_s() - made_at))
-    epoch = int(await _meta(store, BOOT_EPOCH) or 0) + BOOT_EPOCH_JUMP + since_s
+    epoch = int(await read_meta(store, BOOT_EPOCH) or 0) + BOOT_EPOCH_JUMP + since_s
     tokens = await store.read(lambda database: [row["id"] for row in database["tokens"].rows])
     barred = f"{me.hex()} {wall():%Y-%m-%d} {RESTORED}"
     await store.commit(
@@ -95,17 +95,9 @@ async def mark_restored(store: Store, me: SiteId, made_at: float) -> None:
     )
 
 
-async def _meta(store: Store, key: str) -> Any:
-    """Return a value of the table ``meta``; None if it is not there."""
-    rows: list[Row] = await store.read(
-        lambda database: list(database.query("SELECT value FROM meta WHERE key = ?", [key]))
-    )
-    return rows[0]["value"] if rows else None
-
-
 async def barred_because(store: Store, me: SiteId) -> str:
     """Why ``me`` must not vote in any register; empty if it may."""
-    stored = str(await _meta(store, VOTING_BARRED_KEY) or "")
+    stored = str(await read_meta(store, VOTING_BARRED_KEY) or "")
     barred, day, why, *_ = (*stored.split(" "), "", "", "")
     if barred != me.hex():
         return ""
@@ -130,7 +122,7 @@ async def barred_because(store: Store, me: SiteId) -> str:
 
 async def token_seeds(store: Store) -> tuple[tuple[str, int], ...]:
     """Addresses (host, mesh port) from the join token, stored by ``atoll join``."""
-    text = str(await _meta(store, JOIN_SEEDS) or "")
+    text = str(await read_meta(store, JOIN_SEEDS) or "")
     pairs = (split_host_port(part) for part in text.split())
     return tuple(pair for pair in pairs if pair is not None)
 
@@ -141,10 +133,9 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
         "peers", "documents", "jobs", "register", "updates", "models", "overrides", "rollouts",
         tombstone.TABLE,
     )  # fmt: skip
-    rows = {name: await store.read(_all_rows(name)) for name in tables}
+    rows = {name: await read_rows(store, f"SELECT * FROM {name}") for name in tables}  # noqa: S608 - constants
     # Leave out who was counted: for many jobs that is more data than everything else.
-    query = "SELECT job, round, contributions FROM rounds"
-    rows["rounds"] = await store.read(lambda database: list(database.query(query)))
+    rows["rounds"] = await read_rows(store, "SELECT job, round, contributions FROM rounds")
     peers = _decoded(
         rows["peers"],
         lambda row: Introduction(
@@ -165,7 +156,7 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
         blobs=held,
         parts=frozenset(blobs.list_partial()),
         coordinate=await _coordinate(store),
-        upgrade=bytes(await _meta(store, UPGRADE_KEY) or b""),
+        upgrade=bytes(await read_meta(store, UPGRADE_KEY) or b""),
         barred_because=await barred_because(store, me),
         approved_code=await _approved_code(store),
     )
@@ -187,7 +178,7 @@ def _rollout_state(row: Row) -> tuple[str, tuple[bytes, RolloutState]]:
 
 async def _history(store: Store) -> tuple[tuple[Key, int, Stamp], ...]:
     query = f"SELECT kind, name, slot, wall_ms, count FROM {FORMER}"  # noqa: S608 - constant
-    rows = await store.read(lambda database: list(database.query(query)))
+    rows = await read_rows(store, query)
     return tuple(
         (Key(row["kind"], row["name"]), row["slot"], Stamp(row["wall_ms"], row["count"]))
         for row in rows
@@ -195,10 +186,8 @@ async def _history(store: Store) -> tuple[tuple[Key, int, Stamp], ...]:
 
 
 async def _approved_code(store: Store) -> dict[Digest, float]:
-    rows = await store.read(
-        lambda database: list(
-            database.query("SELECT key, value FROM meta WHERE key LIKE ?", [f"{APPROVED_KEY}%"])
-        )
+    rows = await read_rows(
+        store, "SELECT key, value FROM meta WHERE key LIKE ?", f"{APPROVED_KEY}%"
     )
     return {
         Digest(bytes.fromhex(row["key"].removeprefix(APPROVED_KEY))): float(row["value"])
@@ -207,7 +196,7 @@ async def _approved_code(store: Store) -> dict[Digest, float]:
 
 
 async def _coordinate(store: Store) -> bytes:
-    value = await _meta(store, COORDINATE_KEY)
+    value = await read_meta(store, COORDINATE_KEY)
     # Ignore an invalid one; a site without a coordinate finds one in a minute.
     is_place = isinstance(value, bytes) and Coordinate.unpack(value) is not None
     return bytes(value) if is_place else b""
@@ -242,15 +231,15 @@ def _value(data: bytes) -> JobValue:
     return unpack(JobValue, data)
 
 
-def _read(digest: Digest, blobs: BlobStore) -> bytes:
-    """Read a small blob."""
+def read_small_blob(digest: Digest, blobs: BlobStore) -> bytes:
+    """Read a whole blob into memory, checking each chunk."""
     chunks = range(len(blobs.manifest(digest).chunks))
     return b"".join(blobs.read_chunk(digest, index) for index in chunks)
 
 
 def _counted(job: str, blobs: BlobStore, digest: Digest) -> Contributions | None:
     try:
-        return unpack(Contributions, _read(digest, blobs))
+        return unpack(Contributions, read_small_blob(digest, blobs))
     except AtollError as error:
         _log.warning("a round of %s is fetched again: %s", job, error)
         return None
@@ -268,13 +257,9 @@ def _parts(digest: Digest, blobs: BlobStore) -> tuple[Digest, ...]:
     try:
         if blobs.size(digest) > CUT_BYTES_MAX:
             return ()
-        return unpack(UpdateParts, _read(digest, blobs)).parts
+        return unpack(UpdateParts, read_small_blob(digest, blobs)).parts
     except AtollError:
         return ()
-
-
-def _all_rows(table: str) -> Callable[[Database], list[Row]]:
-    return lambda database: [dict(row) for row in database[table].rows]
 
 
 def _decoded(rows: Iterable[Any], decode: Callable[[Any], T]) -> list[T]:

@@ -15,8 +15,8 @@ CODE_INDEX_MIN = 1000
 CALLS_MAX = 8
 """Calls of other models that the code of one request may make at once."""
 
-ToGateway = Callable[[bytes, Sequence[int]], bool]
-"""Sends a message with descriptors; False if the gateway is not running."""
+ToGateway = Callable[[object, Sequence[int]], bool]
+"""Sends a message of ``TO_GATEWAY`` with descriptors; False if the gateway is not running."""
 
 
 def attach(
@@ -34,7 +34,7 @@ def attach(
         first = memories[0]
         attached = worker_messages.AttachGateway(first.slots, first.slot_bytes)
         worker.post(worker_messages.TO_WORKER.pack(attached), theirs)
-        to_gateway(gateway_control_messages.TO_GATEWAY.pack(message), ours)
+        to_gateway(message, ours)
 
 
 class CodeAttachment:
@@ -102,7 +102,7 @@ class CodeAttachment:
         """Let the gateway send requests for the model."""
         for index in self._memories:
             held = gateway_control_messages.WorkerHolds(index, (key,))
-            self._to_gateway(gateway_control_messages.TO_GATEWAY.pack(held), ())
+            self._to_gateway(held, ())
 
     @property
     def is_running(self) -> bool:
@@ -117,7 +117,7 @@ class CodeAttachment:
 
     def _detach(self, index: int, *, is_blameless: bool) -> None:
         message = gateway_control_messages.DetachWorker(index, is_blameless)
-        self._to_gateway(gateway_control_messages.TO_GATEWAY.pack(message), ())
+        self._to_gateway(message, ())
 
     def _close(self) -> None:
         for memories in self._memories.values():

@@ -78,7 +78,7 @@ def build(chunks: Iterable[bytes], chunk_bytes: int = CHUNK_BYTES) -> Manifest:
         assert 0 < len(chunk) <= chunk_bytes, "a chunk is 1 to chunk_bytes long"
         total += len(chunk)
         if total > BLOB_BYTES_MAX or len(hashes) == CHUNKS_MAX:
-            raise Refused("the blob is too large", why=f"the bound is {BLOB_BYTES_MAX} bytes")
+            raise Refused("the blob is too large", why=f"the limit is {BLOB_BYTES_MAX} bytes")
         hashes.append(hashlib.sha256(chunk).digest())
     return Manifest(total, chunk_bytes, tuple(hashes))
 

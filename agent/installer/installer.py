@@ -4,7 +4,6 @@ Files of the agent are opened with the rights of its user, so that no link or de
 with those of root.
 """
 
-import hashlib
 import json
 import logging
 import os
@@ -88,8 +87,8 @@ class SystemdUnit:
     def crashes(self) -> int:
         """See ``Service``."""
         asked = ["/usr/bin/systemctl", "show", "--property=NRestarts", "--value", UNIT]
-        told = subprocess.run(asked, check=False, capture_output=True, text=True).stdout.strip()
-        return int(told) if told.isdigit() else 0
+        text = subprocess.run(asked, check=False, capture_output=True, text=True).stdout.strip()
+        return int(text) if text.isdigit() else 0
 
 
 class Installer:
@@ -116,8 +115,8 @@ class Installer:
         # Whatever it is: systemd starts the installer again as long as it is there.
         with suppress(OSError), self._rights_of_agent():
             (self._orders / ORDER).rename(taken)
-        if data := self._awaited(taken):
-            self._follow(data)
+        if data := self._read_order(taken):
+            self._carry_out_order(data)
         with suppress(OSError), self._rights_of_agent():
             taken.unlink()
         self._watch()
@@ -129,12 +128,12 @@ class Installer:
         with self._rights_of_agent():
             return os.path.lexists(self._orders / ORDER)
 
-    def _awaited(self, taken: Path) -> bytes:
+    def _read_order(self, taken: Path) -> bytes:
         """The order, perhaps of a start that was killed meanwhile; empty if the agent no longer waits for it."""
         with suppress(OSError), self._rights_of_agent():
             if wall_s() - taken.lstat().st_mtime > ORDER_S_MAX:
                 return b""
-        return self._of_agent(taken, ORDER_BYTES_MAX)
+        return self._read_as_agent(taken, ORDER_BYTES_MAX)
 
     def _watch(self) -> None:
         """Wait until the site is healthy, or the former version is back."""
@@ -143,18 +142,18 @@ class Installer:
 
     def _look(self) -> None:
         """Tell the machine how the site is, and pause if it wants to hear more."""
-        seen = Observed(self._why_unwell(), self._service.crashes(), int(wall_s()))
+        seen = Observed(self._why_unhealthy(), self._service.crashes(), int(wall_s()))
         self._carry_out(self._machine.step(seen, monotonic_s()))
         if self._machine.is_observing or not self._machine.journal.is_settled:
             time.sleep(LOOK_S)
 
-    def _why_unwell(self) -> str:
+    def _why_unhealthy(self) -> str:
         """What the site lacks with the new version, as it says; empty if it is healthy."""
-        told = self._of_agent(self._orders / HEALTH, HEALTH_BYTES_MAX).decode(errors="replace")
-        attempt, _, why = told.partition(" ")
+        text = self._read_as_agent(self._orders / HEALTH, HEALTH_BYTES_MAX).decode(errors="replace")
+        attempt, _, why = text.partition(" ")
         if attempt == self._machine.journal.attempt.hex():
             return why
-        data = self._of_agent(self._settings.state_dir / LAST_FAILURE, HEALTH_BYTES_MAX)
+        data = self._read_as_agent(self._settings.state_dir / LAST_FAILURE, HEALTH_BYTES_MAX)
         with suppress(ValueError, KeyError, TypeError):
             return str(json.loads(data)["text"])[:REASON_CHARS_MAX]
         return "it has not reported"
@@ -176,12 +175,16 @@ class Installer:
                     assert_never(effect)
 
     # --- the order -------------------------------------------------------------------------------
-    def _follow(self, data: bytes) -> None:
+    def _carry_out_order(self, data: bytes) -> None:
         try:
             order = unpack(InstallerOrder, data, ORDER_BYTES_MAX)
-            present, journal, root = self._folders.present, self._machine.journal, self._root()
+            present, journal, root = (
+                self._folders.present,
+                self._machine.journal,
+                self._root_certificate(),
+            )
             checked = check_order(
-                order, root=root, site=self._name(root), journal=journal, present=present,
+                order, root=root, site=self._site_name(root), journal=journal, present=present,
                 machine=platform.machine(), wall_s=wall_s(),
             )  # fmt: skip
             if isinstance(checked, Package):
@@ -216,7 +219,7 @@ class Installer:
                 # The machine keeps its journal: it may still count the crashes of the present version.
                 self._folders.store(StoreJournal(journal))
 
-    def _root(self) -> bytes:
+    def _root_certificate(self) -> bytes:
         try:
             certificate = x509.load_pem_x509_certificate(plain_pem(self._certificate.read_bytes()))
         except (OSError, ValueError) as error:
@@ -226,14 +229,14 @@ class Installer:
             ) from None  # fmt: skip
         return certificate.public_bytes(Encoding.DER)
 
-    def _name(self, root: bytes) -> str:
+    def _site_name(self, root: bytes) -> str:
         """This site's name, from the certificate of its key; empty if that is not valid.
 
         The agent has the certificates of other sites too, but not their keys.
         """
         folder = self._settings.identity_dir
-        chain = self._of_agent(folder / "chain.pem", IDENTITY_BYTES_MAX)
-        secret = self._of_agent(folder / "site.key", IDENTITY_BYTES_MAX)
+        chain = self._read_as_agent(folder / "chain.pem", IDENTITY_BYTES_MAX)
+        secret = self._read_as_agent(folder / "site.key", IDENTITY_BYTES_MAX)
         with suppress(AtollError, ValueError, TypeError):
             certificates = x509.load_pem_x509_certificates(plain_pem(chain))
             passport = Passport(tuple(one.public_bytes(Encoding.DER) for one in certificates))
@@ -247,7 +250,7 @@ class Installer:
         """Copy the package to where the agent cannot change it, checking each piece, and unpack it."""
         manifest, place = package.manifest, self._settings.blobs_dir / "data" / package.digest.hex()
         with self._rights_of_agent():
-            source = _opened(place)
+            source = _open_plain_file(place)
         copy = self._folders.root / ".package"
         copy.unlink(missing_ok=True)
         self._folders.require_room(manifest.bytes)
@@ -255,7 +258,7 @@ class Installer:
             with source, copy.open("x+b") as target:
                 for index in range(len(manifest.chunks)):
                     piece = source.read(manifest.length(index))
-                    if hashlib.sha256(piece).digest() != manifest.chunks[index]:
+                    if not manifest.is_chunk(index, piece):
                         raise Corruption("the package is not the one that was signed")
                     target.write(piece)
                 self._folders.unpack(target, package.release.version)
@@ -263,10 +266,10 @@ class Installer:
             copy.unlink(missing_ok=True)
 
     # --- files of the agent ----------------------------------------------------------------------
-    def _of_agent(self, path: Path, bytes_max: int) -> bytes:
+    def _read_as_agent(self, path: Path, bytes_max: int) -> bytes:
         """Read a file of the agent; empty if it is missing, too long, or no plain file."""
         try:
-            with self._rights_of_agent(), _opened(path) as file:
+            with self._rights_of_agent(), _open_plain_file(path) as file:
                 data = file.read(bytes_max + 1)
         except OSError:
             return b""
@@ -290,7 +293,7 @@ class Installer:
             os.setgroups(groups)
 
 
-def _opened(path: Path) -> BinaryIO:
+def _open_plain_file(path: Path) -> BinaryIO:
     """Open a plain file without waiting for a writer, as a named pipe would."""
     file = os.fdopen(
         os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC), "rb"

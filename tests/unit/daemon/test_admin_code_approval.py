@@ -40,7 +40,7 @@ async def test_a_bundle_is_found_by_its_first_digits(admin):
 
 async def test_digits_that_name_no_code_or_two_are_refused(admin):
     one, other = bytes.fromhex("3fa9" + "00" * 30), bytes.fromhex("3fa9" + "11" * 30)
-    with pytest.raises(UsageError, match="2 codes begin with 3fa9"):
+    with pytest.raises(UsageError, match="2 digests of code begin with 3fa9"):
         await admin(one, other).bundle("3fa9")
     with pytest.raises(NotFound, match="no job or model has code 77aa"):
         await admin(one).bundle("77aa")

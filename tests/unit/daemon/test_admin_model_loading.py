@@ -63,7 +63,7 @@ class Rig:
     def push_changes(self) -> None:
         pass
 
-    async def show(self) -> None:
+    async def send_view(self) -> None:
         self.shown.append(self.node.stage())
 
     def publish(self, *, is_held: bool = True) -> None:
@@ -162,7 +162,7 @@ async def test_so_many_loads_may_wait_and_no_more(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(admin_model_loading, "LOADS_MAX", 0)
     rig = Rig()
     rig.publish()
-    with pytest.raises(Busy, match="too many loads"):
+    with pytest.raises(Busy, match="too many requests wait"):
         await rig.admin.control("m", "me", is_load=True)
 
 

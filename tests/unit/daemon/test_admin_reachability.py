@@ -27,7 +27,10 @@ def site() -> Any:
     return SimpleNamespace(
         members=members,
         reachability=Reachability(),
-        identities={ROME: SimpleNamespace(claims=SimpleNamespace(name="rome"))},
+        me=None,
+        identities=SimpleNamespace(
+            known={ROME: SimpleNamespace(claims=SimpleNamespace(name="rome"))}.get
+        ),
         swim=SimpleNamespace(members=lambda: members, record=RECORD),
         inbound=SimpleNamespace(closed=Closed(0), evidence=()),
         clock_ahead_s=0.0,

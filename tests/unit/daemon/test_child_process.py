@@ -40,7 +40,7 @@ class Kept:
         self.gone: asyncio.Queue[str] = asyncio.Queue()
         self.child = ChildProcess(
             "echo", "a_child", (),
-            Callbacks(lambda _: None, lambda data, _: self.got.put_nowait(data), self.gone.put_nowait),
+            Callbacks(self.got.put_nowait, self.gone.put_nowait),
         )  # fmt: skip
         self.task = asyncio.create_task(self.child.run())
 

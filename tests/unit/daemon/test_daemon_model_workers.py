@@ -54,8 +54,8 @@ class Rig:
 
             monkeypatch.setattr(worker.child, "post", post)
 
-    def _to_gateway(self, data: bytes, _: Sequence[int]) -> bool:
-        self.to_gateway.append(gateway_control_messages.TO_GATEWAY.unpack(data))
+    def _to_gateway(self, message: object, _: Sequence[int]) -> bool:
+        self.to_gateway.append(message)
         return True
 
     def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
@@ -76,7 +76,7 @@ class Rig:
 
     async def says(self, index: int, *messages: Any) -> None:
         for message in messages:
-            self.workers._received(index, worker_messages.FROM_WORKER.pack(message), [])
+            self.workers._received(index, worker_messages.FROM_WORKER.pack(message))
         await self.settled()
 
     def loads(self, index: int) -> list[bytes]:
@@ -137,8 +137,8 @@ async def test_a_version_is_judged_by_the_hold_out_that_the_operator_has_bound(
     await rig.says(0, READY)
     for kind in ("images-idx3", "labels-idx1"):
         (tmp_path / f"t10k-{kind}-ubyte").write_text(kind)
-    rig.workers._plan = replace(
-        rig.workers._plan,
+    rig.workers.plan = replace(
+        rig.workers.plan,
         holdouts={
             "digits": Holdout(tmp_path, ("m",)), "mine": Holdout(tmp_path, ()),
             "gone": Holdout(tmp_path / "gone", ("*",)),
@@ -340,6 +340,7 @@ async def test_each_worker_is_shown_with_what_it_runs_on_and_counted(pair: Rig) 
     first, second = pair.workers.rows()
     assert (first["worker"], first["is_up"], first["models"]) == (0, False, 0)
     assert second == {
+        "name": "model-worker-1", "pid": None, "state": "starting", "restarts": 0, "rss_bytes": 0,
         "worker": 1, "is_up": True, "device": "", "providers": ["CPU"], "models": 1, "loading": 0,
         "runtime": "onnxruntime", "sandbox": "landlock",
     }  # fmt: skip

@@ -8,6 +8,7 @@ import pytest
 
 from agent.config.settings import ModelCodePart, ServingPart, UpstreamPart
 from agent.daemon import dedicated_model_workers
+from agent.daemon.child_process import ChildProcess
 from agent.daemon.dedicated_model_workers import CodePlan, CodeWorkers, ProcessKind, code_plan
 from agent.drivers.blobs import BlobStore
 from agent.drivers.model_logs import ModelLogs
@@ -31,6 +32,8 @@ class Child:
         self.sent, self.pid, self.state, self.restarts = [], None, "running", 0
         self.was_killed = self.is_stopped = self.skipped = False
 
+    status = ChildProcess.status
+
     async def run(self):
         pass
 
@@ -40,7 +43,7 @@ class Child:
 
     def says(self, *messages):
         for message in messages:
-            self.callbacks.received(worker_messages.FROM_WORKER.pack(message), [])
+            self.callbacks.received(worker_messages.FROM_WORKER.pack(message))
 
     def kill(self):
         self.was_killed = True
@@ -80,8 +83,8 @@ class Rig:
         self.children.append(Child(*arguments))
         return self.children[-1]
 
-    def _to_gateway(self, data, _):
-        self.to_gateway.append(local.TO_GATEWAY.unpack(data))
+    def _to_gateway(self, message, _):
+        self.to_gateway.append(message)
         return True
 
     def _spawn(self, work):

@@ -123,7 +123,7 @@ async def test_changes_of_a_rollout_are_drafted() -> None:
 
     paused = drafted(await page.draft("m", "pause"))
     assert paused == replace(present, rollout=replace(present.rollout, is_paused=True))
-    with pytest.raises(UsageError, match="so already"):
+    with pytest.raises(UsageError, match="in that state already"):
         await page.draft("m", "resume")
     again = drafted(await page.draft("m", "again")).rollout
     assert again is not None

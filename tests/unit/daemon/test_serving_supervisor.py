@@ -114,7 +114,7 @@ class Rig:
             await asyncio.sleep(0)  # callbacks of the audit log's futures
 
     def from_gateway(self, message: Any) -> None:
-        self.inference._from_gateway(gateway_control_messages.FROM_GATEWAY.pack(message), [])
+        self.inference._from_gateway(gateway_control_messages.FROM_GATEWAY.pack(message))
 
 
 @pytest.fixture
@@ -203,12 +203,12 @@ async def test_metrics_are_given_when_they_are_asked_for(rig: Rig) -> None:
 
 
 async def test_a_view_that_is_shown_at_once_is_sent_before_what_follows(rig: Rig) -> None:
-    await rig.inference.show()
-    await rig.inference.show()
+    await rig.inference.send_view()
+    await rig.inference.send_view()
     assert len(rig.to_gateway) == 2, "the rig's views differ"
     rig.is_changing = False
-    await rig.inference.show()
-    await rig.inference.show()
+    await rig.inference.send_view()
+    await rig.inference.send_view()
     assert len(rig.to_gateway) == 3, "the same is not sent twice"
 
 
@@ -315,8 +315,7 @@ async def test_the_site_is_told_what_the_gateway_answers_for(rig: Rig) -> None:
 
 
 async def test_a_gateway_knows_the_tokens_before_its_first_view(rig: Rig) -> None:
-    nobody: Any = None
-    rig.inference._gateway_started(nobody)
+    rig.inference._gateway_started()
     await rig.settled()
     first, second = rig.to_gateway
     assert isinstance(first, gateway_control_messages.Applications)

@@ -25,11 +25,10 @@ async def test_one_report_serves_all_who_ask_at_once(tmp_path):
         }
 
     report = SiteReport(status, lambda: 0.5, tmp_path)
-    report.add(lambda: {"kept_s": 3})
     first, second = await asyncio.gather(report.answer({}, "x"), report.answer({}, "y"))
     assert first is second
     assert len(asked) == 1
     assert first["models"] == [{"name": "m", "version": "1", "state": "ready"}]
     assert first["reasons"] == ["passphrase: [hidden] is wrong"]
-    assert (first["load"], first["kept_s"]) == (0.5, 3)
+    assert first["load"] == 0.5
     assert "jobs" not in first

@@ -84,12 +84,12 @@ class Fleet:
         self.restarts: list[tuple[float, str]] = []
         for machine in self.machines[1:]:
             self.world.meet(machine.node, self.machines[0].node)
-        self.world.run(10)
+        self.world.run(3)
         for machine in self.machines:
             machine.node.site.held.add(model().manifest)
         self.submit(model(), deployment())
         self.machines[0].node.site.held.add(PACKAGE)
-        self.run(10)
+        self.run(4)
 
     def submit(self, *bodies: object) -> None:
         node = next(one.node for one in self.machines if not one.back_at)
@@ -131,7 +131,8 @@ class Fleet:
             if now >= machine.back_at:
                 self._start(machine)
             return
-        self._measure(machine)
+        if now % 1 < STEP_S:  # once a second
+            self._measure(machine)
         if machine.told != machine.journal:
             machine.told = machine.journal
             self.world.feed(machine.node, InstallerReported(machine.journal))
