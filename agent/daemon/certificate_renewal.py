@@ -211,7 +211,7 @@ class CertificateRenewal:
     def _granted(self, by: str) -> None:
         self.renewed_by = by
         _log.info("certificate renewed by %s, good until %s", by, self.keys.identity.not_after)
-        self._step(Granted(self.keys.identity, by))
+        self._step(Granted(self.keys.identity))
 
     def _may_certify(self) -> bool:
         issuer = self.keys.issuer

@@ -15,14 +15,14 @@ from agent.drivers.keystore import SiteKeys
 from agent.foundation.errors import Malformed, Refused, Unreachable
 from agent.identity.certificates import read_passport
 from agent.identity.join_tokens import IssuerProof
-from agent.identity.renewal_protocol import TRUST_BYTES_TOLD_MAX, RenewalReply, make_renewal
+from agent.identity.renewal_protocol import REPLY_ENTRIES_BYTES_MAX, RenewalReply, make_renewal
 from agent.wire.membership_records import Endpoint, Passport
 from agent.wire.messagepack_codec import pack, unpack
 
 CHAIN_PATH = "/join/1/chain"
 RENEWAL_PATH = "/renew/1"
 TIMEOUT_S = 10.0
-ANSWER_BYTES_MAX = (16 << 10) + TRUST_BYTES_TOLD_MAX
+ANSWER_BYTES_MAX = (16 << 10) + REPLY_ENTRIES_BYTES_MAX
 """Three certificates of 2 KiB, a few addresses, and missing entries of the trust log."""
 REFUSAL_CHARS_MAX = 400
 

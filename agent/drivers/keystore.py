@@ -29,7 +29,6 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from pathlib import Path
-from typing import Annotated
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -63,10 +62,10 @@ from agent.identity.certificates import (
 from agent.identity.claims import Claims, check_place
 from agent.identity.passphrase_normalization import PASSPHRASE_CHARS_MIN, candidates
 from agent.identity.trust_log import TrustLog
-from agent.identity.trust_log_entries import ENTRY_BYTES_MAX, HEIGHT_MAX, Genesis
+from agent.identity.trust_log_entries import Genesis
 from agent.identity.trust_log_signing import sign_entry
-from agent.wire.membership_records import Passport
-from agent.wire.messagepack_codec import AtMost, pack, unpack
+from agent.wire.membership_records import PackedTrustLog, Passport
+from agent.wire.messagepack_codec import pack, unpack
 
 FILE_BYTES_MAX = 16 << 20
 """The largest file here is the trust log."""
@@ -133,7 +132,7 @@ class JoinKeys:
 
 @dataclass(frozen=True, slots=True)
 class _StoredTrust:
-    entries: Annotated[tuple[Annotated[bytes, AtMost(ENTRY_BYTES_MAX)], ...], AtMost(HEIGHT_MAX)]
+    entries: PackedTrustLog
 
 
 # --- founding and joining ------------------------------------------------------------------------

@@ -100,7 +100,7 @@ def meant(text: str) -> str:
 
 @cache
 def _by_name() -> dict[str, str]:
-    found = {_plain(one): code for code, told in countries().items() for one in told}
+    found = {_plain(one): code for code, names in countries().items() for one in names}
     for row in _rows(_OTHER_NAMES):
         code, names = row.split(" ", 1)
         found |= {_plain(name): code for name in names.split(",")}

@@ -1,4 +1,4 @@
-"""How much disk space stays free, and when operators are told that there is little."""
+"""How much disk space stays free, and when operators are warned that it runs low."""
 
 from typing import Final
 

@@ -1,7 +1,7 @@
 """Removes secrets from texts that leave a site: log records and settings.
 
 Atoll writes no secret to its log. This is the second safeguard, for errors of libraries and servers that repeat what
-they were given. It knows the forms of Atoll's own secrets and of common ones, and the values it is told.
+they were given. It knows the forms of Atoll's own secrets and of common ones, and the values that the caller names.
 """
 
 import re

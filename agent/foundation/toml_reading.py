@@ -57,7 +57,7 @@ class Problem(NamedTuple):
 
 Rule = Callable[[Any], str | None]
 """One condition on one value: returns what is wrong (a sentence without its subject), or None. It never raises: all
-problems are told at once."""
+problems are reported at once."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,15 +148,17 @@ def keys_of(table: type[Any]) -> dict[str, DeclaredKey]:
     hints = get_type_hints(table, include_extras=True)
     found: dict[str, DeclaredKey] = {}
     for entry in fields(table):
-        kind, notes = _noted(hints[entry.name])
+        kind, notes = _split_annotation(hints[entry.name])
         if get_origin(kind) in {types.UnionType, Union}:  # TOML has no null: what is given is set
-            kind, inner = _noted(next(one for one in get_args(kind) if one is not type(None)))
+            kind, inner = _split_annotation(
+                next(one for one in get_args(kind) if one is not type(None))
+            )
             notes = (*notes, *inner)
         found[entry.name] = DeclaredKey(kind, notes, entry)
     return found
 
 
-def _noted(hint: Any) -> tuple[Any, tuple[Any, ...]]:
+def _split_annotation(hint: Any) -> tuple[Any, tuple[Any, ...]]:
     """An annotation's type, and what stands beside it."""
     if get_origin(hint) is not Annotated:
         return hint, ()
@@ -193,7 +195,7 @@ def read_table(
     keys: Mapping[str, DeclaredKey], kind: type[T], given: Mapping[str, object]
 ) -> tuple[T | None, list[Problem]]:
     """One ``kind`` from decoded TOML or JSON, or None and what is wrong with it."""
-    reading = _Reading()
+    reading = _Reader()
     read = reading.table(keys, kind, (), given)
     assert read is None or isinstance(read, kind)
     return read, reading.problems
@@ -208,35 +210,35 @@ def parse_toml(text: str, source: object) -> dict[str, Any]:
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        mend = _typographic(text, str(error)) or _table_twice(str(error))
+        mend = _typography_hint(text, str(error)) or _duplicate_table_hint(str(error))
         raise ConfigError(f"{source} is not valid TOML", why=str(error), mend=mend) from None
     except RecursionError:
         raise ConfigError(f"{source} is not valid TOML", why="it is nested too deep") from None
 
 
-def _typographic(text: str, told: str) -> str:
+def _typography_hint(text: str, message: str) -> str:
     """Return a hint if the line has typographic characters, as word processors and web pages insert them."""
-    place = re.search(r"at line (\d+)", told)
+    place = re.search(r"at line (\d+)", message)
     lines = text.split("\n")
     line = lines[int(place[1]) - 1] if place and int(place[1]) <= len(lines) else ""
     found = next((letter for letter in line if letter in _TYPOGRAPHIC), "")
     return f"line {place[1]} has {_TYPOGRAPHIC[found]}" if found and place else ""
 
 
-def _table_twice(told: str) -> str:
-    """Return a hint for a table that was pasted into a file that has it already, as new settings have all."""
-    found = re.match(r"Cannot declare (\(.*\)) twice \(at line (\d+)", told)
+def _duplicate_table_hint(message: str) -> str:
+    """Return a hint for a table that is declared twice, as after pasting an example into the default settings."""
+    found = re.match(r"Cannot declare (\(.*\)) twice \(at line (\d+)", message)
     if found is None:
         return ""
     name = ".".join(re.findall(r"'([^']*)'", found[1]))
     return f"move the keys below line {found[2]} under the first [{name}], and delete that line"
 
 
-class _Wrong(Exception):
+class _WrongType(Exception):
     """A value is of another type than declared; the text is a sentence without its subject."""
 
 
-class _Reading:
+class _Reader:
     """One pass over one file; collects problems instead of stopping at the first."""
 
     def __init__(self) -> None:
@@ -265,7 +267,7 @@ class _Reading:
     def _value(self, key: DeclaredKey, path: KeyPath, given: object) -> object:
         try:
             value = self._converted(key, path, given)
-        except _Wrong as wrong:
+        except _WrongType as wrong:
             self.problems.append(Problem(path, f"{_dotted(path)} {wrong}"))
             return None
         rules: list[Rule] = [note for note in key.notes if not isinstance(note, Keys)]
@@ -283,7 +285,7 @@ class _Reading:
         if not is_mapping and not is_dataclass(key.kind):
             return _plain(key.kind, given)
         if not isinstance(given, dict):
-            raise _Wrong(f"is a section; write [{_dotted(path)}] and its keys below it")
+            raise _WrongType(f"is a section; write [{_dotted(path)}] and its keys below it")
         if not is_mapping:
             return self.table(keys_of(key.kind), key.kind, path, given)
         table = get_args(key.kind)[1]
@@ -299,8 +301,8 @@ class _Reading:
             if isinstance(inner, dict):
                 found[name] = self.table(known, table, (*path, name), inner)
             else:
-                told = f"{_dotted((*path, name))} is a section; write [{_dotted((*path, name))}]"
-                self.problems.append(Problem((*path, name), told))
+                text = f"{_dotted((*path, name))} is a section; write [{_dotted((*path, name))}]"
+                self.problems.append(Problem((*path, name), text))
         return MappingProxyType(found)
 
     def _unknown(self, path: KeyPath, known: Mapping[str, DeclaredKey], *, is_table: bool) -> None:
@@ -311,7 +313,7 @@ class _Reading:
 
 
 def _first_problem(rules: Iterable[Rule], value: object) -> str | None:
-    return next((told for rule in rules if (told := rule(value)) is not None), None)
+    return next((found for rule in rules if (found := rule(value)) is not None), None)
 
 
 def _trimmed(value: object) -> object:
@@ -325,21 +327,21 @@ def _plain(expected: Any, given: object) -> object:
     """``given`` as the declared type.
 
     Raises:
-        _Wrong: it is of another type.
+        _WrongType: it is of another type.
     """
     origin, arguments = get_origin(expected), get_args(expected)
     if origin is Literal:
         if isinstance(given, str) and given in arguments:
             return given
-        raise _Wrong(f"is {given!r}; it must be {' or '.join(map(repr, arguments))}")
+        raise _WrongType(f"is {given!r}; it must be {' or '.join(map(repr, arguments))}")
     if origin is tuple:
         if not isinstance(given, list):
-            raise _Wrong(f'is {_told(given)}; it must be a list, for example ["a", "b"]')
+            raise _WrongType(f'is {_described(given)}; it must be a list, for example ["a", "b"]')
         return tuple(_plain(arguments[0], element) for element in given)
     if expected is Path:
         text = str(_plain(str, given))
         if not text or "\0" in text:
-            raise _Wrong("is not a path")
+            raise _WrongType("is not a path")
         return Path(text)
     if expected is float and isinstance(given, int) and not isinstance(given, bool):
         return float(given)
@@ -350,10 +352,10 @@ def _plain(expected: Any, given: object) -> object:
         str: "text in quotes", int: "a whole number", float: "a number", bool: "true or false",
         dict: "a section",
     }  # fmt: skip
-    raise _Wrong(f"is {_told(given)}; it must be {names[expected]}")
+    raise _WrongType(f"is {_described(given)}; it must be {names[expected]}")
 
 
-def _told(given: object) -> str:
+def _described(given: object) -> str:
     """Describe the value that the operator wrote, for an error message."""
     match given:
         case bool():
@@ -383,9 +385,9 @@ def listed(problems: Iterable[Problem], text: str = "") -> str:
     """The problems, one a line, each with its line number in the file's ``text``."""
     lines = positions(text)
     ordered = sorted((line_of(lines, path) or 0, problem) for path, problem in problems)
-    told = [
+    shown = [
         f"line {line}: {problem}" if line else problem for line, problem in ordered[:PROBLEMS_MAX]
     ]
     if len(ordered) > PROBLEMS_MAX:
-        told.append(f"... and {len(ordered) - PROBLEMS_MAX} more")
-    return "\n".join(told)
+        shown.append(f"... and {len(ordered) - PROBLEMS_MAX} more")
+    return "\n".join(shown)

@@ -9,12 +9,11 @@ must answer too. The signed text is plain, so that a browser can make it.
 from collections import OrderedDict
 from collections.abc import Mapping
 
-from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId, short
-from agent.identity.certificates import key_id
+from agent.identity.certificates import is_signed_with, key_id
 from agent.wire.mesh_calls import AdminProof, SiteAsked
 
 CHALLENGE_BYTES = 16
@@ -89,11 +88,10 @@ class Challenges:
         if mine.pop(proof.challenge, float("-inf")) < now:
             raise Refused("the signed question was used before, or is too old", mend="ask again")
         text = signed_text(self._name, self._me, asked.question, proof.challenge, asked.arguments)
-        try:
-            key.verify(proof.signature, text)
-        except InvalidSignature:
+        if not is_signed_with(key, proof.signature, text):
             raise Refused(
                 f"the question is not signed by {short(proof.author)}",
-                why="it was signed for another site or changed on its way", mend="ask again",
-            ) from None  # fmt: skip
+                why="it was signed for another site or changed on its way",
+                mend="ask again",
+            )
         return short(proof.author)

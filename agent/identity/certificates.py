@@ -107,6 +107,10 @@ class Identity:
         """When it was issued: ``not_before`` without the back-dating."""
         return min(self.not_before + BACKDATE, self.not_after)
 
+    def is_revoked(self, revoked: Collection[bytes]) -> bool:
+        """Whether the site or its issuer is among the ``revoked`` ids."""
+        return self.site in revoked or self.issuer in revoked
+
     def renew_at(self) -> datetime:
         """When to renew it: after a third of its lifetime."""
         return self.begins_at + (self.not_after - self.begins_at) * RENEWAL_SHARE
@@ -121,6 +125,15 @@ def key_id(public_key: Ed25519PublicKey | X25519PublicKey) -> bytes:
 def site_id(public_key: Ed25519PublicKey) -> SiteId:
     """The ``SiteId`` that belongs to this key."""
     return SiteId(key_id(public_key))
+
+
+def is_signed_with(key: Ed25519PublicKey, signature: bytes, body: bytes) -> bool:
+    """Whether ``signature`` is that of ``body`` by ``key``."""
+    try:
+        key.verify(signature, body)
+    except (InvalidSignature, ValueError):
+        return False
+    return True
 
 
 def site_uri(cluster: bytes, site: bytes) -> str:
@@ -252,7 +265,7 @@ def issue_site(
     return certificate
 
 
-# --- proving -------------------------------------------------------------------------------------
+# --- verifying -----------------------------------------------------------------------------------
 def verify_passport(
     passport: Passport,
     root_der: bytes,
@@ -330,7 +343,7 @@ def read_passport(passport: Passport, root_der: bytes) -> Identity:
     identity, leaf = _leaf(chain[0], root_der)
     if identity.issuer != key_id(_ed25519(issuer)):
         raise Refused(f"certificate of {identity.claims.name} is from another issuer than shown")
-    _require_signed(leaf, issuer, f"certificate of {identity.claims.name}")
+    _check_signature(leaf, issuer, f"certificate of {identity.claims.name}")
     if not (
         issuer.not_valid_before_utc <= identity.not_before
         and identity.not_after <= issuer.not_valid_after_utc
@@ -383,8 +396,8 @@ def _root(root_der: bytes) -> tuple[bytes, x509.Certificate]:
     cluster = key_id(_ed25519(certificate))
     if _common_name(certificate) != cluster.hex():
         raise Malformed("root certificate does not name its own key")
-    _require_authority(certificate, "root certificate", path_length=1)
-    _require_signed(certificate, certificate, "root certificate")
+    _check_authority(certificate, "root certificate", path_length=1)
+    _check_signature(certificate, certificate, "root certificate")
     return cluster, certificate
 
 
@@ -394,8 +407,8 @@ def _issuer(issuer_der: bytes, root_der: bytes) -> x509.Certificate:
     cluster, root = _root(root_der)
     certificate = _parse(issuer_der, "issuer certificate")
     _ed25519(certificate)
-    _require_authority(certificate, "issuer certificate", path_length=0)
-    _require_signed(certificate, root, "issuer certificate")
+    _check_authority(certificate, "issuer certificate", path_length=0)
+    _check_signature(certificate, root, "issuer certificate")
     try:
         constraint = certificate.extensions.get_extension_for_class(x509.NameConstraints)
     except _PARSE_FAULTS:
@@ -424,7 +437,7 @@ def _leaf(leaf_der: bytes, root_der: bytes) -> tuple[Identity, x509.Certificate]
     if not isinstance(statement, x509.UnrecognizedExtension):
         raise Malformed("site certificate has no claims")
     claims = _interned(unpack(Claims, statement.value, CERTIFICATE_BYTES_MAX), cluster)
-    _require_usable(claims)
+    _check_names(claims)
     if claims.cluster != cluster:
         raise Refused(
             f"{claims.name} belongs to another cluster",
@@ -452,7 +465,7 @@ def _interned(claims: Claims, cluster: bytes) -> Claims:
     )
 
 
-def _require_usable(claims: Claims) -> None:
+def _check_names(claims: Claims) -> None:
     for text in (claims.name, claims.region, *claims.roles):
         if not is_name(text):
             raise Malformed("site certificate holds an impossible name")
@@ -494,7 +507,7 @@ def _common_name(certificate: x509.Certificate) -> str | bytes:
     return attributes[0].value if len(attributes) == 1 else ""
 
 
-def _require_authority(certificate: x509.Certificate, what: str, path_length: int) -> None:
+def _check_authority(certificate: x509.Certificate, what: str, path_length: int) -> None:
     try:
         extensions = certificate.extensions
         basic = extensions.get_extension_for_class(x509.BasicConstraints).value
@@ -507,7 +520,7 @@ def _require_authority(certificate: x509.Certificate, what: str, path_length: in
         raise Malformed(f"{what} does not carry the hash of its key")
 
 
-def _require_signed(certificate: x509.Certificate, authority: x509.Certificate, what: str) -> None:
+def _check_signature(certificate: x509.Certificate, authority: x509.Certificate, what: str) -> None:
     try:
         certificate.verify_directly_issued_by(authority)
     except InvalidSignature:

@@ -6,12 +6,11 @@ A document is valid because an admin's key signed it, whoever delivered it.
 from collections.abc import Iterable, Mapping
 from typing import assert_never
 
-from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from agent.foundation.errors import Malformed, Refused
 from agent.foundation.ids import short
-from agent.identity.certificates import key_id
+from agent.identity.certificates import is_signed_with, key_id
 from agent.identity.claims import is_job_id, is_jurisdiction, is_model_name, is_name
 from agent.identity.submitters import is_own, key_of_submitter
 from agent.wire.catalog_documents import (
@@ -81,10 +80,8 @@ def check_document(
             " atoll submitter add NAME PUBLIC",
         )
     unsigned = Unsigned(document.stamp, document.author, document.body)
-    try:
-        key.verify(document.signature, pack(unsigned))
-    except (InvalidSignature, ValueError):
-        raise Refused(f"document is not signed by {short(document.author)}") from None
+    if not is_signed_with(key, document.signature, pack(unsigned)):
+        raise Refused(f"document is not signed by {short(document.author)}")
     body: Body = BODIES.unpack(document.body, DOCUMENT_BYTES_MAX)
     check_names(body)
     if not is_admin and not (isinstance(body, Job) and is_own(body.id, document.author)):

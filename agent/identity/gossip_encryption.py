@@ -26,7 +26,7 @@ TLS.
 
 from collections import OrderedDict
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
@@ -73,7 +73,7 @@ class _Window:
 
     boot_epoch: int
     highest: int = 0
-    seen: int = field(default=0)
+    seen: int = 0
 
     def is_fresh(self, counter: int) -> bool:
         age = self.highest - counter
@@ -141,8 +141,7 @@ class Sealer:
             raise NotFound(f"no gossip key of {short(target)}", mend="sync with it over TLS first")
         assert self._counter < COUNTER_MAX
         self._counter += 1
-        counter = self._counter.to_bytes(8)
-        header = self._prefix + counter
+        header = self._prefix + self._counter.to_bytes(8)
         window = self._windows.get(target)
         epoch = max(self._epoch_of(target), 0 if window is None else window.boot_epoch)
         nonce = header[-12:]

@@ -10,7 +10,6 @@
 
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Annotated
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
@@ -27,8 +26,8 @@ from agent.identity.certificates import (
 from agent.identity.trust_log import TrustLog
 from agent.identity.trust_log_entries import AddIssuer
 from agent.identity.trust_log_signing import sign_entry
-from agent.wire.membership_records import Counter, Identifier, Passport
-from agent.wire.messagepack_codec import Length, pack
+from agent.wire.membership_records import Counter, Identifier, Passport, Signature
+from agent.wire.messagepack_codec import pack
 
 _DOMAIN = b"atoll issuer request 1\0"
 
@@ -42,9 +41,9 @@ class IssuerRequest:
     """Raw Ed25519 public key; the private half stays at the site."""
     at_ms: Counter
     """Unix time, for a person."""
-    signature: Annotated[bytes, Length(64)]
+    signature: Signature
     """Made with the site's key."""
-    proof: Annotated[bytes, Length(64)]
+    proof: Signature
     """Made with the issuer key, which proves that the site has it."""
 
 
@@ -72,7 +71,7 @@ def check_issuer_request(request: IssuerRequest, log: TrustLog) -> Identity:
     """
     identity = read_passport(request.passport, log.root)
     who = f"{identity.claims.name} ({short(identity.site)})"
-    if identity.site in log.revoked() or identity.issuer in log.revoked():
+    if identity.is_revoked(log.revoked()):
         raise Refused(f"{who} is revoked", mend="choose another site as issuer")
     body = _DOMAIN + pack(replace(request, signature=b"", proof=b""))
     try:

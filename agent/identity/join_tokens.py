@@ -17,7 +17,6 @@ Text form: ``atoll1.`` and, in base64url, a 4-byte checksum and the packed token
 checksum, a mistyped token is recognised and does not count as a wrong proof.
 """
 
-import binascii
 import hashlib
 import hmac
 from base64 import b64decode, urlsafe_b64encode
@@ -43,10 +42,19 @@ from agent.identity.certificates import (
     site_id,
     verify_passport,
 )
-from agent.identity.claims import LIFE_S_MAX, Claims, check_place
+from agent.identity.claims import LIFE_S_MAX, ROLES_MAX, Claims, Tier, check_place
 from agent.identity.trust_log import TrustLog
-from agent.identity.trust_log_entries import ENTRY_BYTES_MAX, HEIGHT_MAX
-from agent.wire.membership_records import Identifier, Name, Passport, Port, Site
+from agent.wire.membership_records import (
+    Chain,
+    Der,
+    Identifier,
+    Name,
+    PackedTrustLog,
+    Passport,
+    Port,
+    Signature,
+    Site,
+)
 from agent.wire.messagepack_codec import AtMost, Length, Range, pack, unpack
 
 TTL_S_DEFAULT = 3600.0
@@ -67,7 +75,6 @@ _REQUEST_DOMAIN = b"atoll join request 1\0"
 TokenId = Annotated[bytes, Length(8)]
 Host = Annotated[str, AtMost(64)]
 Seeds = Annotated[tuple[tuple[Host, Port], ...], AtMost(SEEDS_MAX)]
-Der = Annotated[bytes, AtMost(2048)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,9 +102,9 @@ class TokenRow:
     proof_key: Identifier = field(repr=False)
     name: Name
     region: Name
-    tier: Literal["edge", "regional", "core"]
+    tier: Tier
     jurisdiction: Name
-    roles: Annotated[tuple[Name, ...], AtMost(8)]
+    roles: Annotated[tuple[Name, ...], AtMost(ROLES_MAX)]
     expires_at: Annotated[float, Range(0.0, 1e12)]
     """Unix time, seconds."""
     wrong_tries: Annotated[int, Range(0, WRONG_TRIES_MAX)] = 0
@@ -112,7 +119,7 @@ class TokenRow:
 class IssuerProof:
     """What a seed sends to a new site first (``GET /join/1/chain``)."""
 
-    chain: Annotated[tuple[Der, ...], AtMost(3)]
+    chain: Chain
     """The seed's certificate, then its issuer's."""
     root: Der
 
@@ -127,7 +134,7 @@ class JoinRequest:
     """Raw Ed25519."""
     gossip_public_key: Identifier
     """Raw X25519."""
-    signature: Annotated[bytes, Length(64)]
+    signature: Signature
     """Made with the new site's key."""
     proof: Identifier
     """HMAC-SHA256 with a key derived from the token's secret."""
@@ -137,11 +144,11 @@ class JoinRequest:
 class JoinReply:
     """Everything a new member needs."""
 
-    chain: Annotated[tuple[Der, ...], AtMost(3)]
+    chain: Chain
     root: Der
     seeds: Annotated[tuple[tuple[Host, Port], ...], AtMost(16)]
     """Members' addresses (host, mesh port)."""
-    trust: Annotated[tuple[Annotated[bytes, AtMost(ENTRY_BYTES_MAX)], ...], AtMost(HEIGHT_MAX)]
+    trust: PackedTrustLog
     """The whole trust log: packed entries in order."""
 
 
@@ -242,7 +249,7 @@ def redeem(
     if now.timestamp() > row.expires_at:
         return row, Refused(
             "the token has expired",
-            why=f"it was good until {_when(row.expires_at)}",
+            why=f"it was good until {datetime.fromtimestamp(row.expires_at, UTC).isoformat(timespec='seconds')}",
             mend="make a new one with atoll token create",
         )
     if row.state == "burned":
@@ -336,19 +343,18 @@ def decode_token(text: str) -> Token:
         )
     encoded = compact[len(_PREFIX) :]
     if "+" in encoded or "/" in encoded:  # which the decoder takes for "-" and "_"
-        raise _mangled("a character is missing or does not belong there")
+        raise _mistyped("a character is missing or does not belong there")
     try:
         data = b64decode(encoded + "=" * (-len(encoded) % 4), altchars=b"-_", validate=True)
-    except (binascii.Error, ValueError):
-        raise _mangled("a character is missing or does not belong there") from None
+    except ValueError:
+        raise _mistyped("a character is missing or does not belong there") from None
     body = data[_CHECKSUM_BYTES:]
     if not hmac.compare_digest(_checksum(body), data[:_CHECKSUM_BYTES]):
-        raise _mangled("its checksum differs")
+        raise _mistyped("its checksum differs")
     try:
-        token = unpack(Token, body, TOKEN_CHARS_MAX)
+        return unpack(Token, body, TOKEN_CHARS_MAX)
     except Malformed as error:
-        raise _mangled(str(error)) from None
-    return token
+        raise _mistyped(str(error)) from None
 
 
 def check_issuer(token: Token, shown: IssuerProof, peer_leaf: bytes, now: datetime) -> Identity:
@@ -450,7 +456,7 @@ def _proof_key(secret: bytes) -> bytes:
     return HKDF(SHA256(), length=32, salt=None, info=_PROOF_DOMAIN).derive(secret)
 
 
-def _mangled(why: str) -> UsageError:
+def _mistyped(why: str) -> UsageError:
     return UsageError(
         "the join token is cut off or mistyped",
         why=why,
@@ -460,7 +466,3 @@ def _mangled(why: str) -> UsageError:
 
 def _checksum(body: bytes) -> bytes:
     return hashlib.sha256(_PREFIX.encode() + body).digest()[:_CHECKSUM_BYTES]
-
-
-def _when(at: float) -> str:
-    return datetime.fromtimestamp(at, UTC).isoformat(timespec="seconds")

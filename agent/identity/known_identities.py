@@ -13,12 +13,17 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime
 
-from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId, short
-from agent.identity.certificates import Identity, check_standing, read_passport, site_id
+from agent.identity.certificates import (
+    Identity,
+    check_standing,
+    is_signed_with,
+    read_passport,
+    site_id,
+)
 from agent.identity.gossip_encryption import SHORT_ID_BYTES
 from agent.identity.replaced_identities import Retirements
 from agent.identity.trust_log import TrustLog
@@ -48,8 +53,8 @@ class KnownIdentities:
         """
         self._root, self._trust = root_der, trust
         self._entries: dict[SiteId, _KnownSite] = {}
-        self._shorts: dict[bytes, SiteId] = {}
-        self._leaves: dict[bytes, SiteId] = {}  # one for each entry
+        self._by_short_id: dict[bytes, SiteId] = {}
+        self._by_leaf: dict[bytes, SiteId] = {}  # one for each entry
         self._authorities: dict[bytes, bytes] = {}
         self._retirements = Retirements()
         self._renewed: set[SiteId] = set()
@@ -60,9 +65,7 @@ class KnownIdentities:
 
     def __iter__(self) -> Iterator[SiteId]:
         """The known sites that are neither revoked nor retired."""
-        revoked = self._trust.revoked()
-        entries = self._entries.items()
-        return (site for site, entry in entries if self._is_valid(entry.identity, revoked))
+        return (site for site, entry in self._entries.items() if self._is_valid(entry.identity))
 
     @property
     def groups(self) -> tuple[Group, ...]:
@@ -84,20 +87,20 @@ class KnownIdentities:
         former = self._entries.get(site)
         if former is None:
             self._make_room()
-            if self._shorts.setdefault(site[:SHORT_ID_BYTES], site) != site:
+            if self._by_short_id.setdefault(site[:SHORT_ID_BYTES], site) != site:
                 raise Refused(f"short id of {short(site)} is taken", mend="join with a new key")
         elif _rank(former) >= _rank(_KnownSite(identity, passport)) and self._is_valid(
-            former.identity, self._trust.revoked()
+            former.identity
         ):
             return former.identity
         else:
-            del self._leaves[former.passport.chain[0]]
+            del self._by_leaf[former.passport.chain[0]]
             self._renewed.add(site)
-        self._entries[site] = _KnownSite(identity, self._shared(passport))
-        self._leaves[passport.chain[0]] = site
+        self._entries[site] = _KnownSite(identity, self._interned(passport))
+        self._by_leaf[passport.chain[0]] = site
         return identity
 
-    def _shared(self, passport: Passport) -> Passport:
+    def _interned(self, passport: Passport) -> Passport:
         """The same passport, sharing the issuer's certificate with others to save memory."""
         leaf, *authorities = passport.chain
         if len(self._authorities) >= AUTHORITIES_MAX:
@@ -108,7 +111,7 @@ class KnownIdentities:
     def get(self, site: SiteId) -> Identity | None:
         """The identity of ``site``; None if unknown, revoked or retired."""
         entry = self._entries.get(site)
-        if entry is None or not self._is_valid(entry.identity, self._trust.revoked()):
+        if entry is None or not self._is_valid(entry.identity):
             return None
         return entry.identity
 
@@ -129,7 +132,7 @@ class KnownIdentities:
         """All identities that are not revoked, retired ones included."""
         revoked = self._trust.revoked()
         for entry in self._entries.values():
-            if _is_unrevoked(entry.identity, revoked):
+            if not entry.identity.is_revoked(revoked):
                 yield entry.identity
 
     def take_renewed(self) -> frozenset[SiteId]:
@@ -171,28 +174,28 @@ class KnownIdentities:
 
     def resolve(self, short_id: bytes) -> SiteId | None:
         """The known site whose id starts with these 8 bytes (``resolve`` of the ``Sealer``)."""
-        return self._shorts.get(short_id)
+        return self._by_short_id.get(short_id)
 
     def _verified_before(self, passport: Passport) -> Identity | None:
         """The identity of a passport that was verified before, to save the signature check."""
-        site = self._leaves.get(passport.chain[0]) if passport.chain else None
+        site = self._by_leaf.get(passport.chain[0]) if passport.chain else None
         entry = None if site is None else self._entries[site]
         return entry.identity if entry is not None and entry.passport == passport else None
 
-    def _is_valid(self, identity: Identity, revoked: frozenset[bytes]) -> bool:
+    def _is_valid(self, identity: Identity) -> bool:
+        revoked = self._trust.revoked()
         return (
-            _is_unrevoked(identity, revoked)
+            not identity.is_revoked(revoked)
             and self._retirements.replacement(identity, revoked) is None
         )
 
     def _make_room(self) -> None:
         if len(self._entries) < MEMBERS_MAX:
             return
-        revoked = self._trust.revoked()
         for site, entry in self._entries.items():
-            if not self._is_valid(entry.identity, revoked):
-                del self._entries[site], self._shorts[site[:SHORT_ID_BYTES]]
-                del self._leaves[entry.passport.chain[0]]
+            if not self._is_valid(entry.identity):
+                del self._entries[site], self._by_short_id[site[:SHORT_ID_BYTES]]
+                del self._by_leaf[entry.passport.chain[0]]
                 return
         raise Refused(
             "there is no room for another site",
@@ -217,21 +220,9 @@ class SiteSigner:
     def is_signed_by(self, site: SiteId, body: bytes, signature: bytes) -> bool:
         """Whether ``site`` signed ``body``; False for unknown and revoked sites."""
         if site == self._me:
-            public_key = self._public_key
-        else:
-            identity = self._identities.get(site)
-            if identity is None:
-                return False
-            public_key = identity.public_key
-        try:
-            public_key.verify(signature, body)
-        except (InvalidSignature, ValueError):
-            return False
-        return True
-
-
-def _is_unrevoked(identity: Identity, revoked: frozenset[bytes]) -> bool:
-    return identity.site not in revoked and identity.issuer not in revoked
+            return is_signed_with(self._public_key, signature, body)
+        identity = self._identities.get(site)
+        return identity is not None and is_signed_with(identity.public_key, signature, body)
 
 
 def _rank(entry: _KnownSite) -> tuple[datetime, datetime, bytes]:

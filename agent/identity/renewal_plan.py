@@ -71,7 +71,6 @@ class Granted:
     """The new certificate is verified and on disk."""
 
     identity: Identity
-    by: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,16 +109,6 @@ class RoundEnded:
 PlanEffect = AskIssuer | CertifyMyself | RoundEnded
 
 
-@dataclass(frozen=True, slots=True)
-class Attempt:
-    """Result of asking one site, for ``atoll status``."""
-
-    where: str
-    reason: str
-    at: float
-    """Unix time."""
-
-
 class RenewalPlan:
     """``Machine[PlanEvent, PlanEffect]``."""
 
@@ -152,21 +141,16 @@ class RenewalPlan:
         self._candidates, self._may_certify, self._rng = candidates, may_certify, rng
         self._offset_s = wall_offset_s
         self._identity = identity
-        self._due_wall = self._due_time(identity)
+        self.due_at = self._due_time()
+        """Unix time of the planned renewal."""
         self._queue: list[RenewalAddress] | None = None  # None: no round is under way
         self._asked: set[tuple[str, int]] = set()
-        self._is_waiting = False
         self._failures = 0
         self._retry_at = now
-        self.attempts: list[Attempt] = []
-        """Results of the current or last round; empty after a success."""
+        self.attempts: list[str] = []
+        """Who refused in the current or last round, and why; empty after a success."""
 
     # --- what others may read --------------------------------------------------------------------
-    @property
-    def due_at(self) -> float:
-        """Unix time of the planned renewal."""
-        return self._due_wall
-
     def needs_token(self, now: float) -> bool:
         """Whether the certificate expired so long ago that no issuer renews it."""
         wall = datetime.fromtimestamp(now + self._offset_s, UTC)
@@ -176,11 +160,7 @@ class RenewalPlan:
         """What is wrong with the certificate, for a person; empty if nothing."""
         wall, identity = now + self._offset_s, self._identity
         clock = f"the clock here says {_shown(wall)}"
-        last = (
-            f"; last asked: {self.attempts[-1].where}: {self.attempts[-1].reason}"
-            if self.attempts
-            else ""
-        )
+        last = f"; last asked: {self.attempts[-1]}" if self.attempts else ""
         if wall < identity.not_before.timestamp():
             return (
                 f"this site's certificate begins {_shown(identity.not_before.timestamp())} and {clock}:"
@@ -209,13 +189,13 @@ class RenewalPlan:
         """Handle one event and return the effects in order."""
         match event:
             case Woke():
-                return self._begin(now) if self._is_due(now) else []
+                return self._begin(now) if now >= self.wake_at() else []
             case ClockMoved(offset_s):
                 self._offset_s = offset_s
                 return []
             case Wanted():
                 return self._begin(now) if self._queue is None else []
-            case Granted(identity, _):
+            case Granted(identity):
                 return self._granted(identity, now)
             case RenewalRefused(candidate, reason, issuers):
                 return self._refused(candidate, reason, issuers, now)
@@ -229,15 +209,12 @@ class RenewalPlan:
         begins_at = self._identity.not_before.timestamp() - self._offset_s
         if self._retry_at < begins_at and self._are_others_valid():
             return self._retry_at
-        return max(self._retry_at, self._due_wall - self._offset_s)
-
-    def _is_due(self, now: float) -> bool:
-        return now >= self.wake_at()
+        return max(self._retry_at, self.due_at - self._offset_s)
 
     def _begin(self, now: float) -> list[PlanEffect]:
         self.attempts, self._asked = [], set()
         if self._may_certify():
-            self._queue, self._is_waiting = [], True
+            self._queue = []
             return [CertifyMyself()]
         found = list(self._candidates())
         self._rng.shuffle(found)
@@ -255,14 +232,14 @@ class RenewalPlan:
             key = _address(candidate)
             if key not in self._asked:
                 self._asked.add(key)
-                self._is_waiting = True
                 return [AskIssuer(candidate)]
         return self._failed(now)
 
     def _granted(self, identity: Identity, now: float) -> list[PlanEffect]:
-        self._identity, self._due_wall = identity, self._due_time(identity)
+        self._identity = identity
+        self.due_at = self._due_time()
         self._retry_at = now + RETRY_MIN_S  # an issuer may grant one that is due again at once
-        self._queue, self._is_waiting, self._failures, self.attempts = None, False, 0, []
+        self._queue, self._failures, self.attempts = None, 0, []
         return [RoundEnded("")]
 
     def _refused(
@@ -272,31 +249,29 @@ class RenewalPlan:
         issuers: Sequence[RenewalAddress],
         now: float,
     ) -> list[PlanEffect]:
-        if self._queue is None or not self._is_waiting:
+        if self._queue is None:
             return []
-        self._is_waiting = False
         where = "this site itself" if candidate is None else "{}:{}".format(*_address(candidate))
-        self.attempts.append(Attempt(where, reason, now + self._offset_s))
+        self.attempts.append(f"{where}: {reason}")
         if candidate is None:
             return self._failed(now)
         self._queue[:0] = issuers[:REFERRALS_MAX]
         return self._next(now)
 
     def _failed(self, now: float) -> list[PlanEffect]:
-        self._queue, self._is_waiting = None, False
+        self._queue = None
         self._failures += 1
         wait_s = min(RETRY_MIN_S * 2.0 ** min(self._failures - 1, 12), RETRY_MAX_S)
         left_s = self._left_s(now)
         longest_s = left_s / LEFT_SHARE if left_s > 0 else RETRY_ENDED_MAX_S
         wait_s = min(wait_s, max(longest_s, RETRY_MIN_S))
         self._retry_at = now + wait_s * self._rng.uniform(0.7, 1.0)
-        said = "; ".join(f"{one.where}: {one.reason}" for one in self.attempts)
-        return [RoundEnded(said or "no other site is known to ask")]
+        return [RoundEnded("; ".join(self.attempts) or "no other site is known to ask")]
 
     # --- time ------------------------------------------------------------------------------------
-    def _due_time(self, identity: Identity) -> float:
-        life_s = (identity.not_after - identity.begins_at).total_seconds()
-        return identity.renew_at().timestamp() + life_s * JITTER_SHARE * self._rng.random()
+    def _due_time(self) -> float:
+        delay_s = self._life_s() * JITTER_SHARE * self._rng.random()
+        return self._identity.renew_at().timestamp() + delay_s
 
     def _life_s(self) -> float:
         return (self._identity.not_after - self._identity.begins_at).total_seconds()

@@ -12,7 +12,6 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Annotated
 
-from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
@@ -22,14 +21,23 @@ from agent.identity.certificates import (
     EXPIRED_GRACE,
     Identity,
     IssuerKey,
+    is_signed_with,
     issue_site,
     verify_passport,
 )
 from agent.identity.trust_log import TrustLog
 from agent.wire.limits import TRUST_ENTRY_BYTES_MAX
-from agent.wire.membership_records import Counter, Endpoint, Identifier, Passport, Site
+from agent.wire.membership_records import (
+    Chain,
+    Counter,
+    Endpoint,
+    Identifier,
+    Passport,
+    Signature,
+    Site,
+)
 from agent.wire.mesh_calls import TrustHeads
-from agent.wire.messagepack_codec import AtMost, Length, omitted, pack
+from agent.wire.messagepack_codec import AtMost, omitted, pack
 
 SKEW = timedelta(hours=1)
 """Largest age of a request, and difference between clocks; equal to the back-dating of
@@ -38,8 +46,8 @@ certificates."""
 REFERRALS_MAX = 8
 """A cluster has two issuers or a few more."""
 
-TRUST_ENTRIES_TOLD_MAX = 128
-TRUST_BYTES_TOLD_MAX = 128 << 10
+REPLY_ENTRIES_MAX = 128
+REPLY_ENTRIES_BYTES_MAX = 128 << 10
 """Trust log entries in one reply; an entry usually has 250 bytes."""
 _DOMAIN = b"atoll renewal 1\0"
 
@@ -55,7 +63,7 @@ class RenewalRequest:
     """Raw X25519: the same as before, or a new one."""
     at_ms: Counter
     """Unix time."""
-    signature: Annotated[bytes, Length(64)]
+    signature: Signature
     """Made with the site's key; excludes ``trust_head``, which older versions do not know."""
     trust_head: Annotated[bytes, AtMost(32)] = omitted(b"")
     """Hash of the last trust log entry known to the sender. With an expired certificate it can make
@@ -74,11 +82,11 @@ class Referral:
 class RenewalReply:
     """The new certificates (site, then issuer; DER), or addresses of issuers."""
 
-    chain: Annotated[tuple[Annotated[bytes, AtMost(2048)], ...], AtMost(3)]
+    chain: Chain
     """Empty if the replying site is not an issuer."""
     issuers: Annotated[tuple[Referral, ...], AtMost(REFERRALS_MAX)] = ()
     trust_entries: Annotated[
-        tuple[Annotated[bytes, AtMost(TRUST_ENTRY_BYTES_MAX)], ...], AtMost(TRUST_ENTRIES_TOLD_MAX)
+        tuple[Annotated[bytes, AtMost(TRUST_ENTRY_BYTES_MAX)], ...], AtMost(REPLY_ENTRIES_MAX)
     ] = omitted(())
     """Trust log entries that the sender lacks, the oldest first; the rest comes with the next
     reply."""
@@ -104,7 +112,7 @@ def with_trust(reply: RenewalReply, request: RenewalRequest, log: TrustLog) -> R
     if not request.trust_head:
         return reply
     theirs = TrustHeads(0, request.trust_head)
-    entries, _ = log.lacking(theirs, TRUST_ENTRIES_TOLD_MAX, TRUST_BYTES_TOLD_MAX)
+    entries, _ = log.lacking(theirs, REPLY_ENTRIES_MAX, REPLY_ENTRIES_BYTES_MAX)
     return replace(reply, trust_entries=entries)
 
 
@@ -133,12 +141,9 @@ def check_renewal(me: SiteId, request: RenewalRequest, log: TrustLog, now: datet
             mend="set the clock that is wrong; the renewal is tried again by itself",
         )
     identity = verify_passport(request.passport, log.root, now, log.reasons(), grace=EXPIRED_GRACE)
-    try:
-        identity.public_key.verify(
-            request.signature, _DOMAIN + pack(replace(request, signature=b"", trust_head=b""))
-        )
-    except (InvalidSignature, ValueError):
-        raise Refused(f"the renewal is not signed by {short(identity.site)}") from None
+    body = _DOMAIN + pack(replace(request, signature=b"", trust_head=b""))
+    if not is_signed_with(identity.public_key, request.signature, body):
+        raise Refused(f"the renewal is not signed by {short(identity.site)}")
     return identity
 
 

@@ -57,9 +57,8 @@ class Retirements:
         return any(True for _ in self._valid_replacements(site, revoked))
 
     def _valid_replacements(self, site: SiteId, revoked: Collection[bytes]) -> Iterator[Identity]:
-        for other in self._replacements.get(site, {}).values():
-            if other.site not in revoked and other.issuer not in revoked:
-                yield other
+        known = self._replacements.get(site, {}).values()
+        return (other for other in known if not other.is_revoked(revoked))
 
     def require_current(self, identity: Identity, revoked: Collection[bytes]) -> None:
         """Check that ``identity`` was not replaced.

@@ -27,6 +27,7 @@ The idea is that of a key authority log (Tailscale's tailnet lock), reduced to o
 
 import hashlib
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from types import MappingProxyType
 
@@ -37,7 +38,6 @@ from agent.foundation.errors import AtollError, Corruption, Refused, RemoteFault
 from agent.foundation.ids import short
 from agent.identity.certificates import read_root
 from agent.identity.trust_log_entries import (
-    HEIGHT_MAX,
     Action,
     Genesis,
     MendFork,
@@ -50,11 +50,12 @@ from agent.identity.trust_log_entries import (
     revocation_of,
 )
 from agent.identity.trust_log_state import Issuer, State, applied
-from agent.identity.trust_log_tree import Fork, LogNode, Tree
+from agent.identity.trust_log_tree import Fork, LogNode, Tree, by_height
+from agent.wire.limits import TRUST_ENTRIES_MAX
 from agent.wire.mesh_calls import TrustHeads
 from agent.wire.residency_matching import Group
 
-TIPS_TOLD_MAX = 4
+TIPS_LISTED_MAX = 4
 """Up to this many branches are listed by their last entries; with more, all entries are listed."""
 MARK_EVERY = 16
 """Every 16th entry of each branch is listed too. So at most 15 known entries for each of 5 branches
@@ -70,8 +71,8 @@ class _Voided(Refused):
 
 
 @dataclass(frozen=True, slots=True)
-class _Orphan:
-    """A row of a damaged table whose previous entries are lost."""
+class _Row:
+    """A decoded row of table ``trust``."""
 
     number: int
     entry: TrustEntry
@@ -100,11 +101,11 @@ class TrustLog:
         self._tree = Tree()
         self._rows: set[int] = set()
         self._stored: set[bytes] = set()
-        self._orphans: list[_Orphan] = []
+        self._orphans: list[_Row] = []  # rows whose previous entries are lost
         self._garbage: list[int] = []
         self._aside: dict[bytes, tuple[bytes, bytes]] = {}  # hash -> hash before it, packed entry
-        self._held: frozenset[bytes] = frozenset()
-        self._known: _Conclusion | None = None
+        self._held: frozenset[bytes] = frozenset()  # what the orphans revoke
+        self._cached: _Conclusion | None = None
         self.trouble = ""
         """Why entries may be missing here; empty if none can be. Cleared by ``confirm`` once a
         member has shown that it has no more entries."""
@@ -137,23 +138,24 @@ class TrustLog:
                 cluster.
         """
         log, wrong = cls(cluster), []
-        entries: list[tuple[int, int, bytes]] = []
+        readable: list[_Row] = []
         for number, data in rows:
             try:
-                entries.append((read_entry(data)[0].content.height, number, data))
+                readable.append(_Row(number, *read_entry(data), data))
             except AtollError as error:
                 wrong.append(f"row {number}: {error}")
                 log._garbage.append(number)
         for data in founding:
-            log._add_founding(data)
-        for height, number, data in sorted(entries):
+            with suppress(AtollError):  # a damaged one
+                log._admit(data)
+        for row in sorted(readable, key=lambda one: (one.entry.content.height, one.number)):
             try:
-                log._take(data, is_stored=True)
+                log._add(row.data, is_stored=True)
             except (RemoteFault, UsageError) as error:
-                wrong.append(f"entry {height}: {error}")
-                log._orphans.append(_Orphan(number, *read_entry(data), data))
-            log._rows.add(number)
-            log._stored.add(hash_of(read_entry(data)[0].content))
+                wrong.append(f"entry {row.entry.content.height}: {error}")
+                log._orphans.append(row)
+            log._rows.add(row.number)
+            log._stored.add(hash_of(row.entry.content))
         log._hold_orphans()
         if wrong:
             more = f" and {len(wrong) - 1} more" if len(wrong) > 1 else ""
@@ -231,9 +233,9 @@ class TrustLog:
         """The revoked ids with the reason given for each; may be empty text."""
         return self._conclusion.reasons
 
-    def entries(self, after: int = 0) -> tuple[bytes, ...]:
-        """All packed entries above height ``after``, of every branch, in an order in which to append them."""
-        return tuple(one.data for one in self._tree.to_share() if one.height > after)
+    def entries(self) -> tuple[bytes, ...]:
+        """All packed entries of every branch, in an order in which to append them."""
+        return tuple(one.data for one in self._tree.to_share())
 
     def trunk_entries(self) -> tuple[tuple[TrustEntry, Action], ...]:
         """The entries of the log without other branches, oldest first."""
@@ -272,10 +274,10 @@ class TrustLog:
         if previous in self._aside and previous not in self._tree.nodes:
             self._put_aside(digest, previous, data)
             if isinstance(action, RemoveAdmin):
-                return self._take_aside(entry, digest)
+                return self._add_path_to_removal(entry, digest)
             raise _Voided("this entry builds on one of a removed admin")
         try:
-            node = self._take(data)
+            node = self._add(data)
         except _Voided:
             self._put_aside(digest, previous, data)
             raise
@@ -290,7 +292,7 @@ class TrustLog:
             self._aside.clear()
         self._aside[digest] = (previous, data)
 
-    def _take_aside(self, removal: TrustEntry, digest: bytes) -> list[LogNode]:
+    def _add_path_to_removal(self, removal: TrustEntry, digest: bytes) -> list[LogNode]:
         """Add the waiting entries that lead to a removal signed by the root."""
         key = self._conclusion.state.root_key
         if key is None or removal.content.author != self._cluster or not is_signed(removal, key):
@@ -302,7 +304,7 @@ class TrustLog:
         taken: list[LogNode] = []
         for data in reversed(path):
             try:
-                node = self._take(data, is_stored=True)
+                node = self._add(data, is_stored=True)
             except AtollError:
                 break  # an invalid entry; keep those before it
             if node is not None:
@@ -312,25 +314,25 @@ class TrustLog:
     def _retry_aside(self) -> list[LogNode]:
         """Add waiting entries that have become valid."""
         taken: list[LogNode] = []
-        has_moved = True
-        while has_moved:
-            has_moved = False
+        was_added = True
+        while was_added:
+            was_added = False
             for digest, (previous, data) in list(self._aside.items()):
                 if previous not in self._tree.nodes:
                     continue
                 try:
-                    node = self._take(data)
+                    node = self._add(data)
                 except AtollError:
                     continue
                 del self._aside[digest]
-                has_moved = True
+                was_added = True
                 if node is not None:
                     taken.append(node)
         return taken
 
     def unwritten(self) -> tuple[Write, ...]:
         """Rows to store for entries from the identity folder that have none yet."""
-        nodes = sorted(self._tree.nodes.values(), key=_by_height)
+        nodes = sorted(self._tree.nodes.values(), key=by_height)
         return tuple(self._row(node) for node in nodes if node.digest not in self._stored)
 
     def submit(self, data: bytes) -> tuple[Write, ...]:
@@ -360,7 +362,7 @@ class TrustLog:
     def confirm(self) -> tuple[Write, ...]:
         """A member has no more entries than this site, so none is missing: clear the doubt, delete useless rows."""
         self.trouble = ""
-        lost = [one for one in self._orphans if not self._proof(one)]
+        lost = [one for one in self._orphans if not self._is_trusted(one)]
         self._orphans = [one for one in self._orphans if one not in lost]
         self._hold_orphans()
         self._rows.difference_update(one.number for one in lost)
@@ -368,20 +370,13 @@ class TrustLog:
         self._garbage = []
         return tuple(Delete("trust", (number,)) for number in gone if number not in self._rows)
 
-    def _add_founding(self, data: bytes) -> None:
-        """Add an entry from the identity folder; ignore a damaged one."""
-        try:
-            self._admit(data)
-        except AtollError:
-            return
-
-    def _take(self, data: bytes, *, is_stored: bool = False) -> LogNode | None:
+    def _add(self, data: bytes, *, is_stored: bool = False) -> LogNode | None:
         """``is_stored``: it was added before, when its admin had not been removed yet."""
         entry, action = read_entry(data)
         digest = hash_of(entry.content)
         if digest in self._tree.nodes:
             return None
-        node = self._checked(entry, action, data, digest)
+        node = self._verified_node(entry, action, data, digest)
         is_removal = node.is_by_root and isinstance(action, RemoveAdmin)
         if self._tree.is_void(node.author, node.parent) and not is_stored and not is_removal:
             raise _Voided(
@@ -389,12 +384,14 @@ class TrustLog:
                 why="the root has removed this admin",
             )
         self._tree.add(node)
-        self._known = None
+        self._cached = None
         if self._orphans:
             self._adopt(digest)
         return node
 
-    def _checked(self, entry: TrustEntry, action: Action, data: bytes, digest: bytes) -> LogNode:
+    def _verified_node(
+        self, entry: TrustEntry, action: Action, data: bytes, digest: bytes
+    ) -> LogNode:
         content = entry.content
         if isinstance(action, Genesis):
             state, parent, is_by_root = State(), None, True
@@ -420,9 +417,11 @@ class TrustLog:
             raise Refused(f"trust log entry {content.height} is not signed by its author")
         if content.height != (1 if parent is None else parent.height + 1):
             raise Refused(f"trust log entry {content.height} does not follow the one it names")
-        if len(self._tree.nodes) >= HEIGHT_MAX:
+        if len(self._tree.nodes) >= TRUST_ENTRIES_MAX:
             raise Refused(
-                "the trust log is full", why=f"it holds {HEIGHT_MAX}", mend="found a new cluster"
+                "the trust log is full",
+                why=f"it holds {TRUST_ENTRIES_MAX}",
+                mend="found a new cluster",
             )
         after = applied(state, action)
         return LogNode(
@@ -449,17 +448,19 @@ class TrustLog:
             if orphan.entry.content.previous == parent and orphan in self._orphans:
                 self._orphans.remove(orphan)
                 try:
-                    self._take(orphan.data, is_stored=True)
+                    self._add(orphan.data, is_stored=True)
                 except AtollError:
                     self._garbage.append(orphan.number)
         self._hold_orphans()
 
     def _hold_orphans(self) -> None:
         """Keep revocations of orphans in force: this site had verified them once."""
-        held = (revocation_of(one.action) for one in self._orphans if self._proof(one) is not False)
-        self._held, self._known = frozenset().union(*held), None
+        held = (
+            revocation_of(one.action) for one in self._orphans if self._is_trusted(one) is not False
+        )
+        self._held, self._cached = frozenset().union(*held), None
 
-    def _proof(self, orphan: _Orphan) -> bool | None:
+    def _is_trusted(self, orphan: _Row) -> bool | None:
         """Whether the root or a known admin signed it; None if its author is unknown."""
         author = orphan.entry.content.author
         for node in self._tree.nodes.values():
@@ -475,10 +476,10 @@ class TrustLog:
         nodes = self._tree.to_share()
         parents = {one.parent.digest for one in nodes if one.parent is not None}
         tips = [one for one in nodes if one.digest not in parents]
-        if len(tips) <= TIPS_TOLD_MAX:
+        if len(tips) <= TIPS_LISTED_MAX:
             nodes = [*tips, *(one for one in nodes if one.height % MARK_EVERY == 0)]
         known = {node.digest for node in nodes}
-        is_full = len(self._tree.nodes) >= HEIGHT_MAX
+        is_full = len(self._tree.nodes) >= TRUST_ENTRIES_MAX
         return TrustHeads(self.height, self.head, tuple(sorted(known)), is_full)
 
     def lacking(
@@ -506,37 +507,27 @@ class TrustLog:
     # --- the conclusion --------------------------------------------------------------------------
     @property
     def _conclusion(self) -> _Conclusion:
-        if self._known is None:
-            self._known = self._conclude()
-        return self._known
+        if self._cached is None:
+            self._cached = self._conclude()
+        return self._cached
 
     def _conclude(self) -> _Conclusion:
-        log = self._tree.log()
-        first = log.trunk[0] if log.trunk else None
-        revoked: set[bytes] = set(self._held)
-        reasons: dict[bytes, str] = dict.fromkeys(self._held, "")
-        total = 0
-        for node in sorted(self._tree.valid(), key=_by_height):
-            gone = revocation_of(node.action)
-            revoked |= gone
-            for key in gone:
-                reason = node.action.reason if isinstance(node.action, RevokeSite) else ""
-                reasons[key] = reasons.get(key, "") or reason
-        for node in self._tree.to_share():
-            if node is not first:
-                total += int.from_bytes(node.digest, "big")
+        trunk, fork = self._tree.log()
+        reasons = dict.fromkeys(self._held, "")
+        for node in sorted(self._tree.valid(), key=by_height):
+            reason = node.action.reason if isinstance(node.action, RevokeSite) else ""
+            for key in revocation_of(node.action):
+                reasons[key] = reasons.get(key) or reason
+        first = trunk[0] if trunk else None
+        total = sum(int.from_bytes(one.digest) for one in self._tree.to_share() if one is not first)
         # The sum of the hashes (Bellare and Micciancio 1997, AdHash), as of the catalog.
         packed = (total % _SUM_LIMIT).to_bytes(32, "big")
         digest8 = hashlib.sha256(packed).digest()[:DIGEST_BYTES] if total else bytes(DIGEST_BYTES)
-        state = log.trunk[-1].after if log.trunk else State()
+        state = trunk[-1].after if trunk else State()
         return _Conclusion(
-            log.trunk, log.fork, state, frozenset(revoked), MappingProxyType(reasons), digest8
+            trunk, fork, state, frozenset(reasons), MappingProxyType(reasons), digest8
         )
 
     def revoked_by(self, digest: bytes) -> frozenset[bytes]:
         """What the entries from the genesis up to this one revoke."""
         return frozenset().union(*(revocation_of(one.action) for one in self._tree.path(digest)))
-
-
-def _by_height(node: LogNode) -> tuple[int, bytes]:
-    return node.height, node.digest

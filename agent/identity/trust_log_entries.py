@@ -9,28 +9,23 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Annotated
 
-from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from agent.foundation.errors import Malformed
-from agent.identity.certificates import key_id
+from agent.identity.certificates import is_signed_with, key_id
 from agent.wire.limits import TRUST_ENTRIES_MAX, TRUST_ENTRY_BYTES_MAX
-from agent.wire.membership_records import Counter, Identifier, Name, Site
-from agent.wire.messagepack_codec import AtMost, Length, Range, Tagged, pack, unpack
-
-HEIGHT_MAX = TRUST_ENTRIES_MAX
-ENTRY_BYTES_MAX = TRUST_ENTRY_BYTES_MAX
+from agent.wire.membership_records import Counter, Der, Identifier, Name, Signature, Site
+from agent.wire.messagepack_codec import AtMost, Range, Tagged, pack, unpack
 
 _DOMAIN = b"atoll trust entry 1\0"
 """Starts with a byte that no packed document or record starts with, so a signature is valid for
 entries only."""
 
-Der = Annotated[bytes, AtMost(2048)]
 Vocabulary = Annotated[tuple[Name, ...], AtMost(64)]
 Holder = Annotated[bytes, AtMost(32)]
 """The site that keeps an issuer's key; for display only."""
 MEND_REVOKED_MAX = 200
-"""With this many repeated revocations a ``MendFork`` still fits ``ENTRY_BYTES_MAX``."""
+"""With this many repeated revocations a ``MendFork`` still fits ``TRUST_ENTRY_BYTES_MAX``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,14 +132,14 @@ ACTIONS = Tagged(
 class UnsignedEntry:
     """The signed part of an entry; its hash is the entry's."""
 
-    height: Annotated[int, Range(1, HEIGHT_MAX)]
+    height: Annotated[int, Range(1, TRUST_ENTRIES_MAX)]
     previous: Identifier
     """Hash of the previous entry; the cluster id for the genesis."""
     author: Identifier
     """The cluster id for the root, else the admin's id (SHA-256 of its SPKI)."""
     at_ms: Counter
     """Unix time, for display only."""
-    action: Annotated[bytes, AtMost(ENTRY_BYTES_MAX)]
+    action: Annotated[bytes, AtMost(TRUST_ENTRY_BYTES_MAX)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,7 +147,7 @@ class TrustEntry:
     """A signed entry."""
 
     content: UnsignedEntry
-    signature: Annotated[bytes, Length(64)]
+    signature: Signature
 
 
 def seal_entry(
@@ -175,21 +170,17 @@ def read_entry(data: bytes) -> tuple[TrustEntry, Action]:
     Raises:
         Malformed: not an entry, or not in its one packed form.
     """
-    entry = unpack(TrustEntry, data, ENTRY_BYTES_MAX)
+    entry = unpack(TrustEntry, data, TRUST_ENTRY_BYTES_MAX)
     if pack(entry) != data:
         # Otherwise a relay could fake a fork by appending fields that are not signed.
         raise Malformed("trust log entry is not in its one packed form")
-    action: Action = ACTIONS.unpack(entry.content.action, ENTRY_BYTES_MAX)
+    action: Action = ACTIONS.unpack(entry.content.action, TRUST_ENTRY_BYTES_MAX)
     return entry, action
 
 
 def is_signed(entry: TrustEntry, key: Ed25519PublicKey) -> bool:
     """Whether ``key`` signed the entry."""
-    try:
-        key.verify(entry.signature, _DOMAIN + pack(entry.content))
-    except InvalidSignature:
-        return False
-    return True
+    return is_signed_with(key, entry.signature, _DOMAIN + pack(entry.content))
 
 
 def hash_of(content: UnsignedEntry) -> bytes:

@@ -13,13 +13,13 @@ from agent.foundation.ids import SiteId
 from agent.identity.certificates import key_id
 from agent.identity.trust_log import TrustLog
 from agent.identity.trust_log_entries import (
-    HEIGHT_MAX,
     MEND_REVOKED_MAX,
     Action,
     MendFork,
     RevokeSite,
     seal_entry,
 )
+from agent.wire.limits import TRUST_ENTRIES_MAX
 
 
 def sign_entry(log: TrustLog, action: Action, key: Ed25519PrivateKey, now: datetime) -> bytes:
@@ -28,10 +28,10 @@ def sign_entry(log: TrustLog, action: Action, key: Ed25519PrivateKey, now: datet
     Raises:
         Refused: the key may not sign this action, or the log is full or frozen.
     """
-    if log.fork is not None or log.height >= HEIGHT_MAX:
+    if log.fork is not None or log.height >= TRUST_ENTRIES_MAX:
         raise Refused(
             "the trust log takes no more entries",
-            why="it is frozen" if log.fork else f"it holds {HEIGHT_MAX}",
+            why="it is frozen" if log.fork else f"it holds {TRUST_ENTRIES_MAX}",
             mend="mend the fork with the root key: atoll trust mend"
             if log.fork
             else "found a new cluster",

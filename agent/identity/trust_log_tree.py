@@ -56,15 +56,6 @@ class Fork:
     """The first one is shown until the fork is resolved."""
 
 
-@dataclass(frozen=True, slots=True)
-class Log:
-    """The log that follows from all entries."""
-
-    trunk: tuple[LogNode, ...]
-    """Entries from the genesis on; while there is a fork, through the branch that is shown."""
-    fork: Fork | None
-
-
 class Tree:
     """All known entries; the caller verifies each before adding it."""
 
@@ -74,7 +65,6 @@ class Tree:
         self._children: dict[bytes, list[LogNode]] = {}
         self._void: set[bytes] = set()
         self._removals: dict[bytes, set[bytes]] = {}  # admin -> hashes on the paths to its removal
-        self._log: Log | None = None
         self._shared: list[LogNode] | None = None
 
     def is_void(self, author: bytes, parent: LogNode | None) -> bool:
@@ -83,7 +73,7 @@ class Tree:
 
     def add(self, node: LogNode) -> None:
         """Add a verified entry whose parent is known."""
-        self._log = self._shared = None
+        self._shared = None
         self.nodes[node.digest] = node
         if self.is_void(node.author, node.parent):
             self._void.add(node.digest)
@@ -99,8 +89,8 @@ class Tree:
         self._void = set()
         for node in sorted(self.nodes.values(), key=lambda one: one.height):
             paths = self._removals.get(node.author)
-            is_beside = paths is not None and node.digest not in paths
-            if is_beside or (node.parent is not None and node.parent.digest in self._void):
+            lacks_removal = paths is not None and node.digest not in paths
+            if lacks_removal or (node.parent is not None and node.parent.digest in self._void):
                 self._void.add(node.digest)
 
     def valid(self) -> Iterator[LogNode]:
@@ -110,21 +100,15 @@ class Tree:
     def to_share(self) -> list[LogNode]:
         """The entries that other sites need for the same conclusion, in an order in which to append them."""
         if self._shared is None:
-            told = frozenset[bytes]().union(*self._removals.values())
-            nodes = self.nodes.values()
-            found = (one for one in nodes if one.digest not in self._void or one.digest in told)
-            self._shared = sorted(found, key=lambda node: (node.height, node.digest))
+            before_removals = frozenset[bytes]().union(*self._removals.values())
+            left_out = self._void - before_removals
+            found = (one for one in self.nodes.values() if one.digest not in left_out)
+            self._shared = sorted(found, key=by_height)
         return self._shared
 
     def removed_admins(self) -> frozenset[bytes]:
         """Admins that the root has removed, on any branch."""
         return frozenset(self._removals)
-
-    def log(self) -> Log:
-        """The log, and its fork if there is one."""
-        if self._log is None:
-            self._log = self._compute_log()
-        return self._log
 
     def ancestors(self, digests: Iterable[bytes]) -> set[bytes]:
         """Hashes of the known ones of ``digests`` and of all entries before them."""
@@ -141,41 +125,50 @@ class Tree:
         return _path(self.nodes[digest])
 
     # --- the one log -----------------------------------------------------------------------------
-    def _compute_log(self) -> Log:
+    def log(self) -> tuple[tuple[LogNode, ...], Fork | None]:
+        """The entries from the genesis on, and the fork if there is one; then they follow its first branch."""
         mends = [node for node in self.valid() if isinstance(node.action, MendFork)]
         trunk: list[LogNode] = []
         if mends:
             trunk = list(_path(min(mends, key=lambda node: (-node.height, node.digest))))
-        following = self._preferred()
+        ranks = self._ranks()
         fork: Fork | None = None
         while True:
             last = trunk[-1] if trunk else None
-            children = sorted(self._after(last), key=following.__getitem__)
+            children = sorted(self._valid_children(last), key=ranks.__getitem__)
             if not children:
-                return Log(tuple(trunk), fork)
+                return tuple(trunk), fork
             if len(children) > 1 and fork is None:
-                branches = (self._branch(child, following) for child in children)
+                branches = (self._branch(child, ranks) for child in children)
                 fork = Fork(children[0].height, tuple(branches))
             trunk.append(children[0])
 
-    def _preferred(self) -> dict[LogNode, tuple[int, int, bytes]]:
+    def _ranks(self) -> dict[LogNode, tuple[int, int, bytes]]:
         """For each entry, the rank of the best path that starts with it; smaller is better."""
         found: dict[LogNode, tuple[int, int, bytes]] = {}
         for node in sorted(self.valid(), key=lambda one: -one.height):
-            best = min((found[child][:2] for child in self._after(node)), default=(0, -node.height))
+            best = min(
+                (found[child][:2] for child in self._valid_children(node)),
+                default=(0, -node.height),
+            )
             found[node] = (best[0] - node.is_by_root, best[1], node.digest)
         return found
 
-    def _branch(self, first: LogNode, following: dict[LogNode, tuple[int, int, bytes]]) -> Branch:
+    def _branch(self, first: LogNode, ranks: dict[LogNode, tuple[int, int, bytes]]) -> Branch:
         path = [first]
-        while children := self._after(path[-1]):
-            path.append(min(children, key=following.__getitem__))
+        while children := self._valid_children(path[-1]):
+            path.append(min(children, key=ranks.__getitem__))
         tip = path[-1]
         return Branch(first.digest, tip.digest, tip.height, tuple(node.data for node in path))
 
-    def _after(self, node: LogNode | None) -> list[LogNode]:
+    def _valid_children(self, node: LogNode | None) -> list[LogNode]:
         found = self._children.get(b"" if node is None else node.digest, [])
         return [child for child in found if child.digest not in self._void]
+
+
+def by_height(node: LogNode) -> tuple[int, bytes]:
+    """Sort key that puts each entry after the one it builds on, in the same order at every site."""
+    return node.height, node.digest
 
 
 def _path(node: LogNode) -> tuple[LogNode, ...]:

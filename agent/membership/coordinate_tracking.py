@@ -33,7 +33,7 @@ ERROR_USABLE = 1.0
 """With a relative error of 1 or more, a coordinate is useless for estimates."""
 
 
-class Locations:
+class CoordinateTracker:
     """Keeps this site's coordinate up to date by measured round trips, and announces it sparingly."""
 
     def __init__(
@@ -48,9 +48,8 @@ class Locations:
     ) -> None:
         """Start at the coordinate of the own record; effects are appended to ``out``."""
         self._me, self._own, self._out = me, own, out
-        self._published = self._remembered = Coordinate.unpack(own.record.coordinate)
-        self._published_packed = own.record.coordinate
-        self._position = Position(rng, self._published)
+        self._remembered = Coordinate.unpack(own.record.coordinate)
+        self._position = Position(rng, self._remembered)
         self._usual_s = 0.0
         self._pace_s = FIRST_AFTER_PERIODS * settings.probe_interval_s
         self._publish_at = now + self._pace_s
@@ -110,9 +109,7 @@ class Locations:
 
     def _in_record(self) -> Coordinate | None:
         """The coordinate in our current record."""
-        if (packed := self._own.record.coordinate) != self._published_packed:
-            self._published_packed, self._published = packed, Coordinate.unpack(packed)
-        return self._published
+        return Coordinate.unpack(self._own.record.coordinate)
 
     def _has_moved(self, since: Coordinate | None) -> bool:
         if since is None:

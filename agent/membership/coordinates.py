@@ -84,7 +84,7 @@ class Coordinate:
     """Its owner's estimate of its own relative error, 0 to ``ERROR_MAX``."""
 
     @property
-    def is_sound(self) -> bool:
+    def is_valid(self) -> bool:
         """Whether it is finite, within the bounds, and of this geometry."""
         return (
             len(self.place) == DIMENSIONS
@@ -110,10 +110,9 @@ class Coordinate:
 
     def moved_s(self, other: Self) -> float:
         """How far two coordinates of one site are apart: the most that any distance changed."""
-        return (
-            math.dist(self.place, other.place)
-            + abs(self.height_s + self.adjustment_s - other.height_s - other.adjustment_s)
-        )  # fmt: skip
+        return math.dist(self.place, other.place) + abs(
+            self.height_s + self.adjustment_s - other.height_s - other.adjustment_s
+        )
 
     def pack(self) -> bytes:
         """``COORDINATE_BYTES`` bytes: microseconds in 24 bits each, the error in hundredths."""
@@ -135,7 +134,7 @@ class Coordinate:
         found = Coordinate(
             tuple(place), max(height_s, HEIGHT_S_MIN), adjustment_s, data[-1] / _ERROR_UNITS
         )
-        return found if height_s >= 0 and found.is_sound else None
+        return found if height_s >= 0 and found.is_valid else None
 
 
 UNKNOWN: Final = Coordinate((0.0,) * DIMENSIONS, HEIGHT_S_MIN, 0.0, ERROR_MAX)
@@ -144,13 +143,6 @@ UNKNOWN: Final = Coordinate((0.0,) * DIMENSIONS, HEIGHT_S_MIN, 0.0, ERROR_MAX)
 
 class Position:
     """This site's own coordinate, updated by measurements."""
-
-    _place: list[float]
-    _height_s: float
-    _adjustment_s: float
-    _error: float
-    coordinate: Coordinate
-    """The current coordinate."""
 
     def __init__(self, rng: Rng, start: Coordinate | None = None) -> None:
         """Start at ``start`` with at least half of the largest error.
@@ -164,8 +156,11 @@ class Position:
         self._measured: dict[bytes, tuple[Coordinate, float]] = {}
         self.samples = 0
         """Measurements since the start."""
-        self._become(UNKNOWN if start is None or not start.is_sound else start)
-        self._error = max(self._error, ERROR_MAX / 2)
+        if start is None or not start.is_valid:
+            start = UNKNOWN
+        self._place = list(start.place)
+        self._height_s, self._adjustment_s = start.height_s, start.adjustment_s
+        self._error = max(start.error, ERROR_MAX / 2)
         self._update_coordinate()
 
     def observe(self, site: bytes, other: Coordinate, round_trip_s: float) -> bool:
@@ -175,7 +170,7 @@ class Position:
         sites again. Probes are seconds apart, so that finding its place would otherwise take
         minutes.
         """
-        if not other.is_sound or not 0 < round_trip_s <= ROUND_TRIP_S_MAX:
+        if not other.is_valid or not 0 < round_trip_s <= ROUND_TRIP_S_MAX:
             return False
         self.samples += 1
         if self.coordinate == UNKNOWN:
@@ -188,11 +183,6 @@ class Position:
         self._adjust(other, round_trip_s)
         self._update_coordinate()
         return True
-
-    def _become(self, coordinate: Coordinate) -> None:
-        self._place = list(coordinate.place)
-        self._height_s, self._error = coordinate.height_s, coordinate.error
-        self._adjustment_s = coordinate.adjustment_s
 
     def _update_coordinate(self) -> None:
         self.coordinate = Coordinate(
@@ -212,17 +202,17 @@ class Position:
         """One spring: figure 3 of the Vivaldi paper, with the height vectors of section 5.4."""
         place = self._place
         flat_s, up_s = math.dist(place, other.place), self._height_s + other.height_s
-        amiss_s = round_trip_s - flat_s - up_s
-        if abs(amiss_s) < NOISE_S:
-            amiss_s = 0.0
+        gap_s = round_trip_s - flat_s - up_s
+        if abs(gap_s) < NOISE_S:
+            gap_s = 0.0
         mine, theirs = max(self._error, ERROR_MIN), max(other.error, ERROR_MIN)
         weight = mine / (mine + theirs)
         share = ERROR_GAIN * weight
-        sample_error = min(abs(amiss_s) / round_trip_s, ERROR_MAX)
+        sample_error = min(abs(gap_s) / round_trip_s, ERROR_MAX)
         self._error = min(sample_error * share + self._error * (1 - share), ERROR_MAX)
-        if amiss_s:
+        if gap_s:
             most_s = min(GAIN * round_trip_s, STEP_S_MAX)
-            self._push(other, flat_s, up_s, _bounded(GAIN * weight * amiss_s, most_s))
+            self._push(other, flat_s, up_s, _bounded(GAIN * weight * gap_s, most_s))
         far_s = math.hypot(*place)
         gravity = GRAVITY_S * far_s / (GRAVITY_RHO_S * GRAVITY_RHO_S)
         if gravity > 0:
@@ -240,9 +230,9 @@ class Position:
             ]
             self._height_s = min(max(self._height_s + stride * up_s, HEIGHT_S_MIN), BOUND_S)
             return
-        anywhere = [self._rng.uniform(-1.0, 1.0) for _ in place]
-        stride = force_s / (math.hypot(*anywhere) or 1.0)
-        for axis, along in enumerate(anywhere):
+        direction = [self._rng.uniform(-1.0, 1.0) for _ in place]
+        stride = force_s / (math.hypot(*direction) or 1.0)
+        for axis, along in enumerate(direction):
             place[axis] = _bounded(place[axis] + stride * along, BOUND_S)
 
     def _adjust(self, other: Coordinate, round_trip_s: float) -> None:

@@ -11,8 +11,7 @@ from functools import partial
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import NEVER
-from agent.membership.coordinate_tracking import Locations
-from agent.membership.local_health import LocalHealth
+from agent.membership.coordinate_tracking import CoordinateTracker
 from agent.membership.member import Peer
 from agent.membership.packet_building import PacketBuilder
 from agent.membership.probe_order_and_tracking import OpenProbes, Probe, ProbeOrder, Relay
@@ -24,6 +23,29 @@ from agent.wire.membership_records import Signed
 
 NACK_SHARE = 0.6
 """A relay sends its nack after this share of the indirect timeout, so that it arrives in time."""
+
+
+class LocalHealth:
+    """How likely it is that this site itself is at fault (Lifeguard section 4.1, 'LHA-Probe').
+
+    A score of 0 is healthy. Failed probes whose relays sent no nack either, accusations against us,
+    send errors and stalls of the process raise it; successful probes lower it. Probe intervals and
+    timeouts are multiplied by ``scale``, so that a slow site accuses slowly.
+    """
+
+    def __init__(self, most: int) -> None:
+        """``most`` is Lifeguard's S."""
+        self.score = 0
+        self._most = most
+
+    @property
+    def scale(self) -> int:
+        """Factor for probe intervals and timeouts: 1 when healthy."""
+        return 1 + self.score
+
+    def change(self, delta: int) -> None:
+        """Raise (worse) or lower (better) the score within its bounds."""
+        self.score = min(self._most, max(0, self.score + delta))
 
 
 class FailureDetector:
@@ -40,7 +62,7 @@ class FailureDetector:
         rng: Rng,
         now: float,
         accuse: Callable[[Peer, bool, float], None],
-        locations: Locations,
+        locations: CoordinateTracker,
     ) -> None:
         """``accuse(peer, is_refused, now)`` is called for each probe that ends in evidence."""
         self._me, self._roster, self._packets, self._syncs = me, roster, packets, syncs
@@ -56,11 +78,11 @@ class FailureDetector:
     def wake_at(self) -> float:
         """When ``run`` is due."""
         next_at = self.period_at if self._roster.is_anybody_reachable else NEVER
-        return min(next_at, self._open.wake_at())
+        return min(next_at, self._open.wake_at)
 
     def run(self, now: float) -> None:
         """Start the next protocol period if it is due, and handle timeouts."""
-        if self._open.wake_at() <= now:
+        if self._open.wake_at <= now:
             for relay in self._open.relays_due(now):
                 self._run_relay(relay, now)
             for probe in self._open.due(now):
@@ -69,19 +91,19 @@ class FailureDetector:
         if self.period_at <= now:
             interval_s = self._settings.probe_interval_s * self.health.scale
             self.period_at = now + interval_s * self._rng.uniform(0.95, 1.05)
-            affordable = self._roster.affordable()
-            if not affordable and self._settings.is_metered:
-                affordable = self._roster.reachable()
-            target = self.order.next(affordable)
+            unmetered = self._roster.unmetered()
+            if not unmetered and self._settings.is_metered:
+                unmetered = self._roster.reachable()
+            target = self.order.next(unmetered)
             peer = None if target is None else self._roster.get(target)
-            if peer is not None and peer.state in ("alive", "suspect"):
+            if peer is not None and peer.is_reachable:
                 self.probe(peer, now)
             if not self._settings.is_metered:
-                self._watch_metered(affordable, now)
+                self._watch_metered(unmetered, now)
 
-    def _watch_metered(self, affordable: tuple[SiteId, ...], now: float) -> None:
+    def _watch_metered(self, unmetered: tuple[SiteId, ...], now: float) -> None:
         """Probe the members on metered links that no other site probes, each now and then."""
-        for site in self.order.watched(self._roster.metered(), affordable):
+        for site in self.order.watched(self._roster.metered(), unmetered):
             peer = self._roster.get(site)
             assert peer is not None, "reachable"
             heard_at = float("-inf") if peer.heard_at is None else peer.heard_at
@@ -102,13 +124,13 @@ class FailureDetector:
         self._packets.send(peer, ping, now)
         return True
 
-    def ping_lost(self, peer: Peer, now: float) -> None:
+    def ping_once(self, peer: Peer, now: float) -> None:
         """Ping a dead or departed member, without consequences if it does not answer."""
         self._packets.send(peer, partial(Ping, self._open.number()), now)
 
     def _run_probe(self, probe: Probe, now: float) -> None:
         peer = self._roster.get(probe.target)
-        if peer is None or peer.state not in ("alive", "suspect"):
+        if peer is None or not peer.is_reachable:
             self._open.close(probe)
         elif probe.due_at <= now:
             if probe.stage == "direct":
@@ -125,7 +147,7 @@ class FailureDetector:
         if probe.repeat_at <= now:  # otherwise the ping after a refused port is still to come
             probe.repeat_at = NEVER
         probe.due_at = now + self._settings.indirect_timeout_s * self.health.scale
-        reachable = self._roster.affordable() or self._roster.reachable()
+        reachable = self._roster.unmetered() or self._roster.reachable()
         count = self._settings.indirect_probes
         chosen = self._rng.sample(reachable, min(count + 1, len(reachable)))
         for site in [site for site in chosen if site != probe.target][:count]:
@@ -225,8 +247,7 @@ class FailureDetector:
         evidence: tuple[Signed, ...] = ()
         if subject.suspicion is not None:
             # A member that still probes a suspect or dead one may lack the evidence.
-            accusers = list(subject.suspicion.accusers.values())
-            evidence = tuple(one.signed for one in accusers[: self._settings.accusers_needed])
+            evidence = subject.suspicion.evidence(self._settings.accusers_needed)
         self._packets.send(asker, partial(Nack, relay.asked_number), now, evidence)
 
     # --- other evidence --------------------------------------------------------------------------
@@ -236,7 +257,7 @@ class FailureDetector:
         if suspicion is not None and self._me in suspicion.accusers:
             return
         probe = self._open.probe_of(peer.site)
-        is_confirmed = suspicion is not None and suspicion.refusals() > 0
+        is_confirmed = suspicion is not None and suspicion.refused > 0
         if is_confirmed and not self._is_excused(peer, now, is_refused=True):
             if probe is not None:
                 self._open.close(probe)

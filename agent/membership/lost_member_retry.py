@@ -25,36 +25,32 @@ class LostMemberRetry:
     ) -> None:
         """``attempt(peer, with_sync, now)`` pings the member and can also start a state sync."""
         self._roster, self._settings, self._rng, self._attempt = roster, settings, rng, attempt
-        self._next_at = NEVER
-        self._fast_until = 0.0
-
-    @property
-    def wake_at(self) -> float:
+        self.wake_at = NEVER
         """When ``run`` is due."""
-        return self._next_at
+        self._fast_until = 0.0
 
     def lost(self, now: float) -> None:
         """A member died or left: schedule a try."""
-        if self._next_at == NEVER:
-            self._next_at = now + self._interval_s(now)
+        if self.wake_at == NEVER:
+            self.wake_at = now + self._interval_s(now)
 
     def came_back(self, now: float) -> bool:
         """A lost member is back: try the others faster. True if another came back shortly before."""
         was_fast = now < self._fast_until
         self._fast_until = now + self._settings.recovery_fast_for_s
-        self._next_at = min(self._next_at, now + self._interval_s(now))
+        self.wake_at = min(self.wake_at, now + self._interval_s(now))
         return was_fast
 
     def run(self, now: float, *, is_isolated: bool) -> None:
         """Try one lost member if it is due."""
-        if self._next_at > now:
+        if self.wake_at > now:
             return
         lost = self._roster.lost()
         if not lost:
-            self._next_at = NEVER
+            self.wake_at = NEVER
             return
         again_s = self._settings.ask_again_s if is_isolated else NEVER
-        self._next_at = now + min(self._interval_s(now), again_s)
+        self.wake_at = now + min(self._interval_s(now), again_s)
         if now < self._fast_until:
             dead = [peer for peer in lost if peer.state == "dead"]
             if dead:

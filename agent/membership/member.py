@@ -10,6 +10,8 @@ from agent.wire.membership_records import Served, Signed, SiteRecord
 from agent.wire.model_inventory import find_model, keys_of, unpack_inventory
 
 State = Literal["alive", "suspect", "dead", "left"]
+REACHABLE: frozenset[State] = frozenset(("alive", "suspect"))
+LOST: frozenset[State] = frozenset(("dead", "left"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,9 +76,9 @@ class Peer:
     lacks_inventory: bool = False
     heard_at: float | None = None
     """When its last authenticated message came, since our start."""
-    told_at: float = float("-inf")
+    corrected_at: float = float("-inf")
     """When we last corrected its outdated information about us."""
-    refreshed_at: float = float("-inf")
+    evidence_sent_at: float = float("-inf")
     """When we last repeated the evidence of its death."""
     is_relayed: bool = False
     called_at: float = float("-inf")
@@ -88,6 +90,11 @@ class Peer:
     starting."""
     retry_at: float = 0.0
     retry_delay_s: float = 0.0
+
+    @property
+    def is_reachable(self) -> bool:
+        """Whether it is alive or suspect."""
+        return self.state in REACHABLE
 
     def view(self) -> Member:
         """The frozen view for other packages."""

@@ -30,8 +30,11 @@ class OwnModelList:
         former, paces = self._paces, {}
         for served in list(serving)[:INVENTORY_MAX]:
             pace, announced = pace_of(served), former.get(served.key)
-            is_steady = announced is not None and REFUSED not in (pace, announced)
-            if is_steady and announced is not None and abs(pace - announced) < PACE_STEPS:
+            if (
+                announced is not None
+                and REFUSED not in (pace, announced)
+                and abs(pace - announced) < PACE_STEPS
+            ):
                 pace = announced
             paces[served.key] = pace
         changed = {key: pace for key, pace in paces.items() if former.get(key) != pace}

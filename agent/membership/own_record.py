@@ -7,7 +7,6 @@ change.
 
 from dataclasses import fields, replace
 from operator import attrgetter
-from typing import Literal
 
 from agent.foundation.signer_interface import Signer
 from agent.foundation.state_machine_interface import NEVER
@@ -44,18 +43,14 @@ class OwnRecord:
         self._signer, self._settings = signer, settings
         self._published_at = now
         self._load_at = float("-inf")
-        self._due_at = NEVER
+        self.due_at = NEVER
+        """When to publish the changes."""
         self._wanted = record
         self._serving = self.serving = record.serving
         """All models served or refused here: current state, and as last published."""
         self.inventory = OwnModelList()
         self.record = record
         self.signed = self._sign(record)
-
-    @property
-    def due_at(self) -> float:
-        """When to publish the changes."""
-        return self._due_at
 
     def change(self, change: LocalChanged, now: float) -> None:
         """Take a change, to be published at ``due_at``."""
@@ -73,40 +68,39 @@ class OwnRecord:
         if change.serving is not None:
             self._serving = change.serving
         if self._is_urgent():
-            self._due_at = max(now, self._published_at + self._settings.record_interval_s)
+            self.due_at = max(now, self._published_at + self._settings.record_interval_s)
         elif self._is_notable():
-            self._due_at = max(now, self._load_at + self._settings.load_interval_s)
+            self.due_at = max(now, self._load_at + self._settings.load_interval_s)
         else:
-            self._due_at = NEVER
+            self.due_at = NEVER
 
     def publish(self, now: float) -> None:
         """Make and sign a record with all changes."""
         has_measured = any(value(self._wanted) != value(self.record) for value in _MEASURED)
         if has_measured or self._serving != self.serving:
             self._load_at = now
-        self._next(self.record.sequence + 1, self.record.incarnation, now)
+        self._make_record(self.record.sequence + 1, self.record.incarnation, now)
 
     def refute(self, above: int, now: float) -> None:
         """Raise the incarnation above ``above`` and above every sequence used so far."""
         sequence = max(self.record.sequence, above) + 1
         assert sequence <= SEQUENCE_MAX, "2**32 records in one boot"
-        self._next(sequence, sequence, now)
+        self._make_record(sequence, sequence, now)
 
     def move(self, coordinate: bytes, now: float) -> bool:
         """Set a new coordinate; False if no record was made for it because one is due anyway."""
         self._wanted = replace(self._wanted, coordinate=coordinate)
-        if self._due_at != NEVER:
+        if self.due_at != NEVER:
             return False
-        self._next(self.record.sequence + 1, self.record.incarnation, now)
+        self._make_record(self.record.sequence + 1, self.record.incarnation, now)
         return True
 
     def leave(self, now: float) -> None:
         """Make the last record, which says that this site has left."""
-        status: Literal["left"] = "left"
-        self._wanted = replace(self._wanted, status=status)
+        self._wanted = replace(self._wanted, status="left")
         self.refute(self.record.sequence, now)
 
-    def _next(self, sequence: int, incarnation: int, now: float) -> None:
+    def _make_record(self, sequence: int, incarnation: int, now: float) -> None:
         record = replace(
             self._wanted, sequence=sequence, incarnation=incarnation,
             serving=self._serving[:SERVING_PER_RECORD_MAX], inventory=None,
@@ -121,7 +115,7 @@ class OwnRecord:
         self.serving = self._serving
         self.record = self._wanted = record
         self.signed = self._sign(record)
-        self._published_at, self._due_at = now, NEVER
+        self._published_at, self.due_at = now, NEVER
 
     def _sign(self, record: SiteRecord) -> Signed:
         body = STATEMENTS.pack(record)
@@ -135,8 +129,8 @@ class OwnRecord:
             or now.capacity != wanted.capacity
             or now.catalog != wanted.catalog
             or now.closed != wanted.closed
-            or _named(self.serving) != _named(self._serving)
-            or _staged(now) != _staged(wanted)
+            or _models(self.serving) != _models(self._serving)
+            or _stages(now) != _stages(wanted)
         )
 
     def _is_notable(self) -> bool:
@@ -157,11 +151,11 @@ def is_quiet(before: SiteRecord, after: SiteRecord) -> bool:
     return bool(_CONTENT(before) == _CONTENT(after))
 
 
-def _staged(record: SiteRecord) -> list[tuple[bytes, int]]:
+def _stages(record: SiteRecord) -> list[tuple[bytes, int]]:
     """Stages of the rollouts, without the request counts."""
     return [(trial.rollout, trial.stage) for trial in record.trials]
 
 
-def _named(serving: tuple[Served, ...]) -> list[tuple[bytes, bool]]:
+def _models(serving: tuple[Served, ...]) -> list[tuple[bytes, bool]]:
     """Which models are served or refused, without their run times."""
     return [(served.key, served.is_refused) for served in serving]

@@ -63,8 +63,7 @@ class ProbeOrder:
         self._is_ring_turn = not self._is_ring_turn
         if self._is_ring_turn:
             if reachable is not self._ring_for:
-                above = [site for site in reachable if site > self._me]
-                self._successor = min(above or reachable)
+                self._successor = _next_on_ring(self._me, reachable)
                 self._ring_for = reachable
             return self._successor
         if not self._queue:
@@ -72,15 +71,14 @@ class ProbeOrder:
             self._rng.shuffle(self._queue)
         return self._queue.pop()
 
-    def watched(self, metered: tuple[SiteId, ...], affordable: tuple[SiteId, ...]) -> list[SiteId]:
+    def watched(self, metered: tuple[SiteId, ...], unmetered: tuple[SiteId, ...]) -> list[SiteId]:
         """The members on metered links that this site watches: those between it and its ring successor.
 
         So one site probes each of them, and another one takes over when that site dies.
         """
         if not metered:
             return []
-        above = [site for site in affordable if site > self._me]
-        successor = min(above or affordable, default=self._me)
+        successor = _next_on_ring(self._me, unmetered)
         if successor > self._me:
             return [site for site in metered if self._me < site < successor]
         return [site for site in metered if site > self._me or site < successor]
@@ -92,14 +90,17 @@ class ProbeOrder:
         """
         if silent not in (self._successor, self._beyond):
             return None
-        above = [site for site in reachable if site > silent]
-        following = min(above or reachable)
+        following = _next_on_ring(silent, reachable)
         self._beyond = None if following in (silent, self._successor) else following
         return self._beyond
 
     def insert(self, site: SiteId) -> None:
         """Insert a new member at a random place of the current round (SWIM section 4.3)."""
         self._queue.insert(self._rng.randint(0, len(self._queue)), site)
+
+
+def _next_on_ring(site: SiteId, ring: tuple[SiteId, ...]) -> SiteId:
+    return min([other for other in ring if other > site] or ring, default=site)
 
 
 class OpenProbes:
@@ -110,10 +111,10 @@ class OpenProbes:
         self._most = most
         self._number = 0
         self._probes: dict[int, Probe] = {}
-        self._by_target: dict[SiteId, int] = {}
+        self._by_target: dict[SiteId, Probe] = {}
         self._relays: dict[int, Relay] = {}
-        self._wake_at = NEVER
-        """At or before the earliest deadline; if nothing is due then, it is computed again."""
+        self.wake_at = NEVER
+        """When to call ``due`` and ``relays_due``: at or before the earliest deadline."""
 
     def number(self) -> int:
         """The next message number."""
@@ -125,8 +126,7 @@ class OpenProbes:
         if target in self._by_target or len(self._probes) >= self._most:
             return None
         probe = Probe(self.number(), target, now, due_at)
-        self._probes[probe.number] = probe
-        self._by_target[target] = probe.number
+        self._probes[probe.number] = self._by_target[target] = probe
         self.wake_by(due_at)
         return probe
 
@@ -143,7 +143,7 @@ class OpenProbes:
 
     def wake_by(self, at: float) -> None:
         """Wake up at ``at`` at the latest."""
-        self._wake_at = min(self._wake_at, at)
+        self.wake_at = min(self.wake_at, at)
 
     def get(self, number: int) -> Probe | None:
         """The open probe with this number."""
@@ -151,8 +151,7 @@ class OpenProbes:
 
     def probe_of(self, target: SiteId) -> Probe | None:
         """The open probe of this target."""
-        number = self._by_target.get(target)
-        return None if number is None else self._probes[number]
+        return self._by_target.get(target)
 
     def relay_of(self, number: int) -> Relay | None:
         """The open relay with this number."""
@@ -178,7 +177,7 @@ class OpenProbes:
     def _stop_if_idle(self) -> None:
         """Cancel the wake-up if nothing is open; an idle mesh should wake up rarely."""
         if not self._probes and not self._relays:
-            self._wake_at = NEVER
+            self.wake_at = NEVER
 
     def due(self, now: float) -> list[Probe]:
         """Probes with a timeout or a repetition due."""
@@ -197,10 +196,6 @@ class OpenProbes:
         for probe in self._probes.values():
             probe.due_at = max(probe.due_at, until)
 
-    def wake_at(self) -> float:
-        """When ``due`` and ``relays_due`` are to be called."""
-        return self._wake_at
-
     def update_deadline(self) -> None:
         """Compute the next deadline after everything due was handled."""
         at = NEVER
@@ -208,4 +203,4 @@ class OpenProbes:
             at = min(at, probe.due_at, probe.repeat_at)
         for relay in self._relays.values():
             at = min(at, relay.drop_at if relay.is_nacked else relay.nack_at)
-        self._wake_at = at
+        self.wake_at = at

@@ -25,14 +25,14 @@ from agent.membership.sync_schedule import SyncPlan
 from agent.wire.limits import RUMOR_BYTES_MAX
 from agent.wire.membership_records import STATEMENTS, Accusation, Signed, SiteRecord
 
-TELL_AGAIN_S = 1.0
+CORRECT_AGAIN_S = 1.0
 """Least time between two corrections sent to a member that has an outdated state of this site."""
 ACCUSATION_BYTES_MAX = 160
 """Twice the present size. Accusations go first into every packet for the accused, so a padded one
 could crowd out the rest."""
-REFRESH_S = 5.0
+EVIDENCE_AGAIN_S = 5.0
 """Least time between two messages that repeat the evidence against one dead member."""
-LOOK_AGAIN_S = 1.0
+CHECK_AGAIN_S = 1.0
 """Mean time between two checks of a suspect that cannot be declared dead yet."""
 
 
@@ -73,12 +73,8 @@ class Accusations:
         """Takes the parts of one site's ``Swim``; effects are appended to ``out``."""
         self._read = read
         self._me, self._signer, self._own, self._roster = me, signer, own, roster
-        self._rumors, self._isolation, self._syncs, self._packets = (
-            rumors,
-            isolation,
-            syncs,
-            packets,
-        )
+        self._rumors, self._isolation = rumors, isolation
+        self._syncs, self._packets = syncs, packets
         self._detector, self._settings, self._rng, self._out = detector, settings, rng, out
         self.seen = DuplicateFilter(settings.seen_max)
         """Bodies of statements that were handled."""
@@ -163,11 +159,15 @@ class Accusations:
         spreading it would start an endless exchange.
         """
         accuser = self._roster.get(speaker)
-        if accuser is None or peer.suspicion is None or now - peer.refreshed_at < REFRESH_S:
+        if (
+            accuser is None
+            or peer.suspicion is None
+            or now - peer.evidence_sent_at < EVIDENCE_AGAIN_S
+        ):
             return
-        peer.refreshed_at = now
-        evidence = list(peer.suspicion.accusers.values())[: self._settings.accusers_needed]
-        self._packets.send_statements(accuser, tuple(one.signed for one in evidence))
+        peer.evidence_sent_at = now
+        evidence = peer.suspicion.evidence(self._settings.accusers_needed)
+        self._packets.send_statements(accuser, evidence)
 
     def _handle_result(
         self, result: StatementResult, signed: Signed, sender: SiteId | None, now: float
@@ -192,9 +192,9 @@ class Accusations:
     # --- accusations -----------------------------------------------------------------------------
     def accuse(self, peer: Peer, now: float, *, is_refused: bool) -> None:
         """Accuse a member whose probe failed, but tell others only if somebody still answers us."""
-        body = STATEMENTS.pack(Accusation(self._me, peer.site, peer.record.incarnation, is_refused))
+        accusation = Accusation(self._me, peer.site, peer.record.incarnation, is_refused)
+        body = STATEMENTS.pack(accusation)
         signed = Signed(body, self._signer.sign(body))
-        accusation = STATEMENTS.unpack(body)
         result = self._roster.take_accusation(accusation, signed, now)
         if result is StatementResult.NEWS and not self._isolation.is_silent(now):
             self._rumors.put((peer.site, self._me), signed)
@@ -214,16 +214,16 @@ class Accusations:
             assert suspicion is not None, "a suspect has a suspicion"
             if peer.heard_at is not None and peer.heard_at > suspicion.started_at:
                 suspicion.started_at = peer.heard_at
-                self._roster.hold(peer, now + LOOK_AGAIN_S)
+                self._roster.hold(peer, now + CHECK_AGAIN_S)
             elif len(suspicion.accusers) < needed:
-                self._roster.hold(peer, now + LOOK_AGAIN_S * self._rng.uniform(0.5, 1.5))
+                self._roster.hold(peer, now + CHECK_AGAIN_S * self._rng.uniform(0.5, 1.5))
                 if self._me not in suspicion.accusers:
                     self._detector.probe(peer, now)
                 elif not self._isolation.is_silent(now):
                     # We accuse it already; if it is alive, the ping tells it what to refute.
-                    self._detector.ping_lost(peer, now)
-            elif self._isolation.is_silent(now) and suspicion.refusals() < min(2, needed):
-                self._roster.hold(peer, now + LOOK_AGAIN_S)
+                    self._detector.ping_once(peer, now)
+            elif self._isolation.is_silent(now) and suspicion.refused < min(2, needed):
+                self._roster.hold(peer, now + CHECK_AGAIN_S)
             else:
                 self._roster.declare_dead(peer, now)
 
@@ -246,8 +246,8 @@ class Accusations:
             self._syncs.bring_forward(now)
             is_first = True
         peer = None if sender is None else self._roster.get(sender)
-        if peer is not None and (is_first or now - peer.told_at >= TELL_AGAIN_S):
-            peer.told_at = now
+        if peer is not None and (is_first or now - peer.corrected_at >= CORRECT_AGAIN_S):
+            peer.corrected_at = now
             self._packets.send_statements(peer, (self._own.signed,))
 
     def _take_own_record(self, record: SiteRecord, signed: Signed, now: float) -> None:

@@ -21,15 +21,12 @@ from agent.foundation.ids import SiteId
 from agent.foundation.signer_interface import Signer
 from agent.foundation.state_machine_interface import NEVER
 from agent.membership.events import MemberChanged, RecordChanged, RememberPeer, SwimEffect
-from agent.membership.member import Member, Peer, State
+from agent.membership.member import LOST, REACHABLE, Member, Peer, State
 from agent.membership.settings import Settings
 from agent.membership.suspicion import Suspicion
 from agent.wire.limits import MEMBERS_MAX
 from agent.wire.membership_records import Accusation, Signed, SiteRecord
-from agent.wire.model_inventory import apply_changes, is_whole
-
-REACHABLE: frozenset[State] = frozenset(("alive", "suspect"))
-LOST: frozenset[State] = frozenset(("dead", "left"))
+from agent.wire.model_inventory import apply_changes, matches_record
 
 
 class StatementResult(enum.Enum):
@@ -60,8 +57,8 @@ class Roster:
         self._peers: dict[SiteId, Peer] = {}
         self.views: dict[SiteId, Member] = {}
         self._reachable: tuple[SiteId, ...] | None = ()
-        self._affordable: tuple[SiteId, ...] = ()
-        self._affordable_of: tuple[SiteId, ...] | None = None
+        self._unmetered: tuple[SiteId, ...] = ()
+        self._unmetered_of: tuple[SiteId, ...] | None = None
         self._metered = 0
         """Number of members on metered links, in any state."""
         self._counts: dict[State, int] = {"alive": 0, "suspect": 0, "dead": 0, "left": 0}
@@ -77,10 +74,6 @@ class Roster:
         """Dead and departed members; None if they must be computed."""
         self._due: float | None = NEVER
         """At or before the earliest deadline; None if it must be computed."""
-
-    def __len__(self) -> int:
-        """Number of members, in any state."""
-        return len(self._peers)
 
     def get(self, site: SiteId) -> Peer | None:
         """One member's working state."""
@@ -98,17 +91,17 @@ class Roster:
             )
         return self._reachable
 
-    def affordable(self) -> tuple[SiteId, ...]:
+    def unmetered(self) -> tuple[SiteId, ...]:
         """Reachable members that are not on a metered link."""
         reachable = self.reachable()
         if not self._metered:
             return reachable
-        if self._affordable_of is not reachable:
-            self._affordable_of = reachable
-            self._affordable = tuple(
+        if self._unmetered_of is not reachable:
+            self._unmetered_of = reachable
+            self._unmetered = tuple(
                 site for site in reachable if not self._peers[site].record.is_metered
             )
-        return self._affordable
+        return self._unmetered
 
     def metered(self) -> tuple[SiteId, ...]:
         """Reachable members on metered links."""
@@ -120,7 +113,7 @@ class Roster:
     def is_answer_slow(self) -> bool:
         """Whether only members on metered links can answer, which are rarely asked."""
         is_all_metered = 0 < self._metered == len(self._peers)
-        return not self.affordable() and (self.is_anybody_reachable or is_all_metered)
+        return not self.unmetered() and (self.is_anybody_reachable or is_all_metered)
 
     @property
     def is_anybody_expected(self) -> bool:
@@ -170,7 +163,7 @@ class Roster:
             or (before.status == "left") != (record.status == "left")
         ):
             self._out.append(RememberPeer(peer.site, signed))
-        self._follow(peer, now)
+        self._follow_record(peer, now)
         self.refresh(peer)
         return StatementResult.NEWS
 
@@ -202,21 +195,21 @@ class Roster:
         peer = self._peers.get(site)
         if peer is None or not peer.lacks_inventory:
             return peer is not None
-        if is_its_own or is_whole(packed, peer.record):
+        if is_its_own or matches_record(packed, peer.record):
             _take_inventory(peer, packed)
             self.refresh(peer)
             self._out.append(RecordChanged(peer.site, peer.record))
         return not peer.lacks_inventory
 
-    def _follow(self, peer: Peer, now: float) -> None:
+    def _follow_record(self, peer: Peer, now: float) -> None:
         """Change the member's state as its newest record says."""
         record, suspicion = peer.record, peer.suspicion
         if record.status == "left":
-            self._move(peer, "left", now)
+            self._set_state(peer, "left", now)
         elif peer.state == "left" or (
             suspicion is not None and record.incarnation > suspicion.incarnation
         ):
-            self._move(peer, "alive", now)
+            self._set_state(peer, "alive", now)
 
     def take_accusation(  # noqa: C901, PLR0911 - one return for each reason not to believe
         self, accusation: Accusation, signed: Signed, now: float
@@ -245,21 +238,18 @@ class Roster:
             suspicion = peer.suspicion = Suspicion(accusation.incarnation, now)
         if not suspicion.add(accusation, signed):
             return StatementResult.STALE
-        self._move(peer, "suspect", now)
+        self._set_state(peer, "suspect", now)
         if self._due is not None:
             self._due = min(self._due, self._deadline(suspicion))
-        relayed = len(suspicion.accusers) <= self._settings.accusers_needed
-        return (
-            StatementResult.NEWS
-            if relayed or accusation.accuser == self._me
-            else StatementResult.STALE
-        )
+        is_needed = len(suspicion.accusers) <= self._settings.accusers_needed
+        is_news = is_needed or accusation.accuser == self._me
+        return StatementResult.NEWS if is_news else StatementResult.STALE
 
     def withdraw(self, peer: Peer, now: float) -> bool:
         """Remove our own accusation if it is the only one; True if the member is alive again."""
         if not self.is_only_accused_by_me(peer):
             return False
-        self._move(peer, "alive", now)
+        self._set_state(peer, "alive", now)
         return True
 
     def is_only_accused_by_me(self, peer: Peer) -> bool:
@@ -290,7 +280,7 @@ class Roster:
                 continue
             peer.suspicion.remove_accusers(accusers)
             if not peer.suspicion.accusers:
-                self._move(peer, "alive", now)
+                self._set_state(peer, "alive", now)
         self._due = None
 
     # --- deadlines of suspects -------------------------------------------------------------------
@@ -299,13 +289,10 @@ class Roster:
         """The earliest deadline of a suspicion."""
         if self._due is None:
             needed, floor_s = self.accusers_needed(), self._floor_s()
-            self._due = min(
-                [
-                    one.deadline(self._settings, needed, floor_s)
-                    for _, one in self._suspects.values()
-                ],
-                default=NEVER,
-            )
+            deadlines = [
+                one.deadline(self._settings, needed, floor_s) for _, one in self._suspects.values()
+            ]
+            self._due = min(deadlines, default=NEVER)
         return self._due
 
     def overdue(self, now: float) -> list[Peer]:
@@ -346,7 +333,7 @@ class Roster:
         """Declare a suspect dead, after its deadline and with enough accusers."""
         peer.retry_delay_s = self._settings.recovery_interval_s
         peer.retry_at = now + peer.retry_delay_s
-        self._move(peer, "dead", now)
+        self._set_state(peer, "dead", now)
         self._due = None
 
     # --- bookkeeping -----------------------------------------------------------------------------
@@ -360,7 +347,7 @@ class Roster:
     def _floor_s(self) -> float:
         return self._settings.suspicion_floor_s(self.sites)
 
-    def _move(self, peer: Peer, after: State, now: float) -> None:
+    def _set_state(self, peer: Peer, after: State, now: float) -> None:
         before = peer.state
         if after in ("alive", "left"):
             peer.suspicion = None
@@ -400,4 +387,4 @@ class Roster:
 
 
 def _take_inventory(peer: Peer, packed: bytes) -> None:
-    peer.inventory, peer.lacks_inventory = packed, not is_whole(packed, peer.record)
+    peer.inventory, peer.lacks_inventory = packed, not matches_record(packed, peer.record)

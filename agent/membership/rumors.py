@@ -71,10 +71,6 @@ class Rumors:
         self._by_key: dict[Key, _Rumor] = {}
         self._tiers: list[_Tier] = [_Tier()]
 
-    def __len__(self) -> int:
-        """Number of rumors in the queue."""
-        return self.waiting
-
     def put(self, key: Key, signed: Signed) -> bool:
         """Gossip ``signed``, and replace any former statement under ``key``.
 

@@ -45,9 +45,9 @@ class Suspicion:
         self.refused += accusation.is_refused
         return True
 
-    def refusals(self) -> int:
-        """Number of accusers that saw the member's port refused."""
-        return self.refused
+    def evidence(self, count: int) -> tuple[Signed, ...]:
+        """The accusations of the first ``count`` accusers."""
+        return tuple(one.signed for one in self.accusers.values())[:count]
 
     def remove_accusers(self, accusers: Iterable[SiteId]) -> None:
         """Remove the accusations of these members."""

@@ -20,7 +20,7 @@ from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
 from agent.foundation.signer_interface import Signer
 from agent.foundation.state_machine_interface import NEVER, Woke
-from agent.membership.coordinate_tracking import Locations
+from agent.membership.coordinate_tracking import CoordinateTracker
 from agent.membership.coordinates import Coordinate
 from agent.membership.detector import FailureDetector
 from agent.membership.events import (
@@ -63,7 +63,7 @@ NEWS_S = 5.0
 They get no rumors about how busy others are."""
 QUIET_AFTER_S = 300.0
 """After so long without such news, state syncs are rarer (``Settings.quiet_sync_s``)."""
-EXTRA_ASKED = 3
+ISOLATION_PROBES = 3
 """Members probed at once when nobody answers this site."""
 
 
@@ -90,7 +90,7 @@ class Swim:
             now: monotonic seconds.
             read: decodes and checks a statement; simulated sites in one process may share a cache.
         """
-        self._me, self._signer, self._settings, self._rng = record.site, signer, settings, rng
+        self._me, self._settings, self._rng = record.site, settings, rng
         self._out: list[SwimEffect] = []
         self._reacted = 0
         self._own = OwnRecord(record, signer, settings, now)
@@ -107,7 +107,7 @@ class Swim:
             out=self._out,
             now=now,
         )
-        self._locations = Locations(
+        self._locations = CoordinateTracker(
             me=self._me, own=self._own, settings=settings, rng=rng, out=self._out, now=now
         )
         self._detector = FailureDetector(
@@ -172,11 +172,6 @@ class Swim:
         return self._isolation.is_isolated
 
     @property
-    def health(self) -> int:
-        """Lifeguard's local health score: 0 is healthy."""
-        return self._detector.health.score
-
-    @property
     def malformed(self) -> int:
         """Statements that did not decode and were dropped."""
         return self._accusations.malformed
@@ -205,7 +200,7 @@ class Swim:
     def lacks_inventory(self, site: SiteId) -> bool:
         """Whether a reachable member's model list is missing here."""
         peer = self._roster.get(site)
-        return peer is not None and peer.lacks_inventory and peer.state in ("alive", "suspect")
+        return peer is not None and peer.lacks_inventory and peer.is_reachable
 
     def accusations_of(self, site: SiteId) -> tuple[Signed, ...]:
         """The accusations counted against a suspect or dead member; else empty."""
@@ -217,7 +212,7 @@ class Swim:
     @property
     def waiting_rumors(self) -> int:
         """Number of statements that wait to be gossiped."""
-        return len(self._rumors)
+        return self._rumors.waiting
 
     @property
     def coordinate(self) -> Coordinate:
@@ -291,7 +286,7 @@ class Swim:
         if (lag_s := now - self._woke_at) > self._settings.lag_tolerance_s:
             self._lagged(lag_s, now)
         self._stepped_at = now
-        self._take(event, now)
+        self._handle(event, now)
         if self._out:
             self._react(now)
         woke_at = now if isinstance(event, Woke) else self._next_wake(now)
@@ -328,7 +323,7 @@ class Swim:
             self._own.due_at,
         )
 
-    def _take(self, event: SwimEvent, now: float) -> None:  # noqa: C901, PLR0912 - one arm an event
+    def _handle(self, event: SwimEvent, now: float) -> None:  # noqa: C901, PLR0912 - one arm an event
         match event:
             case Woke():
                 pass
@@ -347,11 +342,11 @@ class Swim:
                 self._detector.send_failed(event.target)
             case PortRefused():
                 peer = self._roster.get(event.target)
-                if peer is not None and peer.state in ("alive", "suspect"):
+                if peer is not None and peer.is_reachable:
                     self._detector.port_refused(peer, now)
             case Doubted():
                 peer = self._roster.get(event.target)
-                if peer is not None and peer.state in ("alive", "suspect"):
+                if peer is not None and peer.is_reachable:
                     self._detector.probe(peer, now)
             case LoopLagged():
                 if now - self._lag_seen_at >= event.lag_s:
@@ -361,7 +356,7 @@ class Swim:
                     has_moved = event.endpoint not in (None, self._own.record.endpoint)
                     self._own.change(event, now)
                     if has_moved:
-                        self._moved(now)
+                        self._address_changed(now)
             case SyncEnded():
                 self._sync_ended(event.target, succeeded=event.succeeded, now=now)
             case InventoryTold():
@@ -387,13 +382,13 @@ class Swim:
             self._accusations.check_suspects(now)
         self._check_isolation(now)
         self._recovery.run(now, is_isolated=self._isolation.is_isolated)
-        if len(self._roster):
-            affordable = self._roster.affordable()
+        if self._roster.members:
+            unmetered = self._roster.unmetered()
             self._syncs.run_periodic(
-                affordable or self._roster.reachable(),
+                unmetered or self._roster.reachable(),
                 self._roster.sites,
                 now,
-                least_s=self._sync_pause_s(now) if affordable else METERED_SYNC_S,
+                least_s=self._sync_pause_s(now) if unmetered else METERED_SYNC_S,
             )
             self._syncs.run_look_up(now)
             self._syncs.run_catalog(self._catalog_candidates, now)
@@ -420,7 +415,7 @@ class Swim:
                 self._record_changed(effect, now)
 
     def _member_changed(self, effect: MemberChanged, now: float) -> None:
-        self._expect(now)
+        self._update_isolation(now)
         self._note_news(now)
         if effect.after == "alive" and effect.before != "suspect":
             self._detector.order.insert(effect.site)
@@ -430,7 +425,7 @@ class Swim:
         elif effect.after in ("dead", "left"):
             self._recovery.lost(now)
 
-    def _expect(self, now: float) -> None:
+    def _update_isolation(self, now: float) -> None:
         somebody = self._roster.is_anybody_expected
         self._isolation.expect(now, somebody=somebody, is_slow=self._roster.is_answer_slow)
 
@@ -453,7 +448,7 @@ class Swim:
     def _message_received(self, sender: SiteId, message: GossipMessage, now: float) -> None:
         accusations = self._accusations
         for signed in message.rumors:
-            if signed.body not in accusations.seen:
+            if signed.body not in accusations.seen:  # saves a call for most rumors
                 accusations.take(signed, sender, now)
         peer = self._roster.get(sender)
         if peer is None or self._has_left:
@@ -496,7 +491,7 @@ class Swim:
     # --- gossip ----------------------------------------------------------------------------------
     def _gossip_targets(self, now: float) -> tuple[SiteId, ...]:
         is_news = now - self._news_at < NEWS_S
-        return self._roster.reachable() if is_news else self._roster.affordable()
+        return self._roster.reachable() if is_news else self._roster.unmetered()
 
     def _gossip_at(self, now: float) -> float:
         if not self._rumors.waiting or not self._gossip_targets(now):
@@ -512,7 +507,7 @@ class Swim:
         count = min(self._settings.gossip_fanout, len(reachable))
         for site in self._rng.sample(reachable, count):
             peer = self._roster.get(site)
-            if peer is not None and len(self._rumors):
+            if peer is not None and self._rumors.waiting:
                 self._packets.send(peer, Gossip, now)
 
     def _leave(self, now: float) -> None:
@@ -535,7 +530,7 @@ class Swim:
             if peer.suspicion is not None:
                 self._rumors.drop_about(peer.site, list(sites))
         self._roster.remove_accusers(sites, now)
-        self._expect(now)
+        self._update_isolation(now)
 
     # --- repair ----------------------------------------------------------------------------------
     def _sync_ended(self, target: SiteId, *, succeeded: bool, now: float) -> None:
@@ -567,7 +562,7 @@ class Swim:
         return newest or [peer.site for peer in differing]
 
     def _try_lost(self, peer: Peer, with_sync: bool, now: float) -> None:  # noqa: FBT001 - callback
-        self._detector.ping_lost(peer, now)
+        self._detector.ping_once(peer, now)
         if with_sync:
             self._syncs.start_with_silent(peer.site, "lost member", now)
 
@@ -575,14 +570,14 @@ class Swim:
         """If nobody answers, probe several members at once; then report that this site is isolated."""
         if self._isolation.must_ask(now):
             sites = self._roster.reachable() or tuple(peer.site for peer in self._roster.peers())
-            chosen = self._rng.sample(sites, min(EXTRA_ASKED, len(sites)))
+            chosen = self._rng.sample(sites, min(ISOLATION_PROBES, len(sites)))
             for site in chosen:
                 peer = self._roster.get(site)
                 assert peer is not None, "chosen from the roster"
-                if peer.state in ("alive", "suspect"):
+                if peer.is_reachable:
                     self._detector.probe(peer, now)
                 else:
-                    self._detector.ping_lost(peer, now)
+                    self._detector.ping_once(peer, now)
             self._syncs.start_with_silent(chosen[0], "nobody heard", now)
         if self._isolation.became_isolated(now):
             self._packets.is_isolated = True
@@ -591,12 +586,15 @@ class Swim:
                 if self._roster.is_only_accused_by_me(peer):
                     self._rumors.drop((peer.site, self._me))
 
-    def _moved(self, now: float) -> None:
+    def _address_changed(self, now: float) -> None:
         """Our address changed: refute accusations against the old one, and try lost members."""
+        self._refute_in_advance(now)
+        self._recovery.came_back(now)
+
+    def _refute_in_advance(self, now: float) -> None:
         self._own.refute(self._own.record.sequence, now)
         self._packets.spread_own()
         self._packets.burst(self._rng)
-        self._recovery.came_back(now)
 
     def _lagged(self, lag_s: float, now: float) -> None:
         """This process was stalled for ``lag_s``: ignore missing answers, and refute in advance."""
@@ -606,8 +604,6 @@ class Swim:
         self._isolation.lagged(lag_s, now)
         self._roster.hold_all(lag_s, now + self._settings.probe_timeout_s)
         accusable_s = self._settings.probe_timeout_s + self._settings.indirect_timeout_s
-        if lag_s >= accusable_s and len(self._roster) and not self._has_left:
-            self._own.refute(self._own.record.sequence, now)
-            self._packets.spread_own()
-            self._packets.burst(self._rng)
+        if lag_s >= accusable_s and self._roster.members and not self._has_left:
+            self._refute_in_advance(now)
             self._syncs.bring_forward(now)  # rumors that we missed are not repeated

@@ -57,17 +57,19 @@ class SyncPlan:
         self._look_up_with: SiteId | None = None
         self._periodic_with: SiteId | None = None
         self._catalog_with: SiteId | None = None
-        self._catalog_at: float | None = None
+        self._catalog_at = NEVER
         self._catalog_delay_s = settings.catalog_spacing_s
         self._catalog_free_at = now
 
     def start_with_silent(self, site: SiteId, reason: str, now: float) -> bool:
         """Sync with a member that may not answer; these use at most half of the open syncs."""
-        return self._open(now) < self._settings.syncs_max // 2 and self.start(site, reason, now)
+        return self._count_open(now) < self._settings.syncs_max // 2 and self.start(
+            site, reason, now
+        )
 
     def start(self, site: SiteId, reason: str, now: float, spacing_s: float | None = None) -> bool:
         """Start a sync now, unless too many are open or this member had one recently."""
-        if self._open(now) >= self._settings.syncs_max:
+        if self._count_open(now) >= self._settings.syncs_max:
             return False
         spacing = self._settings.sync_spacing_s if spacing_s is None else spacing_s
         target = self._targets.get(site)
@@ -83,7 +85,7 @@ class SyncPlan:
             target.is_open = False
         if site == self._catalog_with:
             self._catalog_with = None
-            if not succeeded and self._catalog_at is None:
+            if not succeeded and self._catalog_at == NEVER:
                 self._catalog_at = max(now, self._catalog_free_at)
         if site == self._periodic_with:
             self._periodic_with = None
@@ -94,7 +96,7 @@ class SyncPlan:
             self.has_joined = True
             self._periodic_at = now + self._rng.uniform(*REPAIR_JOIN_S)
 
-    def _open(self, now: float) -> int:
+    def _count_open(self, now: float) -> int:
         """Remove timed-out entries, and count the open syncs."""
         timeout_s = self._settings.sync_timeout_s
         self._targets = {
@@ -108,8 +110,7 @@ class SyncPlan:
     @property
     def wake_at(self) -> float:
         """When a ``run_*`` method is due."""
-        catalog_at = NEVER if self._catalog_at is None else self._catalog_at
-        return min(self._periodic_at, self._look_up_at, catalog_at)
+        return min(self._periodic_at, self._look_up_at, self._catalog_at)
 
     def join_now(self, now: float) -> None:
         """Members became known before the first sync: start it at once."""
@@ -175,7 +176,7 @@ class SyncPlan:
     # --- catalog ---------------------------------------------------------------------------------
     def catalog_differs(self, sites: int, now: float) -> None:
         """Schedule a catalog sync with a random delay that grows with the cluster."""
-        if self._catalog_at is None:
+        if self._catalog_at == NEVER:
             spread_s = 0.02 + sites * self._settings.catalog_jitter_s
             self._catalog_at = max(self._catalog_free_at, now + self._rng.uniform(0, spread_s))
 
@@ -185,9 +186,9 @@ class SyncPlan:
 
     def run_catalog(self, candidates: Callable[[], list[SiteId]], now: float) -> None:
         """Start the scheduled catalog sync if due and some member's catalog still differs."""
-        if self._catalog_at is None or self._catalog_at > now:
+        if self._catalog_at > now:
             return
-        self._catalog_at = None
+        self._catalog_at = NEVER
         sites = candidates()
         if not sites:
             return

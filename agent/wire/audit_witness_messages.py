@@ -1,12 +1,8 @@
 """Messages about the end of a site's audit log, signed by the site and by witnesses."""
 
 from dataclasses import dataclass
-from typing import Annotated
 
-from agent.wire.membership_records import Counter, Identifier, Site
-from agent.wire.messagepack_codec import Length
-
-Signature = Annotated[bytes, Length(64)]
+from agent.wire.membership_records import Counter, Identifier, Signature, Site
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,8 +9,8 @@ from enum import IntEnum
 from typing import Annotated
 
 from agent.wire.catalog_documents import Document
-from agent.wire.limits import TRUST_ENTRIES_MAX, TRUST_ENTRY_BYTES_MAX
-from agent.wire.membership_records import Counter, Identifier, Name
+from agent.wire.limits import TRUST_ENTRIES_MAX
+from agent.wire.membership_records import Counter, Identifier, Name, PackedTrustLog
 from agent.wire.messagepack_codec import AtMost, omitted
 
 ORDER_BYTES_MAX = 4 << 20
@@ -30,9 +30,7 @@ class InstallerOrder:
 
     document: Document
     """A ``Release`` signed by an admin."""
-    trust: Annotated[
-        tuple[Annotated[bytes, AtMost(TRUST_ENTRY_BYTES_MAX)], ...], AtMost(TRUST_ENTRIES_MAX)
-    ]
+    trust: PackedTrustLog
     """The trust log, which says who is an admin."""
     manifest: Annotated[bytes, AtMost(MANIFEST_BYTES_MAX)] = b""
     """The manifest of the package for this machine."""

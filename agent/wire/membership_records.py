@@ -15,6 +15,8 @@ from agent.wire.limits import (
     RUMOR_BYTES_MAX,
     SERVING_PER_RECORD_MAX,
     TRIALS_PER_RECORD_MAX,
+    TRUST_ENTRIES_MAX,
+    TRUST_ENTRY_BYTES_MAX,
 )
 from agent.wire.messagepack_codec import AtMost, Length, Range, Tagged, omitted
 
@@ -25,6 +27,13 @@ Port = Annotated[int, Range(1, 65_535)]
 Name = Annotated[str, AtMost(NAME_CHARS_MAX)]
 PackedCoordinate = Annotated[bytes, AtMost(32)]
 """Network coordinate; 19 bytes now, with room for a later format."""
+Signature = Annotated[bytes, Length(64)]
+Der = Annotated[bytes, AtMost(2048)]
+"""A certificate."""
+Chain = Annotated[tuple[Der, ...], AtMost(3)]
+PackedTrustLog = Annotated[
+    tuple[Annotated[bytes, AtMost(TRUST_ENTRY_BYTES_MAX)], ...], AtMost(TRUST_ENTRIES_MAX)
+]
 Jurisdictions = Annotated[tuple[Name, ...], AtMost(64)]
 """Allowed jurisdictions; empty means anywhere."""
 
@@ -195,11 +204,11 @@ class Signed:
 
     body: Annotated[bytes, AtMost(RUMOR_BYTES_MAX)]
     """``STATEMENTS.pack(SiteRecord | Accusation)``; never packed again when passed on."""
-    signature: Annotated[bytes, Length(64)]
+    signature: Signature
 
 
 @dataclass(frozen=True, slots=True)
 class Passport:
     """A site's certificate chain (DER): the site's, its issuer's; the root is not included."""
 
-    chain: Annotated[tuple[Annotated[bytes, AtMost(2048)], ...], AtMost(3)]
+    chain: Chain

@@ -21,6 +21,7 @@ import math
 import types
 from collections.abc import Callable, Mapping
 from dataclasses import MISSING, dataclass, field, fields, is_dataclass
+from functools import cache
 from operator import attrgetter
 from typing import (
     Annotated,
@@ -74,6 +75,9 @@ class AtMost:
     most: int
 
 
+_ANY = Range(-math.inf, math.inf)
+
+
 def omitted(default: Any) -> Any:
     """A trailing field that is only sent if it differs from ``default``."""
     return field(default=default, metadata={"is_omitted": True})
@@ -90,12 +94,7 @@ def unpack(kind: type[T], data: bytes | memoryview, bytes_max: int = MESH_BODY_B
     Raises:
         Malformed: too long, not MessagePack, nested too deeply, or not a ``kind``.
     """
-    plain = _read(data, bytes_max, kind.__name__)
-    try:
-        return _decoder(kind)(plain)  # type: ignore[no-any-return]
-    except Malformed:
-        _bound_depth(plain, NESTING_MAX)
-        raise
+    return _unpack(data, bytes_max, kind.__name__, _decoder(kind))  # type: ignore[no-any-return]
 
 
 class Tagged:
@@ -116,12 +115,7 @@ class Tagged:
 
     def unpack(self, data: bytes | memoryview, bytes_max: int = MESH_BODY_BYTES_MAX) -> Any:
         """Unpack and check a message; raises ``Malformed``, also for unknown tags."""
-        plain = _read(data, bytes_max, "message")
-        try:
-            return self._decode(plain)
-        except Malformed:
-            _bound_depth(plain, NESTING_MAX)
-            raise
+        return _unpack(data, bytes_max, "message", self._decode)
 
     def _decode(self, plain: Any) -> Any:
         if type(plain) is not list or len(plain) != 2 or type(plain[0]) is not int:  # noqa: PLR2004 - tag and body
@@ -134,44 +128,38 @@ class Tagged:
         return _decoder(kind)(plain[1])
 
 
-def _read(data: bytes | memoryview, bytes_max: int, what: str) -> Any:
-    """Decode MessagePack to lists and scalars, without checking their structure."""
+def _unpack(data: bytes | memoryview, bytes_max: int, what: str, decode: Decode) -> Any:
+    """Read MessagePack as lists and scalars, and let ``decode`` check and convert them."""
     if len(data) > bytes_max:
         raise Malformed(f"{what} of {len(data)} bytes", why=f"the bound is {bytes_max}")
     try:
-        return msgpack.unpackb(data, raw=False, object_pairs_hook=_refuse_map, use_list=True)
+        plain = msgpack.unpackb(data, raw=False, object_pairs_hook=_refuse_map, use_list=True)
     except (ValueError, TypeError, RecursionError, msgpack.UnpackException) as error:
-        if isinstance(error, Malformed):
-            raise
         raise Malformed(f"{what} does not decode", why=type(error).__name__) from None
+    try:
+        return decode(plain)
+    except Malformed:
+        _check_depth(plain, NESTING_MAX)
+        raise
 
 
 def _refuse_map(_pairs: object) -> NoReturn:
     raise Malformed("message holds a map", why="this protocol uses arrays only")
 
 
-def _bound_depth(value: Any, left: int) -> None:
+def _check_depth(value: Any, left: int) -> None:
     """Limit the depth of data that no decoder has checked, because it may be printed."""
     if left == 0:
         raise Malformed("message nests too deep", why=f"the bound is {NESTING_MAX}")
     if isinstance(value, list):
         for item in value:
             if isinstance(item, list):
-                _bound_depth(item, left - 1)
+                _check_depth(item, left - 1)
 
 
 # --- to the wire ---------------------------------------------------------------------------------
-_ENCODERS: dict[type[Any], Encode] = {}
-"""One encoder per message type."""
-
-
-def _encoder(kind: type[Any]) -> Encode:
-    if (known := _ENCODERS.get(kind)) is None:
-        known = _ENCODERS[kind] = _build_encoder(kind)
-    return known
-
-
-def _build_encoder(kind: type[Any]) -> Encode:
+@cache
+def _encoder(kind: Any) -> Encode:
     """Build a function that returns the fields in order, converted to what MessagePack accepts."""
     if not is_dataclass(kind):
         return _plain
@@ -179,7 +167,7 @@ def _build_encoder(kind: type[Any]) -> Encode:
     names = [column.name for column in columns]
     hints = get_type_hints(kind, include_extras=True)
     nested = tuple(
-        (index, _plainer(hints[name]))
+        (index, _field_encoder(hints[name]))
         for index, name in enumerate(names)
         if not _is_plain(hints[name])
     )
@@ -219,12 +207,12 @@ def _is_plain(kind: Any) -> bool:
     return origin is Literal or kind in (int, float, bool, bytes, str, type(None))
 
 
-def _plainer(kind: Any) -> Encode:
+def _field_encoder(kind: Any) -> Encode:
     """``_plain`` for one annotation, with its type look-ups done in advance."""
     while get_origin(kind) is Annotated:
         kind = get_args(kind)[0]
     if get_origin(kind) is tuple and get_args(kind)[-1] is Ellipsis:
-        item = _plainer(get_args(kind)[0])
+        item = _field_encoder(get_args(kind)[0])
         return lambda values: [item(value) for value in values]
     return _encoder(kind) if isinstance(kind, type) else _plain
 
@@ -240,17 +228,8 @@ def _plain(value: Any) -> Any:
 
 
 # --- from the wire -------------------------------------------------------------------------------
-_DECODERS: dict[Any, Decode] = {}
-"""One decoder per annotation."""
-
-
-def _decoder(kind: Any) -> Decode:
-    if (known := _DECODERS.get(kind)) is None:
-        known = _DECODERS[kind] = _build(kind)
-    return known
-
-
-def _build(kind: Any) -> Decode:  # noqa: C901, PLR0911 - one return for each supported annotation
+@cache
+def _decoder(kind: Any) -> Decode:  # noqa: C901, PLR0911 - one return for each supported annotation
     if isinstance(kind, NewType):
         return _decoder(kind.__supertype__)
     origin = get_origin(kind)
@@ -268,13 +247,13 @@ def _build(kind: Any) -> Decode:  # noqa: C901, PLR0911 - one return for each su
     if isinstance(kind, type) and issubclass(kind, enum.Enum):
         return _enum(kind)
     if kind is float:
-        return _real(())
+        return _float(_ANY)
     if kind is int:
-        return _whole(())
+        return _integer(_ANY)
     if kind in (bytes, str):
         return _text(kind, STRING_CHARS_MAX, None)
     if kind is bool:
-        return _truth
+        return _boolean
     raise TypeError(f"no wire form for {kind!r}")
 
 
@@ -286,25 +265,26 @@ def _bounded(base: Any, bounds: list[Any]) -> Decode:
         [b.most for b in bounds if isinstance(b, AtMost)] + ([] if exact is None else [exact]),
         default=None,
     )
-    ranges = tuple((b.low, b.high) for b in bounds if isinstance(b, Range))
+    ranges = [b for b in (_ANY, *bounds) if isinstance(b, Range)]
+    allowed = Range(max(one.low for one in ranges), min(one.high for one in ranges))
     if get_origin(base) is tuple:
         return _sized(_tuple(get_args(base), ELEMENTS_MAX if most is None else most), exact)
     if base in (bytes, str):
         return _text(base, STRING_CHARS_MAX if most is None else most, exact)
     if base is int:
-        return _whole(ranges)
+        return _integer(allowed)
     if base is float:
-        return _real(ranges)
+        return _float(allowed)
     raise TypeError(f"no bounded wire form for {base!r}")
 
 
-def _wrong(kind: type[Any], value: Any) -> Malformed:
+def _wrong_type(kind: type[Any], value: Any) -> Malformed:
     return Malformed(f"expected {kind.__name__}, got {type(value).__name__}")
 
 
-def _truth(value: Any) -> Any:
+def _boolean(value: Any) -> Any:
     if type(value) is not bool:
-        raise _wrong(bool, value)
+        raise _wrong_type(bool, value)
     return value
 
 
@@ -313,14 +293,14 @@ def _text(kind: type[Any], most: int, exact: int | None) -> Decode:
 
     def decode(value: Any) -> Any:
         if type(value) is not kind:
-            raise _wrong(kind, value)
+            raise _wrong_type(kind, value)
         if len(value) > most:
             raise Malformed(f"{kind.__name__} of {len(value)}", why=f"the bound is {most}")
         return value
 
     def decode_exact(value: Any) -> Any:
         if type(value) is not kind:
-            raise _wrong(kind, value)
+            raise _wrong_type(kind, value)
         if len(value) != exact or exact > most:
             raise Malformed(f"length {len(value)}", why=f"it must be {exact}")
         return value
@@ -328,37 +308,31 @@ def _text(kind: type[Any], most: int, exact: int | None) -> Decode:
     return decode if exact is None else decode_exact
 
 
-def _require_within(value: float, ranges: tuple[tuple[float, float], ...]) -> None:
-    for low, high in ranges:
-        if not low <= value <= high:
-            raise Malformed(f"{value!r} is out of range", why=f"{low} to {high}")
-
-
-def _whole(ranges: tuple[tuple[float, float], ...]) -> Decode:
-    low, high = ranges[0] if len(ranges) == 1 else (-math.inf, math.inf)
+def _integer(allowed: Range) -> Decode:
+    low, high = allowed.low, allowed.high
 
     def decode(value: Any) -> Any:
         if type(value) is not int:
-            raise _wrong(int, value)
+            raise _wrong_type(int, value)
         if not low <= value <= high:
             raise Malformed(f"{value!r} is out of range", why=f"{low} to {high}")
-        if len(ranges) > 1:
-            _require_within(value, ranges)
         return value
 
     return decode
 
 
-def _real(ranges: tuple[tuple[float, float], ...]) -> Decode:
+def _float(allowed: Range) -> Decode:
+    low, high = allowed.low, allowed.high
+
     def decode(value: Any) -> Any:
         if type(value) is int:
             value = float(value)
         elif type(value) is not float:
-            raise _wrong(float, value)
+            raise _wrong_type(float, value)
         if not math.isfinite(value):
             raise Malformed("number is not finite")
-        if ranges:
-            _require_within(value, ranges)
+        if not low <= value <= high:
+            raise Malformed(f"{value!r} is out of range", why=f"{low} to {high}")
         return value
 
     return decode
@@ -440,7 +414,7 @@ def _dataclass(kind: Any) -> Decode:
         if type(value) is not list or len(value) < required:
             raise Malformed(f"{kind.__name__} needs {required} fields")
         if len(value) > count:
-            _bound_depth(value[count:], NESTING_MAX)
+            _check_depth(value[count:], NESTING_MAX)
         arguments = [inner(item) for inner, item in zip(inners, value, strict=False)]
         try:
             return kind(*arguments)

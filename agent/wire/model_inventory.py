@@ -81,8 +81,8 @@ def require_inventory(packed: bytes) -> None:
         Malformed: incomplete, unsorted or duplicate entries, or too many.
     """
     keys = [entry[:KEY_BYTES] for entry in _entries(packed)]
-    is_whole = len(packed) % INVENTORY_ENTRY_BYTES == 0 and len(keys) <= INVENTORY_MAX
-    if not is_whole or any(one >= other for one, other in pairwise(keys)):
+    is_complete = len(packed) % INVENTORY_ENTRY_BYTES == 0 and len(keys) <= INVENTORY_MAX
+    if not is_complete or any(one >= other for one, other in pairwise(keys)):
         raise Malformed("a list of models does not decode")
 
 
@@ -96,7 +96,7 @@ def apply_changes(former: bytes, before: SiteRecord | None, record: SiteRecord) 
 
     Returns:
         Empty if ``record`` itself contains all models. Else the new list, which may be incomplete;
-        check it with ``is_whole``.
+        check it with ``matches_record``.
     """
     if record.inventory is None:
         return b""
@@ -115,7 +115,7 @@ def apply_changes(former: bytes, before: SiteRecord | None, record: SiteRecord) 
     return pack_inventory(paces)
 
 
-def is_whole(packed: bytes, record: SiteRecord) -> bool:
+def matches_record(packed: bytes, record: SiteRecord) -> bool:
     """Whether this is the list to which the record refers."""
     return record.inventory is None or record.inventory.digest == digest_of(packed)
 

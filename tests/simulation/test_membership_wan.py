@@ -8,7 +8,7 @@ from membership_faults import agrees_after_random_faults, cut_both_ways, death_t
 from membership_wan import accuracy, five_cities, on_a_map, wan_fleet
 
 from agent.foundation.ids import SiteId
-from agent.membership.coordinate_tracking import Locations
+from agent.membership.coordinate_tracking import CoordinateTracker
 from agent.membership.coordinates import BOUND_S, DIMENSIONS, UNKNOWN, Coordinate
 from agent.membership.events import LocalChanged
 from agent.membership.settings import Settings
@@ -109,7 +109,7 @@ def test_a_site_that_moved_is_found_again_by_its_coordinate() -> None:
     assert accuracy(world).error_median <= 0.15
 
 
-class Liar(Locations):
+class Liar(CoordinateTracker):
     """Claims another absurd place in every ack, and to be sure of it."""
 
     def for_ack(self, *, is_wanted: bool) -> bytes:

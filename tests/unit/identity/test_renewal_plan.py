@@ -133,7 +133,7 @@ def test_a_success_plans_the_next_one_from_the_new_certificate() -> None:
     now = START + 6 * DAY_S
     machine.step(Woke(), now)
     assert machine.wake_at() == NEVER
-    assert machine.step(Granted(identity(days=6.0), "hub"), now) == [RoundEnded("")]
+    assert machine.step(Granted(identity(days=6.0)), now) == [RoundEnded("")]
     assert machine.wake_at() >= now + 14 * DAY_S / 3
     assert machine.attempts == []
 
@@ -142,7 +142,7 @@ def test_what_an_issuer_gives_though_it_is_due_again_at_once_makes_no_storm() ->
     machine, now = plan(candidate(1)), START + 13 * DAY_S
     for _ in range(10):
         assert asked(machine.step(Woke(), now)) == candidate(1)
-        machine.step(Granted(identity(), "hub"), now)
+        machine.step(Granted(identity()), now)
         assert machine.wake_at() >= now + 5
         now = machine.wake_at()
 
@@ -196,7 +196,7 @@ def test_a_site_with_an_issuer_key_certifies_itself_and_asks_nobody() -> None:
     told = read_passport(
         Passport(renew_myself(CLUSTER.issuer, identity(), now)), CLUSTER.root.certificate
     )
-    machine.step(Granted(told, "itself"), due)
+    machine.step(Granted(told), due)
     later = machine.wake_at()
     assert later > due + 4 * DAY_S
     machine.step(Woke(), later)

@@ -89,6 +89,10 @@ class OneSite:
     def hear(self, sender: str, *statements: SiteRecord | Accusation) -> list[SwimEffect]:
         return self.step(Heard(site(sender), Gossip(tuple(map(signed, statements)))))
 
+    @property
+    def health(self) -> int:
+        return self.swim._detector.health.score
+
     def state(self, name: str) -> str:
         return self.swim.members()[site(name)].state
 

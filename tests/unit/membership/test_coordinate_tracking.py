@@ -7,7 +7,12 @@ import pytest
 from mesh_of_statements import BOOT, Notary, record, signed, site
 from one_site import OneSite
 
-from agent.membership.coordinate_tracking import FRESH_S, PUBLISH_S_MAX, REMEMBER_S, Locations
+from agent.membership.coordinate_tracking import (
+    FRESH_S,
+    PUBLISH_S_MAX,
+    REMEMBER_S,
+    CoordinateTracker,
+)
 from agent.membership.coordinates import Coordinate
 from agent.membership.events import (
     Heard,
@@ -40,7 +45,7 @@ class Rig:
         self.own = OwnRecord(
             record("me", coordinate=coordinate), Notary(site("me")), Settings.lan(), 0.0
         )
-        self.where = Locations(
+        self.where = CoordinateTracker(
             me=site("me"), own=self.own, settings=Settings.lan(), rng=Random(1),
             out=self.out, now=0.0,
         )  # fmt: skip

@@ -238,7 +238,7 @@ def test_whatever_others_claim_our_place_stays_sound(claims: list[tuple[bytes, f
         other = Coordinate.unpack(claim)
         if other is not None:
             position.observe(bytes([number]), other, trip_s)
-        assert position.coordinate.is_sound
+        assert position.coordinate.is_valid
         assert Coordinate.unpack(position.coordinate.pack()) is not None
 
 

@@ -1,6 +1,7 @@
 from mesh_of_statements import BOOT, accusation, record, signed, site
 from one_site import OneSite, opened
 
+from agent.membership.detector import LocalHealth
 from agent.membership.events import Heard, Introduced, PortRefused, SendGossip
 from agent.wire.gossip import Ack, Nack, Ping, PingRequest
 from agent.wire.membership_records import Accusation
@@ -79,14 +80,14 @@ def test_missing_nacks_hurt_our_health_and_nacks_do_not() -> None:
     for one, answers in ((deaf, False), (fine, True)):
         one.silent = {"a"}
         asked = until_indirect(one, "a")
-        before = one.swim.health
+        before = one.health
         if answers:
             for request in asked:
                 one.step(Heard(request.target, Nack(request.message.number)))  # type: ignore[union-attr]
         while one.state("a") == "alive":
             one.run(0.02)
         one.effects.clear()
-        assert (one.swim.health > before) is not answers
+        assert (one.health > before) is not answers
 
 
 def test_a_relay_passes_the_ack_on() -> None:
@@ -231,3 +232,17 @@ def test_a_member_that_answers_no_call_either_is_accused() -> None:
     one.silent = {"a"}
     one.run(15)
     assert one.state("a") == "suspect"
+
+
+def test_a_healthy_site_probes_at_full_pace() -> None:
+    assert LocalHealth(8).scale == 1
+
+
+def test_health_stays_within_its_bounds() -> None:
+    health = LocalHealth(8)
+    health.change(-3)
+    assert health.score == 0
+    health.change(20)
+    assert (health.score, health.scale) == (8, 9)
+    health.change(-1)
+    assert health.score == 7

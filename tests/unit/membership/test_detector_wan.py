@@ -120,7 +120,7 @@ def test_coordinates_are_made_from_direct_answers_while_we_are_healthy() -> None
     before = one.swim.coordinate
     one.swim._detector.health.change(8)
     one.pass_time(5.0)  # these answers heal, and tell no distance
-    assert 0 < one.swim.health < 8
+    assert 0 < one.health < 8
     assert one.swim.coordinate == before
 
 

@@ -8,7 +8,7 @@ from agent.membership.own_record import OwnRecord
 from agent.membership.settings import Settings
 from agent.wire.limits import RUMOR_BYTES_MAX, SERVING_PER_RECORD_MAX
 from agent.wire.membership_records import Served, SiteRecord
-from agent.wire.model_inventory import apply_changes, find_model, is_whole, keys_of
+from agent.wire.model_inventory import apply_changes, find_model, keys_of, matches_record
 
 
 def key(number: int) -> bytes:
@@ -38,7 +38,7 @@ class Owner:
         """Whether the listener knows all from the record alone."""
         self.packed = apply_changes(self.packed, self.known, self.own.record)
         self.known = self.own.record
-        return is_whole(self.packed, self.known)
+        return matches_record(self.packed, self.known)
 
 
 def test_few_models_are_all_in_the_record() -> None:

@@ -63,7 +63,7 @@ def test_a_record_with_a_wrong_signature_is_forged_and_changes_nothing(bench: Be
 def test_a_record_of_a_site_without_a_known_key_is_unknown() -> None:
     bench = Bench(strangers=("x",))
     assert bench.take(record("x")) is StatementResult.UNKNOWN
-    assert len(bench.roster) == 0
+    assert bench.roster.members == 0
 
 
 def test_an_incarnation_never_falls_even_with_a_newer_sequence(bench: Bench) -> None:
@@ -200,7 +200,7 @@ def test_the_number_of_members_is_bounded(monkeypatch: pytest.MonkeyPatch) -> No
     bench = Bench()
     verdicts = [bench.take(record(name)) for name in "abc"]
     assert verdicts == [StatementResult.NEWS, StatementResult.NEWS, StatementResult.STALE]
-    assert len(bench.roster) == 2
+    assert bench.roster.members == 2
 
 
 def test_the_cluster_size_counts_suspects_and_this_site_but_not_the_dead(bench: Bench) -> None:

@@ -23,7 +23,7 @@ def test_a_rumor_is_sent_a_bounded_number_of_times() -> None:
     rumors = Rumors(100)
     rumors.put(key(1), statement(1))
     assert [len(rumors.take([], 3)) for _ in range(5)] == [1, 1, 1, 0, 0]
-    assert len(rumors) == 0
+    assert rumors.waiting == 0
 
 
 def test_fresh_news_goes_before_what_was_sent() -> None:
@@ -78,7 +78,7 @@ def test_a_full_queue_drops_what_was_sent_most() -> None:
     rumors.take([], 10)
     for number in (2, 3, 4):
         rumors.put(key(number), statement(number))
-    assert len(rumors) == 3
+    assert rumors.waiting == 3
     assert statement(1) not in rumors.take([], 10)
 
 
@@ -90,7 +90,7 @@ def test_records_have_a_bound_of_their_own_and_leave_accusations_alone() -> None
     assert rumors.put(of_itself(11), statement(11))
     rumors.take([], 10)
     assert not rumors.put(of_itself(12), statement(12))
-    assert len(rumors) == 7
+    assert rumors.waiting == 7
     told = [one for _ in range(3) for one in rumors.take([], 10)]
     assert {statement(number) for number in range(5)} <= set(told)
     assert statement(12) in told
@@ -108,4 +108,4 @@ def test_a_newer_record_of_the_same_site_takes_nobody_elses_place() -> None:
     rumors.put(of_itself(1), statement(1))
     rumors.put(of_itself(2), statement(2))
     assert rumors.put(of_itself(1), statement(3))
-    assert len(rumors) == 2
+    assert rumors.waiting == 2

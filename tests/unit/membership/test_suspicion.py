@@ -58,4 +58,4 @@ def test_what_a_revoked_accuser_said_counts_no_longer() -> None:
     one = suspicion("a", "c", "d", refused=2)
     one.remove_accusers([site("a"), site("z")])
     assert site("a") not in one.accusers
-    assert one.refusals() == sum(evidence.is_refused for evidence in one.accusers.values())
+    assert one.refused == sum(evidence.is_refused for evidence in one.accusers.values())

@@ -128,7 +128,7 @@ def test_an_accusation_against_us_is_refuted_at_once() -> None:
     one.run(3)
     one.hear("b", accusation("b", "me"))
     assert one.swim.record.incarnation == BOOT + 1
-    assert one.swim.health > 0
+    assert one.health > 0
     answers = [s for s in one.told(site("b")) if isinstance(s, SiteRecord)]
     assert answers[-1].incarnation == BOOT + 1
 
@@ -255,7 +255,7 @@ def test_send_errors_blame_this_site_and_nobody_else() -> None:
         one.effects.clear()
         one.run(0.1)
     assert {one.state(name) for name in "abcd"} == {"alive"}
-    assert one.swim.health > 0
+    assert one.health > 0
 
 
 def test_a_stalled_site_accuses_nobody_and_refutes_before_it_is_asked() -> None:
