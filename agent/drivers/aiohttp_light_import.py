@@ -4,27 +4,17 @@ On import, aiohttp reads the system's certificate authorities (1 MiB, 40 ms) for
 process makes none: its TLS contexts trust only the cluster's root.
 """
 
-import contextlib
 import ssl
-from collections.abc import Iterator
 
 
 def _empty_context(*_: object, **__: object) -> ssl.SSLContext:
     return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 
 
-@contextlib.contextmanager
-def _without_authorities() -> Iterator[None]:
-    """Make ``ssl.create_default_context`` return a context without authorities."""
-    original = ssl.create_default_context
-    ssl.create_default_context = _empty_context
-    try:
-        yield
-    finally:
-        ssl.create_default_context = original
-
-
-with _without_authorities():
+_original, ssl.create_default_context = ssl.create_default_context, _empty_context
+try:
     import aiohttp
+finally:
+    ssl.create_default_context = _original
 
 __all__ = ["aiohttp"]

@@ -181,16 +181,15 @@ class AuditLog:
             self._chain_waiting()
         if len(self._notes) + len(self._batch.entries) >= NOTES_MAX:
             self._start()
-        elif self._note_timer is None:
-            loop = asyncio.get_running_loop()
-            self._note_timer = loop.call_later(NOTE_DELAY_S, self._start)
+        else:
+            self._start_later()
 
-    async def findings(self, *known: Head) -> list[str]:
-        """Verify the whole chain and that it contains the heads ``known``; return what is wrong."""
-        return (await self.verified(known)).findings()
+    def _start_later(self) -> None:
+        if self._note_timer is None:
+            self._note_timer = asyncio.get_running_loop().call_later(NOTE_DELAY_S, self._start)
 
     async def verified(self, known: Iterable[Head]) -> Verifier:
-        """Verify the whole chain as ``findings`` does; return the verifier, which also knows the chain's ends."""
+        """Verify the whole chain and that it contains the heads ``known``; the verifier has the findings."""
         verifier = Verifier(site=self._site, signer=self._signer, heads=known)
         async for rows in self.pages():
             await asyncio.to_thread(_add_all, verifier, rows)
@@ -202,8 +201,7 @@ class AuditLog:
         """Yield the rows after entry ``after``, ``PAGE_ROWS`` at a time, so that commits can run in between."""
         await self.flush()
         while rows := await self._store.read(partial(_page, after=after)):
-            columns = ("sequence", "entry", "hash")
-            yield [dict(zip(columns, row, strict=True)) for row in rows]
+            yield [dict(zip(("sequence", "entry", "hash"), row, strict=True)) for row in rows]
             after = rows[-1][0]
 
     async def last_before(self, at_ms: int) -> int:
@@ -280,9 +278,7 @@ class AuditLog:
                            entry.decision.detail, entry.decision.subject, error)  # fmt: skip
         if journaled := _last_journaled(batch):
             self._notes[:0] = [entry for entry, _ in batch.entries if entry.journaled]
-            if self._note_timer is None:
-                loop = asyncio.get_running_loop()
-                self._note_timer = loop.call_later(NOTE_DELAY_S, self._start)
+            self._start_later()
             self.on_chained(journaled, str(error))
 
 

@@ -95,7 +95,7 @@ class AuditJournal:
         if not self._fault:
             try:
                 for place, records in _joined(group):
-                    _write_whole(descriptor, records, place, os.RWF_DSYNC)
+                    _write_all(descriptor, records, place, os.RWF_DSYNC)
             except OSError as fault:
                 self._fault = f"the audit journal cannot be written: {fault.strerror}"
                 _log.warning("%s; until a restart, forwarded requests take longer", self._fault)
@@ -131,7 +131,7 @@ def _joined(group: list[tuple[int, bytes, Done]]) -> list[tuple[int, bytes]]:
     return pieces
 
 
-def _write_whole(descriptor: int, content: bytes, place: int, flags: int = 0) -> None:
+def _write_all(descriptor: int, content: bytes, place: int, flags: int = 0) -> None:
     """Write all of ``content``: a disk that becomes full may take a part of it without an error.
 
     ``RWF_DSYNC`` in ``flags`` also flushes it. A second call for that would have to wait for the interpreter once more,
@@ -150,7 +150,7 @@ def _open(path: Path) -> int:
     try:
         size = os.fstat(descriptor).st_size
         if size < JOURNAL_BYTES:
-            _write_whole(descriptor, bytes(JOURNAL_BYTES - size), size)
+            _write_all(descriptor, bytes(JOURNAL_BYTES - size), size)
         os.fsync(descriptor)
     except OSError:
         os.close(descriptor)

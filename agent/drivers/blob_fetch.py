@@ -2,9 +2,9 @@
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
-from typing import Final, Protocol, assert_never
+from typing import Any, Final, Protocol, assert_never
 
 from agent.distribution.chunk_availability import ChunkAvailability
 from agent.distribution.fetch_schedule import (
@@ -159,14 +159,8 @@ class BlobFetch:
             await self._chunks(manifest, held)
             await asyncio.to_thread(self._sink.publish)
         finally:
-            await self._ended()
+            await _cancel(self._requests)
             await asyncio.to_thread(self._sink.close)
-
-    async def _ended(self) -> None:
-        for task in self._requests:
-            task.cancel()
-        if self._requests:
-            await asyncio.wait(tuple(self._requests))
 
     # --- the manifest ----------------------------------------------------------------------------
     async def _manifest(self) -> bytes:
@@ -197,10 +191,7 @@ class BlobFetch:
                         raise error
                     reasons[name] = str(error) or type(error).__name__
         finally:
-            for task in under_way:
-                task.cancel()
-            if under_way:
-                await asyncio.wait(under_way)
+            await _cancel(under_way)
 
     async def _one_manifest(self, name: str) -> bytes:
         async with asyncio.timeout(MANIFEST_TIMEOUT_S):
@@ -245,15 +236,18 @@ class BlobFetch:
                 assert_never(effect)
         return False
 
-    def _begin(self, source: str, ask: Callable[[], Awaitable[FetchEvent | Exception]]) -> None:
+    def _begin(self, source: str, ask: Callable[[], Awaitable[FetchEvent]]) -> None:
         async def report() -> None:
-            self._events.put_nowait(await ask())
+            try:
+                self._events.put_nowait(await ask())
+            except Exception as error:  # noqa: BLE001 - a defect or a disk error ends the fetch
+                self._events.put_nowait(error)
 
         task = asyncio.create_task(report())
         self._requests[task] = source
         task.add_done_callback(self._requests.pop)
 
-    async def _availability(self, source: str) -> FetchEvent | Exception:
+    async def _availability(self, source: str) -> FetchEvent:
         try:
             async with asyncio.timeout(CHUNK_TIMEOUT_S):
                 available = await self._sources[source].held(self._digest)
@@ -261,11 +255,9 @@ class BlobFetch:
             return AvailabilityReceived(source, 0)
         except (AtollError, OSError) as error:
             return AvailabilityFailed(source, str(error) or type(error).__name__)
-        except Exception as error:  # noqa: BLE001 - as in ``_chunk``
-            return error
         return AvailabilityReceived(source, available.mask, available.readers, available.place)
 
-    async def _chunk(self, manifest: Manifest, request: RequestChunk) -> FetchEvent | Exception:
+    async def _chunk(self, manifest: Manifest, request: RequestChunk) -> FetchEvent:
         source, index = request.source, request.index
         try:
             async with asyncio.timeout(CHUNK_TIMEOUT_S):
@@ -274,10 +266,12 @@ class BlobFetch:
             return ChunkFailed(source, index, "missing")
         except (AtollError, OSError) as error:  # TimeoutError is an OSError
             return ChunkFailed(source, index, "failed", str(error) or type(error).__name__)
-        except Exception as error:  # noqa: BLE001 - a defect ends the fetch
-            return error
-        try:
-            is_right = await asyncio.to_thread(self._sink.write, manifest, index, data)
-        except Exception as error:  # noqa: BLE001 - a disk error: another source would not help
-            return error
+        is_right = await asyncio.to_thread(self._sink.write, manifest, index, data)
         return ChunkArrived(source, index) if is_right else ChunkFailed(source, index, "bad")
+
+
+async def _cancel(tasks: Collection[asyncio.Task[Any]]) -> None:
+    for task in tasks:
+        task.cancel()
+    if tasks:
+        await asyncio.wait(tuple(tasks))

@@ -15,14 +15,13 @@ import threading
 from collections.abc import Iterator
 from itertools import count
 from pathlib import Path
-from types import TracebackType
-from typing import BinaryIO, Self
+from typing import BinaryIO
 
 from agent.distribution.manifest import Manifest, build, digest_of, encode
 from agent.drivers.blob_quota import BlobQuota
 from agent.drivers.chunk_reuse import shared_chunks
 from agent.drivers.directory_fsync_and_listing import synced
-from agent.drivers.disk_errors import fault_of
+from agent.drivers.disk_errors import as_store_fault, fault_of
 from agent.foundation.errors import Corruption, NotFound, Refused, StoreFault
 from agent.foundation.ids import ID_BYTES, Digest, short
 from agent.wire.limits import BLOB_BYTES_MAX, CHUNK_BYTES, MESH_BODY_BYTES_MAX
@@ -126,7 +125,7 @@ class BlobFiles:
         self.map_path(digest).unlink(missing_ok=True)
 
     def drop_partial(self, digest: Digest) -> None:
-        """Remove the partial file of a blob that is complete now."""
+        """Remove a blob's partial file."""
         (self.partial / name_of(digest)).unlink(missing_ok=True)
         self.map_path(digest).unlink(missing_ok=True)
 
@@ -174,25 +173,10 @@ class Incoming:
         self._is_closed = False
         self._lock = threading.Lock()
         """Protects the file from being closed while a thread still writes."""
-        try:
+        with as_store_fault("a blob cannot be stored"):
             files.make_folders()
             self._path = files.incoming / secrets.token_hex(16)
             self._file: BinaryIO = self._path.open("xb", buffering=0)
-        except OSError as error:
-            raise fault_of(error, "a blob cannot be stored") from error
-
-    def __enter__(self) -> Self:
-        """Return the open file."""
-        return self
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        """Delete the file if it was not published."""
-        self.close()
 
     def close(self) -> None:
         """Delete the file if it was not published; waits for a write in another thread."""
@@ -211,34 +195,30 @@ class Incoming:
         """
         self._bytes += len(chunk)
         if self._bytes > self._bytes_max:
-            raise Refused("the blob is too large", why=f"the bound is {self._bytes_max} bytes")
+            raise Refused("the blob is too large", why=f"the limit is {self._bytes_max} bytes")
         self._files.room.require_free(len(chunk))
         self._files.room.take(self._path.name, self._bytes)
         self._hashes.append(hashlib.sha256(chunk).digest())
         with self._lock:
             if self._is_closed:  # cancelled meanwhile
                 return
-            try:
+            with as_store_fault("a blob cannot be stored"):
                 _write_all(self._file, chunk)
-            except OSError as error:
-                raise fault_of(error, "a blob cannot be stored") from error
 
     def publish(self) -> Digest:
         """Flush and rename the file; return the blob's digest."""
         if self._is_closed:
-            raise Refused("the blob was given up", why="its stream ended early")
+            raise Refused("the blob was not stored", why="its stream ended early")
         encoded = encode(Manifest(self._bytes, CHUNK_BYTES, tuple(self._hashes)))
         digest = digest_of(encoded)
         self._files.cancel_removal(digest)
         with contextlib.suppress(NotFound, Corruption):
             self._files.read_manifest(digest)  # removes a damaged one
-        try:
+        with as_store_fault("a blob cannot be stored"):
             os.fsync(self._file.fileno())
             self._files.keep_manifest(digest, encoded)
             # This also replaces an existing blob, whose data may be damaged.
             self._files.promote(self._path, digest)
-        except OSError as error:
-            raise fault_of(error, "a blob cannot be stored") from error
         return digest
 
 
@@ -265,7 +245,7 @@ class PartialFile:
 
     def open(self, encoded: bytes, manifest: Manifest) -> set[int]:
         """Store the manifest and open the partial file; return the chunks that it has."""
-        try:
+        with as_store_fault(f"blob {short(self._digest)} cannot be fetched"):
             self._files.make_folders()
             self._files.keep_manifest(self._digest, encoded)
             with self._lock:
@@ -275,14 +255,12 @@ class PartialFile:
                 descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
                 self._file = os.fdopen(descriptor, "r+b", 0)
                 self._file.truncate(manifest.bytes)
-                held = set(_sound_chunks(self._file, manifest))
+                held = set(_intact_chunks(self._file, manifest))
                 self._map = self._files.map_path(self._digest).open("wb", 0)
                 self._bits = bytearray(-(-len(manifest.chunks) // 8))
                 for index in held:
                     self._bits[index // 8] |= 1 << index % 8
                 _write_all(self._map, self._bits)
-        except OSError as error:
-            raise fault_of(error, f"blob {short(self._digest)} cannot be fetched") from error
         lacking = sum(manifest.length(i) for i in range(len(manifest.chunks)) if i not in held)
         try:
             self._files.room.require_free(lacking)
@@ -290,16 +268,15 @@ class PartialFile:
             if not held:
                 self._discard()
             raise
-        return held | self._copied(manifest, held)
+        return held | self._copy_local_chunks(manifest, held)
 
     def _discard(self) -> None:
         """Delete the empty partial file, which would count against the quota."""
         self.close()
-        self._path.unlink(missing_ok=True)
-        self._files.map_path(self._digest).unlink(missing_ok=True)
+        self._files.drop_partial(self._digest)
         self._files.room.release(self._path.name)
 
-    def _copied(self, manifest: Manifest, held: set[int]) -> set[int]:
+    def _copy_local_chunks(self, manifest: Manifest, held: set[int]) -> set[int]:
         """Copy chunks from other local blobs; return their indices."""
         copied: set[int] = set()
         files = self._files
@@ -321,12 +298,10 @@ class PartialFile:
         with self._lock:
             if self._file is None:  # cancelled meanwhile
                 return False
-            try:
+            with as_store_fault(f"blob {short(self._digest)} cannot be fetched"):
                 self._file.seek(manifest.offset(index))
                 _write_all(self._file, data)
                 self._mark_stored(index)
-            except OSError as error:
-                raise fault_of(error, f"blob {short(self._digest)} cannot be fetched") from error
         return True
 
     def _mark_stored(self, index: int) -> None:
@@ -339,20 +314,16 @@ class PartialFile:
     def publish(self) -> None:
         """Flush and rename the complete file."""
         with self._lock:
-            if self._file is not None:
-                self._flush_and_promote(self._file)
-
-    def _flush_and_promote(self, file: BinaryIO) -> None:
-        try:
-            os.fsync(file.fileno())
-        except OSError as error:
-            # The kernel may have dropped pages that it could not write: start over.
-            self._path.unlink(missing_ok=True)
-            raise fault_of(error, f"blob {short(self._digest)} cannot be flushed") from error
-        try:
-            self._files.promote(self._path, self._digest)
-        except OSError as error:
-            raise fault_of(error, f"blob {short(self._digest)} cannot be stored") from error
+            if self._file is None:
+                return
+            try:
+                os.fsync(self._file.fileno())
+            except OSError as error:
+                # The kernel may have dropped pages that it could not write: start over.
+                self._path.unlink(missing_ok=True)
+                raise fault_of(error, f"blob {short(self._digest)} cannot be flushed") from error
+            with as_store_fault(f"blob {short(self._digest)} cannot be stored"):
+                self._files.promote(self._path, self._digest)
 
     def close(self) -> None:
         """Close the file after running writes."""
@@ -369,7 +340,7 @@ class PartialFile:
 def name_of(digest: Digest) -> str:
     """Return a blob's file name; ``NotFound`` if it is not a digest, so that no path can be injected."""
     if len(digest) != ID_BYTES:
-        raise NotFound("that is no digest", why=f"a digest has {ID_BYTES} bytes")
+        raise NotFound("that is not a digest", why=f"a digest has {ID_BYTES} bytes")
     return digest.hex()
 
 
@@ -403,7 +374,7 @@ def file_chunks(path: Path, wanted: range | None = None) -> Iterator[bytes]:
             yield chunk
 
 
-def _sound_chunks(file: BinaryIO, manifest: Manifest) -> Iterator[int]:
+def _intact_chunks(file: BinaryIO, manifest: Manifest) -> Iterator[int]:
     """Yield the chunks of a partial file that match the manifest; holes are skipped without reading."""
     descriptor = file.fileno()
     data_from = 0

@@ -22,7 +22,7 @@ import errno
 import hashlib
 import os
 import secrets
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -38,7 +38,7 @@ from agent.drivers.blob_file_writing import (
     name_of,
 )
 from agent.drivers.clock import monotonic_s
-from agent.drivers.directory_fsync_and_listing import files_in
+from agent.drivers.directory_fsync_and_listing import blobs_in
 from agent.drivers.disk_errors import fault_of
 from agent.foundation.disk_space import RESERVE_BYTES
 from agent.foundation.errors import Busy, Corruption, NotFound
@@ -58,6 +58,9 @@ nothing."""
 
 VERIFIED_MAX: Final = 10_000
 """Most blobs remembered as intact: the updates of one round."""
+
+Fingerprint = tuple[int, int, int]
+"""Inode, size and modification time of a file."""
 
 __all__ = ["BlobStore", "ChunkSource"]
 
@@ -88,8 +91,8 @@ class BlobStore:
         self._rng = rng or Rng(secrets.randbits(64))
         self._parsed: dict[Digest, Manifest] = {}
         self._fetches: dict[Digest, BlobFetch] = {}
-        self._verified: dict[Digest, tuple[tuple[int, int, int], float]] = {}
-        """Verified blobs: inode, size and time of the file, as in ``files``, and when it was verified."""
+        self._verified: dict[Digest, tuple[Fingerprint, float]] = {}
+        """Verified blobs: the file as it was then, and the time."""
 
     # --- reading (any process, synchronous) ------------------------------------------------------
     def is_held(self, digest: Digest) -> bool:
@@ -182,21 +185,14 @@ class BlobStore:
             return [Digest(bytes.fromhex(name)) for name in names if len(name) == 2 * ID_BYTES]
         return []
 
-    def files(self) -> "dict[Digest, tuple[int, int, int]]":
-        """Return inode, size and modification time of each complete blob's file."""
-        return {
-            Digest(bytes.fromhex(name)): (status.st_ino, status.st_size, status.st_mtime_ns)
-            for name, status in files_in(self._files.data)
-            if len(name) == 2 * ID_BYTES
-        }
+    def files(self) -> "dict[Digest, Fingerprint]":
+        """Return the fingerprint of each complete blob's file."""
+        return {digest: _fingerprint(status) for digest, status in blobs_in(self._files.data)}
 
     def list_partial(self) -> "dict[Digest, int]":
         """Return the partial blobs with their bytes on disk."""
-        found: dict[Digest, int] = {}
-        for name, status in files_in(self._files.partial):
-            if len(name) == 2 * ID_BYTES:
-                found[Digest(bytes.fromhex(name))] = min(status.st_size, status.st_blocks * 512)
-        return found
+        found = blobs_in(self._files.partial)
+        return {digest: min(status.st_size, status.st_blocks * 512) for digest, status in found}
 
     def is_fetching(self, digest: Digest) -> bool:
         """Whether the blob is being fetched."""
@@ -228,21 +224,21 @@ class BlobStore:
             NotFound: it is not complete here.
             Corruption: it is damaged; it becomes partial, and a fetch can repair it.
         """
-        return await asyncio.to_thread(self._checked, digest)
+        return await asyncio.to_thread(self._verify, digest)
 
     async def open_checked(self, digest: Digest) -> tuple[int, bytes]:
         """Open the blob for reading; return the descriptor and what ``check`` returns, which may raise."""
         sha256 = await self.check(digest)
         return os.open(self.path(digest), os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW), sha256
 
-    def _checked(self, digest: Digest) -> bytes:
-        whole, status = hashlib.sha256(), self._status(digest)
+    def _verify(self, digest: Digest) -> bytes:
+        sha256, status = hashlib.sha256(), self._status(digest)
         for index in range(len(self.fresh_manifest(digest).chunks)):
-            whole.update(self.read_chunk(digest, index))
+            sha256.update(self.read_chunk(digest, index))
         if not self.is_held(digest):  # the chunks came from a partial file
             raise absent(digest)
         self._note_verified(digest, status)
-        return whole.digest()
+        return sha256.digest()
 
     async def verified_path(self, digest: Digest) -> Path:
         """As ``path``, but verify data that was not verified recently; errors as ``check``."""
@@ -252,16 +248,15 @@ class BlobStore:
             await self.check(digest)
         return self.path(digest)
 
-    def verified(self) -> "dict[Digest, tuple[int, int, int]]":
-        """Return inode, size and time of the files that were verified."""
+    def verified(self) -> "dict[Digest, Fingerprint]":
+        """Return the fingerprints of the files that were verified."""
         known = self._verified.copy()  # atomic: other threads add entries
         return {digest: status for digest, (status, _) in known.items()}
 
-    def _status(self, digest: Digest) -> tuple[int, int, int]:
-        found = self.path(digest).stat()
-        return found.st_ino, found.st_size, found.st_mtime_ns
+    def _status(self, digest: Digest) -> Fingerprint:
+        return _fingerprint(self.path(digest).stat())
 
-    def _note_verified(self, digest: Digest, status: tuple[int, int, int]) -> None:
+    def _note_verified(self, digest: Digest, status: Fingerprint) -> None:
         if len(self._verified) >= VERIFIED_MAX:
             self._verified.clear()
         self._verified[digest] = status, monotonic_s()
@@ -276,16 +271,12 @@ class BlobStore:
             NotFound, Refused: the file is missing, not regular or too large.
             StoreFault: the disk is full or broken; nothing is left behind.
         """
-        return self._stored(await asyncio.to_thread(self._put, lambda: file_chunks(path, chunks)))
+        return self._stored(await asyncio.to_thread(self._put, file_chunks(path, chunks)))
 
     async def put_bytes(self, data: bytes) -> Digest:
         """Store ``data``; errors as ``put_file``."""
         view = memoryview(data)
-
-        def chunks() -> Iterator[bytes]:
-            for start in range(0, len(view), CHUNK_BYTES):
-                yield bytes(view[start : start + CHUNK_BYTES])
-
+        chunks = (bytes(view[at : at + CHUNK_BYTES]) for at in range(0, len(view), CHUNK_BYTES))
         return self._stored(await asyncio.to_thread(self._put, chunks))
 
     async def put_stream(
@@ -327,11 +318,11 @@ class BlobStore:
         for digest in digests:
             self._files.cancel_removal(digest)
             if not self.is_held(digest):
-                raise Busy(f"blob {short(digest)} was just being removed", mend="put it again")
+                raise Busy(f"blob {short(digest)} was just being removed", mend="store it again")
 
-    def _put(self, chunks: Callable[[], Iterator[bytes]]) -> Digest:
-        with Incoming(self._files, BLOB_BYTES_MAX) as writer:
-            for chunk in chunks():
+    def _put(self, chunks: Iterable[bytes]) -> Digest:
+        with contextlib.closing(Incoming(self._files, BLOB_BYTES_MAX)) as writer:
+            for chunk in chunks:
                 writer.add(chunk)
             return writer.publish()
 
@@ -364,7 +355,7 @@ class BlobStore:
         fetch = self._fetches.get(digest)
         if fetch is None:
             if len(self._fetches) >= FETCHES_MAX:
-                raise Busy("too many blobs are being fetched", why=f"the bound is {FETCHES_MAX}")
+                raise Busy("too many blobs are being fetched", why=f"the limit is {FETCHES_MAX}")
             fetch = BlobFetch(PartialFile(self._files, digest), digest, bytes_max, self._rng)
             self._fetches[digest] = fetch
             fetch.start(partial(self._forget, digest, fetch))
@@ -412,3 +403,7 @@ class BlobStore:
             return count
 
         return await asyncio.to_thread(empty)
+
+
+def _fingerprint(status: os.stat_result) -> Fingerprint:
+    return status.st_ino, status.st_size, status.st_mtime_ns

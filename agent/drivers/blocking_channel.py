@@ -64,6 +64,11 @@ def ancillary(descriptors: Sequence[int]) -> list[tuple[int, int, bytes]]:
     return [(socket.SOL_SOCKET, socket.SCM_RIGHTS, b"".join(map(_DESCRIPTOR.pack, descriptors)))]
 
 
+def closed_error() -> Unreachable:
+    """Return the error for sending on a closed channel."""
+    return Unreachable("the channel is closed", why="the other process is gone")
+
+
 class Assembly:
     """Assembles frames from single reads."""
 
@@ -81,8 +86,8 @@ class Assembly:
             return False
         for level, kind, content in ancillary:
             if level == socket.SOL_SOCKET and kind == socket.SCM_RIGHTS:
-                whole = content[: len(content) - len(content) % _DESCRIPTOR.size]
-                self._descriptors.extend(number for (number,) in _DESCRIPTOR.iter_unpack(whole))
+                complete = content[: len(content) - len(content) % _DESCRIPTOR.size]
+                self._descriptors.extend(number for (number,) in _DESCRIPTOR.iter_unpack(complete))
         if flags & socket.MSG_CTRUNC:
             raise Malformed(
                 "descriptors were lost on a channel",
@@ -148,9 +153,7 @@ class BlockingChannel:
                     descriptors = ()
                     rest = rest[sent:]
             except OSError as error:
-                raise Unreachable(
-                    "the channel is closed", why="the other process is gone"
-                ) from error
+                raise closed_error() from error
 
     def receive(self) -> Frame | None:
         """Wait for the next frame with its descriptors, which the caller owns; None at the end.
@@ -172,5 +175,4 @@ class BlockingChannel:
         """Shut down the connection; the other end sees the end of the stream."""
         with contextlib.suppress(OSError):
             self._connection.shutdown(socket.SHUT_RDWR)
-        self._connection.close()
-        self._assembly.close()
+        self.close_copy()

@@ -6,12 +6,15 @@ The other site first identifies itself (``GET /join/1/chain``), then gets a requ
 import asyncio
 import ssl
 from collections.abc import Callable
+from http import HTTPStatus
 
 import aiohttp
 
 from agent.drivers import tls
 from agent.drivers.clock import wall
+from agent.drivers.http_client import url_host
 from agent.drivers.keystore import SiteKeys
+from agent.drivers.mesh import CHAIN_PATH, RENEWAL_PATH, read_body
 from agent.foundation.errors import Malformed, Refused, Unreachable
 from agent.identity.certificates import read_passport
 from agent.identity.join_tokens import IssuerProof
@@ -19,8 +22,6 @@ from agent.identity.renewal_protocol import REPLY_ENTRIES_BYTES_MAX, RenewalRepl
 from agent.wire.membership_records import Endpoint, Passport
 from agent.wire.messagepack_codec import pack, unpack
 
-CHAIN_PATH = "/join/1/chain"
-RENEWAL_PATH = "/renew/1"
 TIMEOUT_S = 10.0
 ANSWER_BYTES_MAX = (16 << 10) + REPLY_ENTRIES_BYTES_MAX
 """Three certificates of 2 KiB, a few addresses, and missing entries of the trust log."""
@@ -46,7 +47,7 @@ class RenewalCalls:
         """
         keys = self._keys()
         connector = aiohttp.TCPConnector(ssl=tls.renew_context(keys), limit=1)
-        base = f"https://{_host(endpoint.host)}:{endpoint.mesh_port}"
+        base = f"https://{url_host(endpoint.host)}:{endpoint.mesh_port}"
         try:
             async with (
                 asyncio.timeout(TIMEOUT_S),
@@ -73,22 +74,13 @@ async def _request(
     session: aiohttp.ClientSession, method: str, path: str, body: bytes | None
 ) -> bytes:
     async with session.request(method, path, data=body, allow_redirects=False) as response:
-        data = b""
-        async for part in response.content.iter_any():
-            data += part
-            if len(data) > ANSWER_BYTES_MAX:
-                response.close()
-                raise Malformed("the answer is too long", why=f"at most {ANSWER_BYTES_MAX} bytes")
-        if response.status == 200:  # noqa: PLR2004 - HTTP OK
+        data = await read_body(response, ANSWER_BYTES_MAX)
+        if response.status == HTTPStatus.OK:
             return data
         text = data[:REFUSAL_CHARS_MAX].decode("utf-8", "replace")
-        if response.status == 403:  # noqa: PLR2004 - HTTP Forbidden
+        if response.status == HTTPStatus.FORBIDDEN:
             raise Refused(text)
         raise Malformed(f"{path} is answered with {response.status}", why=text)
-
-
-def _host(host: str) -> str:
-    return f"[{host}]" if ":" in host else host
 
 
 def _reason(error: BaseException) -> str:

@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from agent.distribution.manifest import Manifest, parse
-from agent.drivers.directory_fsync_and_listing import files_in
+from agent.drivers.directory_fsync_and_listing import blobs_in
 from agent.foundation.errors import AtollError
-from agent.foundation.ids import ID_BYTES, Digest
+from agent.foundation.ids import Digest
 
 BLOBS_SEARCHED_MAX = 256
 MANIFEST_BYTES_READ_MAX = 32 << 20
@@ -58,9 +58,5 @@ def _common(
 
 
 def _newest(folder: Path) -> list[Digest]:
-    found = [
-        (facts.st_mtime, name) for name, facts in files_in(folder) if len(name) == 2 * ID_BYTES
-    ]
-    return [
-        Digest(bytes.fromhex(name)) for _, name in sorted(found, reverse=True)[:BLOBS_SEARCHED_MAX]
-    ]
+    found = sorted(((status.st_mtime, digest) for digest, status in blobs_in(folder)), reverse=True)
+    return [digest for _, digest in found[:BLOBS_SEARCHED_MAX]]

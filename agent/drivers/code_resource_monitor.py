@@ -11,12 +11,12 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from agent.drivers.clock import monotonic_s
+from agent.drivers.process_hang_detection import stat_fields
 
 LOOK_S = 0.25
 """Interval of the checks, seconds; a fast disk writes some 500 MB in this time."""
 SHARED_LOOKS = 20
-"""The size of shared memory is measured again after this many checks, because that takes 40 ms for each GiB of a
-process."""
+"""Checks between two measurements of shared memory, which take 40 ms for each GiB of a process."""
 PROGRESS_EVERY_S = 1.0
 FILES_MAX = 1000
 """Files in the work folder: a bundle of 200, checkpoints, and what libraries leave."""
@@ -43,9 +43,9 @@ class CodeLimits:
     log_bytes: int = 10 << 20
     """Output during one request."""
     threads: int = 0
-    """0: as every trainer."""
+    """0: as many as every trainer has."""
     processes: int = 1
-    """That train one model together and share these limits."""
+    """Processes that train one model together and share these limits."""
 
     def with_model(self, size: int) -> "CodeLimits":
         """The limits for an export: its file also has the fixed part of the model, ``size`` bytes."""
@@ -138,7 +138,7 @@ class CodeWatch:
         ticks = threads = memory = written = 0
         for pid in self._pids:
             proc = Path(f"/proc/{pid}")
-            times = (proc / "stat").read_text().rpartition(") ")[2].split()
+            times = stat_fields(proc / "stat")
             status, io = _fields(proc / "status"), _fields(proc / "io")
             ticks += int(times[11]) + int(times[12])
             threads += status["Threads"]
@@ -172,7 +172,7 @@ class CodeWatch:
 
 
 def share_done(share: float) -> float:
-    """Return a share for the time used in relation to the expected one; it grows for ever and stays below 1."""
+    """Estimate progress from the share of the expected time that was used; it keeps growing and stays below 1."""
     known = 0.9
     return share if share < known else 1.0 - known * (1.0 - known) / share
 

@@ -99,9 +99,8 @@ class KnownConnections(aiohttp.BaseConnector):
         """Abort connections to server ``name`` at another address than ``host``."""
         for transport in self._open():
             opened_for = transport.get_extra_info("ssl_object").server_hostname
-            if opened_for == name and _address(transport.get_extra_info("peername")) != _plain(
-                host
-            ):
+            peer = _address(transport.get_extra_info("peername"))
+            if opened_for == name and peer != _without_zone(host):
                 transport.abort()
 
     def close_left(self, is_here: Callable[[str], bool]) -> None:
@@ -145,9 +144,9 @@ class SitePool(KnownConnections, aiohttp.TCPConnector):
 
 def _address(socket_name: tuple[Any, ...] | str | None) -> str:
     """Return the host; empty for a relayed connection."""
-    return _plain(socket_name[0]) if socket_name and not isinstance(socket_name, str) else ""
+    return _without_zone(socket_name[0]) if socket_name and not isinstance(socket_name, str) else ""
 
 
-def _plain(host: str) -> str:
+def _without_zone(host: str) -> str:
     """Remove the zone of a link-local address, which has several spellings."""
     return host.partition("%")[0].lower()

@@ -5,6 +5,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from agent.foundation.ids import ID_BYTES, Digest
+
 
 def synced(directory: Path) -> None:
     """Make created, renamed and deleted names in ``directory`` durable (fsync)."""
@@ -22,3 +24,10 @@ def files_in(folder: Path) -> Iterator[tuple[str, os.stat_result]]:
             with suppress(FileNotFoundError):
                 if entry.is_file(follow_symlinks=False):
                     yield entry.name, entry.stat(follow_symlinks=False)
+
+
+def blobs_in(folder: Path) -> Iterator[tuple[Digest, os.stat_result]]:
+    """As ``files_in``, for the files that are named by a digest."""
+    for name, status in files_in(folder):
+        if len(name) == 2 * ID_BYTES:
+            yield Digest(bytes.fromhex(name)), status

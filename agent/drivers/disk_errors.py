@@ -1,8 +1,19 @@
 """Errors of the disk, with a remedy for the operator."""
 
 import errno
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from agent.foundation.errors import StoreFault
+
+
+@contextmanager
+def as_store_fault(what: str) -> Iterator[None]:
+    """Convert an ``OSError`` of the block as ``fault_of`` does."""
+    try:
+        yield
+    except OSError as error:
+        raise fault_of(error, what) from error
 
 
 def fault_of(error: OSError, what: str) -> StoreFault:

@@ -52,7 +52,7 @@ class ForkedChild:
         """``pid`` was not reaped yet, so the pidfd refers to this child."""
         self.pid = pid
         self._fork_server, self._owner = fork_server, owner
-        self._handle = _handle(pid)
+        self._pidfd = _open_pidfd(pid)
         self._status: int | None = None
         self._ending: asyncio.Task[int] | None = None
 
@@ -72,27 +72,27 @@ class ForkedChild:
             self._owner.spawn(self._final_status())
             return KILLED
         finally:
-            if self._handle is not None:
-                os.close(self._handle)
+            if self._pidfd is not None:
+                os.close(self._pidfd)
             self._owner.ended(self)
 
     def send_signal(self, number: signal.Signals) -> None:
-        """As ``training_worker_process.Child``; nothing once it is being ended, because its handle may be closed."""
+        """As ``training_worker_process.Child``; nothing once it is being ended, because its pidfd may be closed."""
         if self._ending is None:
             self._send(number)
 
     def _send(self, number: signal.Signals) -> None:
         with contextlib.suppress(ProcessLookupError):
-            if self._handle is None:
+            if self._pidfd is None:
                 os.kill(self.pid, number)
             else:
-                signal.pidfd_send_signal(self._handle, number)
+                signal.pidfd_send_signal(self._pidfd, number)
 
     async def _is_gone_within(self, patience_s: float | None) -> bool:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(patience_s):
-                if self._handle is not None:
-                    await _readable(self._handle)
+                if self._pidfd is not None:
+                    await _readable(self._pidfd)
                     return True
                 while self._status is None:
                     self._status = await self._ask_status()
@@ -128,12 +128,12 @@ class ForkServerClient:
             python: the interpreter.
             threads: limit for numerical libraries in each worker.
             kept_s: how long it stays without workers.
-            gpu: that trainers may use; -1: none.
+            gpu: the one that trainers may use; -1: none.
         """
         self._folder, self._python, self._threads, self._kept_s = folder, python, threads, kept_s
         self._gpu = gpu
         self._process: WorkerProcess | None = None
-        self._asking = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._forking = 0
         self._children: set[ForkedChild] = set()
         self._idle_timer: asyncio.TimerHandle | None = None
@@ -186,7 +186,7 @@ class ForkServerClient:
             try:
                 worker = await asyncio.shield(forking)
             except asyncio.CancelledError:
-                forking.add_done_callback(self._unwanted)
+                forking.add_done_callback(self._end_unwanted)
                 raise
             await worker.wait_ready(began)
         finally:
@@ -197,7 +197,7 @@ class ForkServerClient:
     async def close(self) -> None:
         """End the fork server and all workers; running requests fail."""
         self._is_closed = True
-        self._wake()
+        self._cancel_idle_timer()
         # End the workers first, while the fork server can reap them; orphans are left to pid 1.
         for child in tuple(self._children):
             self.spawn(child.end(0.0))
@@ -214,7 +214,7 @@ class ForkServerClient:
         """Record that a worker or a start has ended; after the last one the fork server stops later."""
         if child is not None:
             self._children.discard(child)
-        self._wake()
+        self._cancel_idle_timer()
         if self._process is not None and not self._is_wanted() and not self._is_closed:
             loop = asyncio.get_running_loop()
             self._idle_timer = loop.call_later(
@@ -234,15 +234,15 @@ class ForkServerClient:
         Raises:
             AttemptFailed: the fork server has ended.
         """
-        async with self._asking:
+        async with self._lock:
             return await fork_server.ask(request, expect=ReapReply, timeout_s=REAP_S_MAX)
 
     def _is_wanted(self) -> bool:
         return bool(self._forking or self._children)
 
     async def _forked(self, request: ForkRequest, log: Path) -> WorkerProcess:
-        async with self._asking:
-            fork_server = await self._running()
+        async with self._lock:
+            fork_server = await self._ensure_running()
             with channel_and_log(log) as (ours, theirs, errors):
                 log_start = errors.tell()
                 given = (theirs.fileno(), errors.fileno())
@@ -253,7 +253,7 @@ class ForkServerClient:
             self._children.add(child)
         return WorkerProcess(request.kind, child, Channel(ours), log, TAGS[request.kind], log_start)
 
-    async def _running(self) -> WorkerProcess:
+    async def _ensure_running(self) -> WorkerProcess:
         if self._process is not None and not self._process.is_alive:
             await self._end()
         self._check_open()
@@ -279,7 +279,7 @@ class ForkServerClient:
             raise AttemptFailed("this site is stopping")
 
     async def _stop_if_idle(self) -> None:
-        async with self._asking:
+        async with self._lock:
             if not self._is_wanted():
                 await self._end()
 
@@ -288,17 +288,17 @@ class ForkServerClient:
         if process is not None:
             await process.end()
 
-    def _unwanted(self, forking: asyncio.Task[WorkerProcess]) -> None:
+    def _end_unwanted(self, forking: asyncio.Task[WorkerProcess]) -> None:
         if not forking.cancelled() and forking.exception() is None:
             self.spawn(forking.result().end())
 
-    def _wake(self) -> None:
+    def _cancel_idle_timer(self) -> None:
         if self._idle_timer is not None:
             self._idle_timer.cancel()
             self._idle_timer = None
 
 
-def _handle(pid: int) -> int | None:
+def _open_pidfd(pid: int) -> int | None:
     """Open a pidfd; None before Linux 5.3."""
     try:
         return os.pidfd_open(pid)

@@ -74,7 +74,7 @@ class ServedCertificate:
                 if await asyncio.to_thread(self.read):
                     _log.info("the applications' ports show a renewed certificate")
             except ConfigError as error:
-                _log.warning("%s; the former certificate is shown on", error)
+                _log.warning("%s; the former certificate stays in use", error)
 
 
 def _content(path: Path) -> bytes:

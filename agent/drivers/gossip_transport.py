@@ -16,12 +16,13 @@ import socket
 import sys
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from typing import Protocol
 
+from agent.drivers.clock import monotonic_s
 from agent.drivers.mesh_traffic import UDP_HEADER_BYTES
 from agent.foundation.errors import AtollError, ConfigError, Malformed
-from agent.foundation.ids import SiteId
+from agent.foundation.ids import SiteId, short
+from agent.foundation.token_bucket import SenderBuckets
 from agent.wire.gossip import GOSSIP, GossipMessage
 from agent.wire.limits import PACKET_BYTES_MAX
 from agent.wire.membership_records import Endpoint
@@ -61,22 +62,6 @@ class Seal(Protocol):
         ...
 
 
-@dataclass(slots=True)
-class _TokenBucket:
-    """Token bucket for one member's packets."""
-
-    left: float
-    at: float
-
-    def take(self, now: float) -> bool:
-        self.left = min(_PACKETS_AT_ONCE, self.left + (now - self.at) * _PACKETS_PER_S)
-        self.at = now
-        if self.left < 1.0:
-            return False
-        self.left -= 1.0
-        return True
-
-
 class GossipSocket:
     """UDP at one address or all addresses of this host, with one socket for each IP version."""
 
@@ -91,10 +76,9 @@ class GossipSocket:
         self._seal, self._heard = seal, heard
         self._send_failed, self._port_refused = send_failed, port_refused
         self._targets: OrderedDict[tuple[str, int], list[SiteId]] = OrderedDict()
-        self._buckets: OrderedDict[SiteId, _TokenBucket] = OrderedDict()
+        self._buckets = SenderBuckets(_PACKETS_AT_ONCE, _PACKETS_PER_S, _BUCKETS_MAX)
         self._sockets: dict[int, socket.socket] = {}
         """By IP version. With one dual-stack socket the error queue would report mapped addresses."""
-        self._loop: asyncio.AbstractEventLoop | None = None
         self.dropped = 0
         """Invalid datagrams."""
         self.limited = 0
@@ -108,7 +92,6 @@ class GossipSocket:
         Raises:
             ConfigError: an address cannot be bound; then none is.
         """
-        self._loop = asyncio.get_running_loop()
         try:
             for host in (hosts,) if isinstance(hosts, str) else hosts:
                 self._bind(host, port)
@@ -117,7 +100,6 @@ class GossipSocket:
             raise
 
     def _bind(self, host: str, port: int) -> None:
-        assert self._loop is not None, "set by open"
         is_v6 = ":" in host
         family = socket.AF_INET6 if is_v6 else socket.AF_INET
         bound = socket.socket(family, socket.SOCK_DGRAM)
@@ -140,7 +122,7 @@ class GossipSocket:
         version = _V6 if is_v6 else _V4
         assert version not in self._sockets, "one address of each family"
         self._sockets[version] = bound
-        self._loop.add_reader(bound.fileno(), self._readable, bound)
+        asyncio.get_running_loop().add_reader(bound.fileno(), self._readable, bound)
 
     def _readable(self, bound: socket.socket) -> None:
         """Read datagrams, but at most ``_DATAGRAMS_PER_TURN``."""
@@ -156,11 +138,8 @@ class GossipSocket:
                 self._drain_errors(bound)
                 continue
             self._take(data)
-            if self._is_closed():  # by a callback
+            if not self._sockets:  # closed by a callback
                 return
-
-    def _is_closed(self) -> bool:
-        return not self._sockets
 
     def _take(self, data: bytes) -> None:
         """Decrypt, decode and deliver a datagram; drop invalid ones."""
@@ -168,7 +147,7 @@ class GossipSocket:
         self.received_bytes += len(data) + UDP_HEADER_BYTES
         try:
             sender, body = self._seal.open(data)
-            if not self._is_within_limit(sender):
+            if not self._buckets.take(sender, monotonic_s()):
                 self.limited += 1
                 return
             message = GOSSIP.unpack(body, PACKET_BYTES_MAX)
@@ -176,17 +155,6 @@ class GossipSocket:
             self.dropped += 1
             return
         self._heard(sender, message)
-
-    def _is_within_limit(self, sender: SiteId) -> bool:
-        assert self._loop is not None, "heard only while open"
-        now = self._loop.time()
-        bucket = self._buckets.get(sender)
-        if bucket is None:
-            bucket = self._buckets[sender] = _TokenBucket(_PACKETS_AT_ONCE, now)
-            if len(self._buckets) > _BUCKETS_MAX:
-                self._buckets.popitem(last=False)
-        self._buckets.move_to_end(sender)
-        return bucket.take(now)
 
     def send(self, target: SiteId, endpoint: Endpoint, message: GossipMessage) -> None:
         """Encrypt and send a message; a local failure is reported by ``send_failed``."""
@@ -196,13 +164,13 @@ class GossipSocket:
             packet = self._seal.seal(target, GOSSIP.pack(message))
             address = ipaddress.ip_address(endpoint.host)
         except (AtollError, ValueError) as error:
-            _log.debug("no packet for %s: %s", target.hex()[:8], error)
+            _log.debug("no packet for %s: %s", short(target), error)
             return
         assert len(packet) <= PACKET_BYTES_MAX
         bound = self._sockets.get(address.version)
         if bound is None or not _is_usable(address):
             # An unusable address in a member's record is not this site's fault: it counts as loss.
-            _log.debug("no packet for %s at %s", target.hex()[:8], address)
+            _log.debug("no packet for %s at %s", short(target), address)
             return
         where = (str(address), endpoint.mesh_port)
         self._remember(where, target)
@@ -226,7 +194,7 @@ class GossipSocket:
         except BlockingIOError:
             pass  # the kernel's buffer is full: counts as packet loss
         except OSError as error:
-            _log.debug("no packet leaves for %s: %s", where, error)
+            _log.debug("cannot send a packet to %s: %s", where, error)
             # EINVAL: the address cannot be used from here, such as fe80::1.
             if error.errno != errno.EINVAL:
                 self._send_failed(target)
@@ -246,7 +214,7 @@ class GossipSocket:
     def _drain_errors(self, bound: socket.socket) -> None:
         """Report members whose port refused a packet; other errors such as "host unreachable" are inconclusive."""
         for _ in range(_ERRORS_PER_TURN):
-            if self._is_closed():  # by a callback
+            if not self._sockets:  # closed by a callback
                 return
             try:
                 _, ancillary, _, address = bound.recvmsg(0, 512, socket.MSG_ERRQUEUE)
@@ -259,8 +227,7 @@ class GossipSocket:
     def close(self) -> None:
         """Stop receiving; queued packets are still sent."""
         for bound in self._sockets.values():
-            assert self._loop is not None, "set together"
-            self._loop.remove_reader(bound.fileno())
+            asyncio.get_running_loop().remove_reader(bound.fileno())
             bound.close()
         self._sockets = {}
 

@@ -1,7 +1,7 @@
 """Temperature and power of NVIDIA GPUs, each second, from NVML.
 
 NVML runs in a process of its own, as in ``hardware_nvml``: ``python -m agent.drivers.gpu_sensors`` prints a line of
-JSON for each reading, ``[[temperature_c, limit_c, power_w], ...]`` with null for what a GPU does not tell.
+JSON for each reading, ``[[temperature_c, limit_c, power_w], ...]`` with null for what a GPU does not report.
 
 Source: NVIDIA, NVML API Reference, "Device Queries".
 """
@@ -31,8 +31,7 @@ Reading = tuple[float | None, float | None, float | None]
 class GpuSensors:
     """The latest readings of all GPUs; empty while there are none."""
 
-    def __init__(self, python: str = sys.executable) -> None:
-        self._python = python
+    def __init__(self) -> None:
         self._readings: list[Reading] = []
 
     def temperatures(self) -> list[Temperature]:
@@ -44,7 +43,7 @@ class GpuSensors:
         ]
 
     def power_w(self) -> float:
-        """Return what all GPUs draw, as far as they tell."""
+        """Return what all GPUs draw, as far as they report it."""
         return sum(watts or 0.0 for _, _, watts in self._readings)
 
     async def run(self) -> None:
@@ -55,7 +54,7 @@ class GpuSensors:
     async def _follow(self) -> int:
         try:
             process = await asyncio.create_subprocess_exec(
-                *module_command("agent.drivers.gpu_sensors", python=self._python),
+                *module_command("agent.drivers.gpu_sensors"),
                 env=without_python_settings(),
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=asyncio.subprocess.PIPE,

@@ -1,11 +1,14 @@
 """Detects this machine's hardware and its profile."""
 
 import os
-from collections.abc import Sequence
+import platform
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 
+import psutil
+
 from agent.drivers.hardware_nvml import read_nvml
-from agent.drivers.hardware_psutil import read_psutil
 from agent.hardware.facts import Fact, Facts
 from agent.hardware.machine_type_profiles import load_profiles, shipped_dir
 from agent.hardware.runtime_settings import Hardware, judge_hardware
@@ -60,3 +63,18 @@ def read_machine(root: Path = Path("/")) -> tuple[Facts, list[str]]:
             if answer.problem:
                 findings.append(f"an NVIDIA device is there ({hint}), but {answer.problem}")
     return Facts.of(read), findings
+
+
+def read_psutil() -> Iterator[Fact]:
+    """Yield cores and memory; unknown values are left out."""
+    for name, ask in (
+        ("cpu.architecture", platform.machine),
+        ("kernel.release", platform.release),
+        ("cpu.usable", lambda: len(psutil.Process().cpu_affinity())),
+        ("cpu.cores", lambda: psutil.cpu_count(logical=False)),
+        ("memory.bytes", lambda: psutil.virtual_memory().total),
+    ):
+        # psutil parses files that unusual kernels and containers truncate.
+        with suppress(OSError, ValueError, LookupError, AttributeError, RuntimeError, psutil.Error):
+            if value := ask():
+                yield Fact(name, value)

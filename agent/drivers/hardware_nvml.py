@@ -23,10 +23,10 @@ TIMEOUT_S = 20.0
 class NvmlReading:
     """The result of NVML, or why there is none."""
 
-    driver: str
-    gpus: tuple[str, ...]
+    driver: str = ""
+    gpus: tuple[str, ...] = ()
     """Their names."""
-    problem: str
+    problem: str = ""
     """Why the result is missing or incomplete; else empty."""
 
     def facts(self) -> Iterator[Fact]:
@@ -50,24 +50,24 @@ def read_nvml(timeout_s: float = TIMEOUT_S, python: str = sys.executable) -> Nvm
             check=False,
         )
     except subprocess.TimeoutExpired:
-        return NvmlReading("", (), f"NVML did not answer within {timeout_s:g} s")
+        return NvmlReading(problem=f"NVML did not answer within {timeout_s:g} s")
     except OSError as error:
-        return NvmlReading("", (), f"the NVML reader did not start: {error.strerror}")
+        return NvmlReading(problem=f"the NVML reader did not start: {error.strerror}")
     if done.returncode != 0:
-        return NvmlReading("", (), f"the NVML reader ended with {done.returncode}")
+        return NvmlReading(problem=f"the NVML reader ended with {done.returncode}")
     return decode(done.stdout)
 
 
 def decode(data: bytes) -> NvmlReading:
     """Parse the JSON of the reader process; never raises."""
     if len(data) > ANSWER_BYTES_MAX:
-        return NvmlReading("", (), "the NVML reader's answer is too long")
+        return NvmlReading(problem="the NVML reader's answer is too long")
     try:
         plain = json.loads(data)
         gpus = tuple(str(name) for name in plain["gpus"][:GPUS_MAX])
         return NvmlReading(str(plain["driver"]), gpus, str(plain["problem"]))
     except (ValueError, KeyError, TypeError) as error:
-        return NvmlReading("", (), f"the NVML reader's answer does not decode: {error}")
+        return NvmlReading(problem=f"the NVML reader's answer does not decode: {error}")
 
 
 def ask_nvml() -> NvmlReading:
@@ -78,7 +78,7 @@ def ask_nvml() -> NvmlReading:
     try:
         pynvml.nvmlInit()
     except pynvml.NVMLError as error:
-        return NvmlReading("", (), f"NVML: {error}")
+        return NvmlReading(problem=f"NVML: {error}")
     gpus: list[str] = []
     problem = ""
     driver = ""

@@ -100,11 +100,15 @@ async def send(
         connection.close()  # unless it was released
 
 
+def url_host(host: str) -> str:
+    """Return a host as URLs write it: an IPv6 address in brackets."""
+    return f"[{host}]" if ":" in host else host
+
+
 def _head(
     method: str, path: str, headers: Mapping[str, str], server: Server, body_bytes: int
 ) -> bytes:
-    host = f"[{server.host}]" if ":" in server.host else server.host
-    lines = [f"{method} {_quoted(path)} HTTP/1.1", f"Host: {host}:{server.port}"]
+    lines = [f"{method} {_quoted(path)} HTTP/1.1", f"Host: {url_host(server.host)}:{server.port}"]
     lines += [f"{name}: {value}" for name, value in headers.items()]
     lines += [f"Content-Length: {body_bytes}", "", ""]
     text = "\r\n".join(lines)
@@ -121,8 +125,7 @@ def _quoted(path: str) -> str:
 @lru_cache(TARGETS_MAX)
 def _target(server: Server) -> ClientRequest:
     """Return what the pool needs to know to find or make a connection."""
-    host = f"[{server.host}]" if ":" in server.host else server.host
     return ClientRequest(
-        "GET", URL(f"https://{host}:{server.port}"), ssl=server.context, server_hostname=server.name,
+        "GET", URL(f"https://{url_host(server.host)}:{server.port}"), ssl=server.context, server_hostname=server.name,
         loop=asyncio.get_running_loop(),
     )  # fmt: skip

@@ -42,6 +42,7 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
+from agent.drivers.directory_fsync_and_listing import synced
 from agent.foundation.errors import AtollError, ConfigError
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Entropy
@@ -114,8 +115,6 @@ class FoundingResult:
     """A new cluster with one site."""
 
     keys: SiteKeys
-    genesis: bytes
-    """The first trust log entry, packed (same as ``keys.trust[0]``)."""
     root_key: Path
     """The encrypted root key, which the operator should move off the site."""
     admin_key: Path
@@ -125,7 +124,6 @@ class FoundingResult:
 class JoinKeys:
     """The keys of a site that has not joined yet."""
 
-    directory: Path
     site_private: Ed25519PrivateKey = field(repr=False)
     gossip_private: X25519PrivateKey = field(repr=False)
 
@@ -153,7 +151,7 @@ def found_cluster(
 
     Args:
         directory: the identity folder; must be missing or empty.
-        name: of the site, like region, tier, jurisdiction and roles part of its certificate.
+        name: of the site; its certificate will contain it, with region, tier, jurisdiction and roles.
         region: see ``name``.
         tier: edge, regional or core.
         jurisdiction: see ``name``.
@@ -168,11 +166,12 @@ def found_cluster(
         UsageError: a name or label cannot be used.
     """
     known_tier = check_place(name, region, tier, jurisdiction, roles)
-    _require_unused(directory)
+    if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
+        raise _in_use(directory)
     if len(passphrase) < PASSPHRASE_CHARS_MIN:
         raise ConfigError(
             "the passphrase of the root key is too short",
-            why=f"it needs {PASSPHRASE_CHARS_MIN} characters; whoever reads the file can guess at leisure",
+            why=f"it needs {PASSPHRASE_CHARS_MIN} characters; anybody who gets the file can try passphrases without limit",
             mend="choose a longer one",
         )
     root = make_root(entropy, now)
@@ -181,15 +180,8 @@ def found_cluster(
     admin = Ed25519PrivateKey.from_private_bytes(entropy(32))
     gossip = X25519PrivateKey.from_private_bytes(entropy(32))
     cluster = cluster_id(root.certificate)
-    claims = Claims(
-        cluster,
-        name,
-        region,
-        known_tier,
-        jurisdiction,
-        roles,
-        gossip.public_key().public_bytes_raw(),
-    )
+    gossip_raw = gossip.public_key().public_bytes_raw()
+    claims = Claims(cluster, name, region, known_tier, jurisdiction, roles, gossip_raw)
     leaf = issue_site(issuer, site.public_key(), claims, now)
     log = TrustLog(cluster)
     admin_raw = admin.public_key().public_bytes_raw()
@@ -214,13 +206,13 @@ def found_cluster(
         _write(staged / "trust.log", pack(_StoredTrust((genesis,))))
         _write(staged / "chain.pem", _pem(leaf, issuer.certificate))
         staged.rename(directory)
-        _sync_folder(directory.parent)
+        synced(directory.parent)
     return FoundingResult(
-        load(directory), genesis, directory / "operator" / "root.key", directory / "admin.key"
+        load(directory), directory / "operator" / "root.key", directory / "admin.key"
     )
 
 
-def prepare_join(directory: Path, *, entropy: Entropy = os.urandom) -> JoinKeys:
+def prepare_join(directory: Path) -> JoinKeys:
     """Create the keys of a joining site, or load those of an interrupted join.
 
     With the same keys a join whose answer was lost can be repeated.
@@ -234,16 +226,10 @@ def prepare_join(directory: Path, *, entropy: Entropy = os.urandom) -> JoinKeys:
         directory.mkdir(mode=_FOLDER, parents=True, exist_ok=True)
         directory.chmod(_FOLDER)
         if not (directory / "site.key").exists():
-            site = Ed25519PrivateKey.from_private_bytes(entropy(32))
-            _write(directory / "site.key", _private_pem(site))
+            _write(directory / "site.key", _private_pem(Ed25519PrivateKey.generate()))
         if not (directory / "gossip.key").exists():
-            gossip = X25519PrivateKey.from_private_bytes(entropy(32))
-            _write(directory / "gossip.key", _private_pem(gossip))
-    return JoinKeys(
-        directory,
-        _load_ed25519(directory / "site.key"),
-        _load_x25519(directory / "gossip.key"),
-    )
+            _write(directory / "gossip.key", _private_pem(X25519PrivateKey.generate()))
+    return JoinKeys(_load_ed25519(directory / "site.key"), _load_x25519(directory / "gossip.key"))
 
 
 def complete_join(
@@ -286,11 +272,7 @@ def reload_chain(keys: SiteKeys) -> SiteKeys:
         ConfigError: the file is missing or damaged, or is not for these keys.
     """
     path = keys.directory / "chain.pem"
-    chain = _load_certificates(path)
-    try:
-        identity = read_passport(Passport(chain), keys.root)
-    except AtollError as error:
-        raise _damaged(path, str(error)) from error
+    chain, identity = _load_chain(path, keys.root)
     own = keys.identity
     if (identity.site, identity.claims.gossip_key) != (own.site, own.claims.gossip_key):
         raise _damaged(path, "it does not certify this site's keys")
@@ -369,12 +351,8 @@ def load(directory: Path) -> SiteKeys:
         )
     site = _load_ed25519(directory / "site.key")
     gossip = _load_x25519(directory / "gossip.key")
-    chain = _load_certificates(directory / "chain.pem")
-    root = _load_certificates(directory / "root.pem")[0]
-    try:
-        identity = read_passport(Passport(chain), root)
-    except AtollError as error:
-        raise _damaged(directory / "chain.pem", str(error)) from error
+    root = load_root_certificate(directory / "root.pem")
+    chain, identity = _load_chain(directory / "chain.pem", root)
     if identity.site != site_id(site.public_key()):
         raise _damaged(directory / "site.key", "it is not the key that chain.pem certifies")
     if identity.claims.gossip_key != gossip.public_key().public_bytes_raw():
@@ -410,7 +388,7 @@ def load_root_certificate(path: Path) -> bytes:
     return _load_certificates(path)[0]
 
 
-def make_admin(path: Path, *, entropy: Entropy = os.urandom) -> Ed25519PrivateKey:
+def make_admin(path: Path) -> Ed25519PrivateKey:
     """Create an admin key in a new file that only its owner can read.
 
     Raises:
@@ -418,7 +396,7 @@ def make_admin(path: Path, *, entropy: Entropy = os.urandom) -> Ed25519PrivateKe
     """
     if path.exists():
         raise ConfigError(f"{path} is there already", mend="name another file")
-    key = Ed25519PrivateKey.from_private_bytes(entropy(32))
+    key = Ed25519PrivateKey.generate()
     with _as_config_error(path.parent):
         _write(path, _private_pem(key))
     return key
@@ -478,6 +456,14 @@ def _load_trust(path: Path, cluster: bytes) -> tuple[bytes, ...]:
     return entries
 
 
+def _load_chain(path: Path, root: bytes) -> tuple[tuple[bytes, ...], Identity]:
+    chain = _load_certificates(path)
+    try:
+        return chain, read_passport(Passport(chain), root)
+    except AtollError as error:
+        raise _damaged(path, str(error)) from error
+
+
 def _load_ed25519(path: Path) -> Ed25519PrivateKey:
     key = _load_private(path)
     if not isinstance(key, Ed25519PrivateKey):
@@ -522,7 +508,7 @@ def _read(path: Path, *, is_private: bool) -> bytes:
     with os.fdopen(descriptor, "rb") as file:
         status = os.fstat(file.fileno())
         if not stat.S_ISREG(status.st_mode) or status.st_size > FILE_BYTES_MAX:
-            raise _damaged(path, "it is not a file of a plausible size")
+            raise _damaged(path, "it is not a regular file, or it is too large")
         if is_private and status.st_mode & 0o077:
             raise ConfigError(
                 f"{path} can be read by others",
@@ -535,8 +521,7 @@ def _read(path: Path, *, is_private: bool) -> bytes:
 def _write(path: Path, data: bytes) -> None:
     """Write a file atomically and durably."""
     fresh = path.with_name(f".{path.name}.new")
-    with contextlib.suppress(FileNotFoundError):
-        fresh.unlink()  # left by an interrupted write
+    fresh.unlink(missing_ok=True)  # left by an interrupted write
     descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, _PRIVATE)
     with os.fdopen(descriptor, "wb") as file:
         if os.geteuid() == 0:
@@ -547,20 +532,7 @@ def _write(path: Path, data: bytes) -> None:
         file.flush()
         os.fsync(file.fileno())
     fresh.rename(path)
-    _sync_folder(path.parent)
-
-
-def _sync_folder(folder: Path) -> None:
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
-
-
-def _require_unused(directory: Path) -> None:
-    if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
-        raise _in_use(directory)
+    synced(path.parent)
 
 
 def _in_use(directory: Path) -> ConfigError:

@@ -32,7 +32,7 @@ from zeroconf import (  # type: ignore[attr-defined]  # public, though missing i
 from zeroconf import Error as ZeroconfError
 from zeroconf.asyncio import AsyncServiceInfo, AsyncZeroconf
 
-from agent.drivers.mdns_packet_filter import Gated, PacketFilter
+from agent.drivers.mdns_packet_filter import FilteredProtocol, PacketFilter
 from agent.drivers.network_interfaces import Choice, choose_interfaces, read_interfaces
 from agent.drivers.virtual_interfaces import BRIDGES
 from agent.foundation.errors import Malformed
@@ -142,13 +142,12 @@ class _Listener(RecordUpdateListener):
             if record.key in self._own or (
                 isinstance(record, DNSPointer) and record.alias.lower() in self._own
             ):
-                self._watch_our_name(record)
+                self._check_conflict(record)
                 continue
             self._fresh.append(record)
             if record.is_expired(now):
-                self._known.pop(
-                    record.alias.lower() if isinstance(record, DNSPointer) else "", None
-                )
+                if isinstance(record, DNSPointer):
+                    self._known.pop(record.alias.lower(), None)
                 continue  # a goodbye: membership detects that itself
             if record.type == _PTR and record.key == SERVICE:
                 assert isinstance(record, DNSPointer)
@@ -169,12 +168,12 @@ class _Listener(RecordUpdateListener):
         self._names, self._fresh, self._pointers = set(), [], {}
         for name in names:
             if name.lower().endswith(f".{SERVICE}") and name.lower() not in self._resolving:
-                self._look(zeroconf, name, pointers.get(name.lower()))
+                self._look_up(zeroconf, name, pointers.get(name.lower()))
         for record in fresh:
             with contextlib.suppress(KeyError):  # duplicate or expired at once
                 zeroconf.cache.async_remove_records((record,))
 
-    def _watch_our_name(self, record: DNSRecord) -> None:
+    def _check_conflict(self, record: DNSRecord) -> None:
         if record.type in (_SRV, _TXT) and self._gate.sender not in self.local:
             self._counts.conflicts += 1
             if self.conflict != self._gate.sender:
@@ -192,12 +191,13 @@ class _Listener(RecordUpdateListener):
                 del self._known[name]
         return list(self._known.values())
 
-    def _look(self, zeroconf: Zeroconf, name: str, pointer: DNSPointer | None) -> None:
+    def _look_up(self, zeroconf: Zeroconf, name: str, pointer: DNSPointer | None) -> None:
         info = AsyncServiceInfo(SERVICE, name)
         sender = self._gate.sender
         if info.load_from_cache(zeroconf):
-            if self._take(info, sender) and pointer is not None:
-                self._remember(name.lower(), pointer)
+            has_room = name.lower() in self._known or len(self._known) < KNOWN_MAX
+            if self._take(info, sender) and pointer is not None and has_room:
+                self._known[name.lower()] = pointer
             return
         same = sum(1 for _, other in self._resolving.values() if other == sender)
         if len(self._resolving) >= RESOLVING_MAX or same >= RESOLVING_PER_SENDER_MAX:
@@ -206,10 +206,6 @@ class _Listener(RecordUpdateListener):
         task = asyncio.ensure_future(self._resolve(zeroconf, info, sender))
         self._resolving[name.lower()] = (task, sender)
         task.add_done_callback(lambda _: self._resolving.pop(name.lower(), None))
-
-    def _remember(self, name: str, pointer: DNSPointer) -> None:
-        if name in self._known or len(self._known) < KNOWN_MAX:
-            self._known[name] = pointer
 
     async def _resolve(self, zeroconf: Zeroconf, info: AsyncServiceInfo, sender: str) -> None:
         if await info.async_request(zeroconf, RESOLVE_TIMEOUT_MS):
@@ -250,10 +246,10 @@ class Mdns:
         self._site, self._cluster, self._rng = site, cluster.hex()[:16], rng
         self._zeroconf: AsyncZeroconf | None = None
         self._info: AsyncServiceInfo | None = None
-        self._asking: asyncio.TimerHandle | None = None
+        self._timer: asyncio.TimerHandle | None = None
         self._starting: asyncio.Task[None] | None = None
         self._changing = asyncio.Lock()
-        self._on: list[str] = []
+        self._bound_to: list[str] = []
         self._excess = 0
         self.gate, self.counts = PacketFilter(), AnnouncementCounts()
         me = Advert(self._cluster, site, 0, 1)
@@ -294,11 +290,11 @@ class Mdns:
     ) -> None:
         self.choice, self.announced = choice, tuple(addresses[:ADDRESSES_MAX])
         try:
-            self._on = multicast_addresses(choice)
-            self._zeroconf = AsyncZeroconf(interfaces=list(self._on), ip_version=_versions())
+            self._bound_to = multicast_addresses(choice)
+            self._zeroconf = AsyncZeroconf(interfaces=list(self._bound_to), ip_version=_versions())
             zeroconf = self._zeroconf.zeroconf
             await zeroconf.async_wait_for_start()
-            self._install_gate()
+            self._sockets_changed()
             zeroconf.async_add_listener(self._listener, None)
             self._info = self._announcement(endpoint, sequence)
             await self._zeroconf.async_register_service(self._info, cooperating_responders=True)
@@ -312,10 +308,9 @@ class Mdns:
     def _failed(self, error: Exception, again: _Announcement) -> None:
         self.failure = f"multicast DNS does not work here: {error}"
         _log.warning("%s; seeds and known peers are still tried", self.failure)
-        if self._asking is not None:
-            self._asking.cancel()
+        self._cancel_timer()
         loop = asyncio.get_running_loop()
-        self._asking = loop.call_later(START_AGAIN_S, self._start_again, again)
+        self._timer = loop.call_later(START_AGAIN_S, self._start_again, again)
 
     def _start_again(self, again: _Announcement) -> None:
         self._starting = asyncio.ensure_future(self.update(*again))
@@ -326,35 +321,30 @@ class Mdns:
         """Update the announcement after a change of interfaces or addresses, and query again."""
         async with self._changing:
             if self._zeroconf is None or self.failure:
-                if self._asking is not None:
-                    self._asking.cancel()
+                self._cancel_timer()
                 await self._close()
                 await self._start(choice, endpoint, addresses, sequence)
                 return
             zeroconf = self._zeroconf.zeroconf
-            before, self.choice = self._on, choice
-            self._on = multicast_addresses(choice)
+            before, self.choice = self._bound_to, choice
+            self._bound_to = multicast_addresses(choice)
             announced, self.announced = self.announced, tuple(addresses[:ADDRESSES_MAX])
-            if self._on == before and announced == self.announced:
+            if self._bound_to == before and announced == self.announced:
                 return
             self._info = self._announcement(endpoint, sequence)
             try:
                 await self._zeroconf.async_update_service(self._info)
-                if self._on != before:
-                    await zeroconf.async_update_interfaces(list(self._on), _versions())
+                if self._bound_to != before:
+                    await zeroconf.async_update_interfaces(list(self._bound_to), _versions())
             except (OSError, RuntimeError, ZeroconfError) as error:
                 self._failed(error, (choice, endpoint, tuple(addresses), sequence))
                 return
-            self._install_gate()
+            self._sockets_changed()
             self._ask_series()
 
-    def _install_gate(self) -> None:
-        """Insert the packet filter in front of each new socket."""
+    def _sockets_changed(self) -> None:
         assert self._zeroconf is not None
-        for reader in self._zeroconf.zeroconf.engine.readers:
-            inner = reader.transport.get_protocol()
-            if not isinstance(inner, Gated):
-                reader.transport.set_protocol(Gated(inner, self.gate))
+        _filter_packets(self._zeroconf.zeroconf, self.gate)
         self._listener.local = frozenset(
             str(address.ip) for one in self.choice.used for address in one.addresses
         ) | {"127.0.0.1", *self.announced}
@@ -371,11 +361,14 @@ class Mdns:
         )
 
     # --- asking ----------------------------------------------------------------------------------
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
     def _ask_series(self) -> None:
-        if self._asking is not None:
-            self._asking.cancel()
+        self._cancel_timer()
         loop = asyncio.get_running_loop()
-        self._asking = loop.call_later(self._rng.uniform(*ASK_FIRST_S), self._ask, ASK_AGAIN_S)
+        self._timer = loop.call_later(self._rng.uniform(*ASK_FIRST_S), self._ask, ASK_AGAIN_S)
 
     def _ask(self, again_s: float) -> None:
         loop = asyncio.get_running_loop()
@@ -383,17 +376,16 @@ class Mdns:
         self._excess = self.gate.excess
         if is_flooded and again_s > ASK_AGAIN_S:
             again_s = ASK_FLOODED_S
-        self._asking = loop.call_later(again_s, self._ask, min(2 * again_s, ASK_AGAIN_MAX_S))
+        self._timer = loop.call_later(again_s, self._ask, min(2 * again_s, ASK_AGAIN_MAX_S))
         if self._zeroconf is not None:
-            _ask(self._zeroconf.zeroconf, self._listener, is_first=again_s == ASK_AGAIN_S)
+            _query(self._zeroconf.zeroconf, self._listener, is_first=again_s == ASK_AGAIN_S)
 
     async def stop(self) -> None:
         """Withdraw the announcement, so that others forget it at once; takes about 0.3 s.
 
         The library's call only schedules the goodbyes; the returned task sends them.
         """
-        if self._asking is not None:
-            self._asking.cancel()
+        self._cancel_timer()
         if self._starting is not None:
             self._starting.cancel()
         self._listener.stop()
@@ -441,14 +433,13 @@ async def browse_once(
         raise OSError(f"multicast DNS does not work here: {error}") from None
     try:
         await zeroconf.zeroconf.async_wait_for_start()
-        for reader in zeroconf.zeroconf.engine.readers:
-            reader.transport.set_protocol(Gated(reader.transport.get_protocol(), gate))
+        _filter_packets(zeroconf.zeroconf, gate)
         zeroconf.zeroconf.async_add_listener(listener, None)
         end = asyncio.get_running_loop().time() + for_s
         while (left_s := end - asyncio.get_running_loop().time()) > 0:
             # Ask for multicast answers: the kernel delivers a unicast answer to only one of the
             # host's mDNS programs.
-            _ask(zeroconf.zeroconf, listener, is_first=False)
+            _query(zeroconf.zeroconf, listener, is_first=False)
             await asyncio.sleep(min(left_s, ASK_AGAIN_S))
     finally:
         listener.stop()
@@ -456,7 +447,15 @@ async def browse_once(
     return list(sightings)
 
 
-def _ask(zeroconf: Zeroconf, listener: _Listener, *, is_first: bool) -> None:
+def _filter_packets(zeroconf: Zeroconf, gate: PacketFilter) -> None:
+    """Insert the packet filter in front of each socket that lacks it."""
+    for reader in zeroconf.engine.readers:
+        inner = reader.transport.get_protocol()
+        if not isinstance(inner, FilteredProtocol):
+            reader.transport.set_protocol(FilteredProtocol(inner, gate))
+
+
+def _query(zeroconf: Zeroconf, listener: _Listener, *, is_first: bool) -> None:
     """Send a query; the first one allows unicast answers (RFC 6762, section 5.4)."""
     question = DNSQuestion(SERVICE, _PTR, _CLASS_IN)
     question.unicast = is_first

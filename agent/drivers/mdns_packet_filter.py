@@ -6,9 +6,9 @@ per sender, so one that floods does not silence the others.
 """
 
 import asyncio
-from collections import OrderedDict
-from dataclasses import dataclass, field
 from typing import Any
+
+from agent.foundation.token_bucket import SenderBuckets, TokenBucket
 
 PACKET_BYTES_MAX = 9000
 """RFC 6762, section 17."""
@@ -25,51 +25,26 @@ _IS_RESPONSE = 0x80
 _HEADER_BYTES = 12
 
 
-@dataclass(slots=True)
-class Bucket:
-    """A token bucket."""
-
-    tokens: float
-    at: float
-
-    def take(self, burst: float, rate: float, now: float) -> bool:
-        """Take a token; False if there is none."""
-        self.tokens = min(burst, self.tokens + (now - self.at) * rate)
-        self.at = now
-        if self.tokens < 1.0:
-            return False
-        self.tokens -= 1.0
-        return True
-
-
-@dataclass(slots=True)
 class PacketFilter:
     """The filter of all sockets of one library instance."""
 
-    passed: int = 0
-    foreign: int = 0
-    """Packets of other services."""
-    excess: int = 0
-    """Packets above the rate limit."""
-    sender: str = ""
-    """Sender of the current packet."""
-    _total: Bucket = field(default_factory=lambda: Bucket(TOTAL_BURST, 0.0))
-    _senders: OrderedDict[str, Bucket] = field(default_factory=OrderedDict)
+    def __init__(self) -> None:
+        self.passed = 0
+        self.foreign = 0
+        """Packets of other services."""
+        self.excess = 0
+        """Packets above the rate limit."""
+        self.sender = ""
+        """Sender of the current packet."""
+        self._total = TokenBucket(TOTAL_BURST, TOTAL_RATE)
+        self._senders = SenderBuckets(SENDER_BURST, SENDER_RATE, SENDERS_MAX)
 
     def admits(self, data: bytes, sender: str, now: float) -> bool:
         """Whether to pass the packet to the library."""
         if not _is_ours(data):
             self.foreign += 1
             return False
-        bucket = self._senders.get(sender)
-        if bucket is None:
-            if len(self._senders) >= SENDERS_MAX:
-                self._senders.popitem(last=False)
-            bucket = self._senders[sender] = Bucket(SENDER_BURST, now)
-        self._senders.move_to_end(sender)
-        if not bucket.take(SENDER_BURST, SENDER_RATE, now) or not self._total.take(
-            TOTAL_BURST, TOTAL_RATE, now
-        ):
+        if not self._senders.take(sender, now) or not self._total.take(now):
             self.excess += 1
             return False
         self.passed += 1
@@ -84,7 +59,7 @@ def _is_ours(data: bytes) -> bool:
     return _OURS in lower or (not data[2] & _IS_RESPONSE and _ENUMERATION in lower)
 
 
-class Gated(asyncio.DatagramProtocol):
+class FilteredProtocol(asyncio.DatagramProtocol):
     """The library's protocol behind the filter."""
 
     def __init__(self, inner: Any, gate: PacketFilter) -> None:

@@ -6,9 +6,9 @@ with a token and no certificate yet, the renewal route for those whose certifica
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
+from http import HTTPStatus
 from itertools import count
-from typing import Any, Protocol
 from weakref import WeakKeyDictionary
 
 import aiohttp
@@ -23,6 +23,7 @@ from agent.distribution.chunk_availability import (
 from agent.drivers import tls
 from agent.drivers.clock import wall
 from agent.drivers.connection_pool import SitePool, close_refused
+from agent.drivers.http_client import url_host
 from agent.drivers.keystore import SiteKeys
 from agent.drivers.relay_dialer import (
     CONNECT_SHARE,
@@ -198,7 +199,7 @@ class MeshServer:
             async with asyncio.timeout(ANSWER_TIMEOUT_S):
                 reply = await self._handle(identity.site, message)
         except TimeoutError:
-            return web.Response(status=504, text="no answer was found in time")
+            return web.Response(status=504, text="the call was not answered in time")
         except AtollError as error:
             return web.Response(status=503, text=str(error))
         finally:
@@ -209,14 +210,14 @@ class MeshServer:
         return web.Response(body=self._chain, content_type="application/msgpack")
 
     async def _joined(self, request: web.Request) -> web.Response:
-        return await self._stranger(request, self._join)
+        return await self._answer_anonymous(request, self._join)
 
     async def _renewed(self, request: web.Request) -> web.Response:
         if self._renew is None:
-            return web.Response(status=403, text="nobody is renewed here")
-        return await self._stranger(request, self._renew)
+            return web.Response(status=403, text="this site does not renew certificates")
+        return await self._answer_anonymous(request, self._renew)
 
-    async def _stranger(self, request: web.Request, answer_to: Join) -> web.Response:
+    async def _answer_anonymous(self, request: web.Request, answer_to: Join) -> web.Response:
         """Answer a request of a site without valid certificate; the request itself contains the proof."""
         if request.content_length is None or request.content_length > JOIN_BODY_BYTES_MAX:
             return web.Response(status=413, text="a request is at most 16 KiB")
@@ -239,7 +240,9 @@ def _limit_anonymous_requests() -> Middleware:
             return await handler(request)
         asked[transport] = asked.get(transport, 0) + 1
         if asked[transport] > STRANGER_REQUESTS_MAX:
-            response: web.StreamResponse = web.Response(status=429, text="connect anew")
+            response: web.StreamResponse = web.Response(
+                status=429, text="too many requests on one connection; open a new one"
+            )
         else:
             response = await handler(request)
         if asked[transport] >= STRANGER_REQUESTS_MAX:
@@ -262,19 +265,19 @@ class MeshClient:
         self._verify = verify
         self._pinned = PinnedContext(keys, verify)
         self._ends_at = keys.identity.not_after
-        self._greetings = count()
+        self._unpinned_calls = count()
         self.refusals: OrderedDict[str, str] = OrderedDict()
         """Refusals by members, by address; removed when a call there succeeds."""
-        self._pool = connector = SitePool(
+        self._pool = SitePool(
             limit=0, limit_per_host=CONNECTIONS_PER_SITE_MAX, keepalive_timeout=IDLE_S / 2,
             use_dns_cache=False,
         )  # fmt: skip
-        self._session = _session(connector)
+        self._session = _session(self._pool)
         self.relay = None if members is None else RelayServer(members.where)
         """Relay for other members, served by ``MeshServer``."""
         self._relay_client: RelayClient | None = None
         if members is not None and self.relay is not None:
-            self._relay_client = RelayClient(members, self.relay, self._through)
+            self._relay_client = RelayClient(members, self.relay, self._open_relayed)
             self._relayed_pool = RelayedPool(
                 self._relay_client.open, limit=0, limit_per_host=CONNECTIONS_PER_SITE_MAX,
                 keepalive_timeout=IDLE_S / 2,
@@ -314,11 +317,11 @@ class MeshClient:
                 "other sites are not called",
                 why=f"this site's certificate ended {self._ends_at:%Y-%m-%d %H:%M} UTC,"
                 " and with that it may only renew",
-                mend="atoll status shows how the renewal goes",
+                mend="atoll status shows the state of the renewal",
                 cause=UnreachableReason.WE_EXPIRED,
             )
 
-    def _refused(self, where: str, said: str) -> None:
+    def _note_refusal(self, where: str, said: str) -> None:
         self.refusals[where] = said
         self.refusals.move_to_end(where)
         if len(self.refusals) > REFUSALS_MAX:
@@ -363,8 +366,8 @@ class MeshClient:
         is_relayed: bool = False,
     ) -> tuple[SiteId, Reply]:
         pinned, where = self._pinned, _who(None, endpoint)
-        name = f"greeting-{next(self._greetings)}" if site is None else server_name(site)
-        session, base = self._session, f"https://{_host(endpoint.host)}:{endpoint.mesh_port}"
+        name = f"greeting-{next(self._unpinned_calls)}" if site is None else server_name(site)
+        session, base = self._session, f"https://{url_host(endpoint.host)}:{endpoint.mesh_port}"
         if is_relayed and site is not None:
             session, base = self._relayed_session, relayed_url(site, "mesh")
         headers = {"Connection": "close"} if site is None else {}
@@ -373,11 +376,11 @@ class MeshClient:
                 f"{base}{CALL_PATH}", data=CALLS.pack(message), headers=headers, ssl=pinned.context,
                 server_hostname=name, allow_redirects=False, timeout=timeout,
             ) as response:  # fmt: skip
-                body = await _body(response, MESH_BODY_BYTES_MAX)
-                if response.status != 200:  # noqa: PLR2004 - HTTP OK
+                body = await read_body(response, MESH_BODY_BYTES_MAX)
+                if response.status != HTTPStatus.OK:
                     text = body[:300].decode("utf-8", "replace")
-                    if response.status == 403:  # noqa: PLR2004 - HTTP Forbidden
-                        self._refused(where, text)
+                    if response.status == HTTPStatus.FORBIDDEN:
+                        self._note_refusal(where, text)
                     raise Unreachable(
                         f"{_who(site, endpoint)} refused the call", why=text,
                         cause=cause_of_refusal(response.status, text),
@@ -391,7 +394,7 @@ class MeshClient:
         self.refusals.pop(where, None)
         return site, REPLIES.unpack(body, MESH_BODY_BYTES_MAX)
 
-    async def _through(
+    async def _open_relayed(
         self, relay: SiteId, endpoint: Endpoint, site: SiteId, port: Port
     ) -> SplicedConnection:
         """Open a connection to a port of ``site`` through ``relay``."""
@@ -411,7 +414,7 @@ class MeshClient:
         try:
             async with asyncio.timeout(SOCKET_TIMEOUT_S):
                 return await self._session.ws_connect(
-                    f"https://{_host(endpoint.host)}:{endpoint.mesh_port}{path}",
+                    f"https://{url_host(endpoint.host)}:{endpoint.mesh_port}{path}",
                     ssl=self._pinned.context, server_hostname=server_name(site),
                     heartbeat=HEARTBEAT_S, timeout=aiohttp.ClientWSTimeout(ws_close=1.0),
                 )  # fmt: skip
@@ -420,25 +423,22 @@ class MeshClient:
 
     async def dial(self, site: SiteId, host: str, port: int, path: str) -> str:
         """Test a new connection to a port of ``site``; return why it fails, or an empty text."""
-        name, pinned = f"greeting-{next(self._greetings)}", self._pinned
+        name, pinned = f"greeting-{next(self._unpinned_calls)}", self._pinned
         try:
             self._require_certificate()
             async with self._session.get(
-                f"https://{_host(host)}:{port}{path}", headers={"Connection": "close"},
+                f"https://{url_host(host)}:{port}{path}", headers={"Connection": "close"},
                 ssl=pinned.context, server_hostname=name, allow_redirects=False,
                 timeout=_timeout(DIAL_TIMEOUT_S),
             ) as response:  # fmt: skip
-                if response.status == 403:  # noqa: PLR2004 - HTTP Forbidden
-                    body = await _body(response, MESH_BODY_BYTES_MAX)
+                if response.status == HTTPStatus.FORBIDDEN:
+                    body = await read_body(response, MESH_BODY_BYTES_MAX)
                     return str(cause_of_refusal(403, body.decode("utf-8", "replace")))
         except (AtollError, aiohttp.ClientError, TimeoutError, OSError) as error:
             return str(cause_of(error))
         identity = pinned.greeted(name)
-        return (
-            ""
-            if identity is not None and identity.site == site
-            else str(UnreachableReason.OTHER_SITE)
-        )
+        is_expected = identity is not None and identity.site == site
+        return "" if is_expected else str(UnreachableReason.OTHER_SITE)
 
     async def get_blob_part(
         self, site: SiteId, endpoint: Endpoint, path: str, bytes_max: int
@@ -450,7 +450,7 @@ class MeshClient:
             Unreachable: no connection, or not in time.
         """
         self._require_certificate()
-        base = f"https://{_host(endpoint.host)}:{endpoint.data_port}"
+        base = f"https://{url_host(endpoint.host)}:{endpoint.data_port}"
 
         async def get(
             session: aiohttp.ClientSession,
@@ -462,10 +462,10 @@ class MeshClient:
                     url, ssl=self._pinned.context, server_hostname=server_name(site),
                     allow_redirects=False, timeout=timeout,
                 ) as response:  # fmt: skip
-                    body = await _body(response, bytes_max)
-                    if response.status != 200:  # noqa: PLR2004 - HTTP OK
+                    body = await read_body(response, bytes_max)
+                    if response.status != HTTPStatus.OK:
                         raise NotFound(
-                            f"{short(site)} does not give {path}", why=str(response.status)
+                            f"{short(site)} does not serve {path}", why=str(response.status)
                         )
             except (aiohttp.ClientError, TimeoutError, OSError) as error:
                 raise _call_error(short(site), error) from None
@@ -491,16 +491,10 @@ class MeshClient:
         await self._session.close()
 
 
-class _Parts(Protocol):
-    def get_blob_part(
-        self, site: SiteId, endpoint: Endpoint, path: str, bytes_max: int
-    ) -> Coroutine[Any, Any, bytes]: ...
-
-
 class RemoteBlobs:
     """A member as a source of chunks (``agent.drivers.blob_fetch.ChunkSource``)."""
 
-    def __init__(self, client: _Parts, site: SiteId, endpoint: Endpoint) -> None:
+    def __init__(self, client: MeshClient, site: SiteId, endpoint: Endpoint) -> None:
         """Read from the data port of ``endpoint``."""
         self._client, self._site, self._endpoint = client, site, endpoint
 
@@ -511,30 +505,29 @@ class RemoteBlobs:
 
     async def manifest(self, digest: Digest) -> bytes:
         """Fetch the encoded manifest."""
-        path = f"/blobs/{digest.hex()}/manifest"
-        return await self._client.get_blob_part(
-            self._site, self._endpoint, path, MESH_BODY_BYTES_MAX
-        )
+        return await self._get(digest, "manifest", MESH_BODY_BYTES_MAX)
 
     async def held(self, digest: Digest) -> ChunkAvailability:
         """Ask which chunks the site has now."""
-        path = f"/blobs/{digest.hex()}/held"
-        data = await self._client.get_blob_part(self._site, self._endpoint, path, HOLDING_BYTES_MAX)
-        return parse_holding(data)
+        return parse_holding(await self._get(digest, "held", HOLDING_BYTES_MAX))
 
     async def chunk(self, digest: Digest, index: int) -> bytes:
         """Fetch one chunk."""
-        path = f"/blobs/{digest.hex()}/chunks/{index}"
-        return await self._client.get_blob_part(self._site, self._endpoint, path, CHUNK_BYTES)
+        return await self._get(digest, f"chunks/{index}", CHUNK_BYTES)
+
+    async def _get(self, digest: Digest, part: str, bytes_max: int) -> bytes:
+        path = f"/blobs/{digest.hex()}/{part}"
+        return await self._client.get_blob_part(self._site, self._endpoint, path, bytes_max)
 
 
-async def _body(response: aiohttp.ClientResponse, bytes_max: int) -> bytes:
+async def read_body(response: aiohttp.ClientResponse, bytes_max: int) -> bytes:
+    """Read a response's body; ``Malformed`` if it is longer than ``bytes_max``."""
     parts, total = [], 0
     async for part in response.content.iter_any():
         total += len(part)
         if total > bytes_max:
             response.close()
-            raise Malformed("the answer is too long", why=f"the bound is {bytes_max} bytes")
+            raise Malformed("the answer is too long", why=f"the limit is {bytes_max} bytes")
         parts.append(part)
     return b"".join(parts)
 
@@ -560,12 +553,8 @@ def _call_error(who: str, error: aiohttp.ClientError | OSError) -> Unreachable:
     return kind(f"{who} does not answer", why=_reason(error), cause=cause)
 
 
-def _host(host: str) -> str:
-    return f"[{host}]" if ":" in host else host
-
-
 def _who(site: SiteId | None, endpoint: Endpoint) -> str:
-    where = f"{_host(endpoint.host)}:{endpoint.mesh_port}"
+    where = f"{url_host(endpoint.host)}:{endpoint.mesh_port}"
     return f"{short(site)} at {where}" if site is not None else where
 
 

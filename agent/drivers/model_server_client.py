@@ -137,9 +137,9 @@ class ModelServer:
             is_atoll = any(one.get("owned_by") == "atoll" for one in rows)
         except (orjson.JSONDecodeError, LookupError, TypeError):
             raise Unreachable(
-                f"what listens at {self.url} is no model server",
-                why="GET /models gives no list as OpenAI's API has it",
-                mend="the url ends with /v1 at most servers",
+                f"what listens at {self.url} is not a model server",
+                why="GET /models does not return a list in the form of OpenAI's API",
+                mend="for most servers the url must end with /v1",
             ) from None
         if is_atoll:  # requests would go round in circles
             raise Unreachable(

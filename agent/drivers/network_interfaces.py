@@ -178,7 +178,6 @@ class InterfaceWatcher:
         self._socket: socket.socket | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._called_at = float("-inf")
-        self.is_polling = False
 
     def start(self) -> None:
         """Listen to netlink; poll every ``POLL_S`` if it is not available."""
@@ -188,8 +187,7 @@ class InterfaceWatcher:
             found.bind((0, _RTMGRP))
         except (OSError, AttributeError) as error:
             _log.info("netlink is not available (%s): interfaces are polled", error)
-            self.is_polling = True
-            self._poll()
+            self._poll_later()
             return
         self._socket = found
         asyncio.get_running_loop().add_reader(found.fileno(), self._readable)
@@ -213,12 +211,12 @@ class InterfaceWatcher:
         self._called_at = asyncio.get_running_loop().time()
         self._changed()
 
+    def _poll_later(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(POLL_S, self._poll)
+
     def _poll(self) -> None:
-        loop = asyncio.get_running_loop()
-        self._timer = loop.call_later(POLL_S, self._poll)
-        if self._called_at > float("-inf"):
-            self._changed()
-        self._called_at = loop.time()
+        self._poll_later()
+        self._changed()
 
     def close(self) -> None:
         """Stop listening."""

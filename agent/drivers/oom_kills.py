@@ -3,18 +3,16 @@
 Source: ``oom_kill`` of ``/proc/vmstat`` (Linux 4.13).
 """
 
+import re
 from pathlib import Path
 
 VMSTAT = Path("/proc/vmstat")
-_NAME = "oom_kill "
 
 
 def kills(vmstat: Path = VMSTAT) -> int:
     """Return the number of out-of-memory kills since boot; 0 if unknown."""
     try:
-        lines = vmstat.read_text().splitlines()
+        found = re.search(r"^oom_kill (\d+)$", vmstat.read_text(), re.MULTILINE)
     except OSError:
         return 0
-    found = next((line for line in lines if line.startswith(_NAME)), "")
-    text = found.removeprefix(_NAME)
-    return int(text) if text.isdigit() else 0
+    return int(found[1]) if found else 0

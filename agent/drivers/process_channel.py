@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Self
 
-from agent.drivers.blocking_channel import Assembly, Frame, ancillary, header
+from agent.drivers.blocking_channel import Assembly, Frame, ancillary, closed_error, header
 from agent.foundation.errors import Busy, Malformed, Unreachable
 
 LATER_S = 0.05
@@ -25,13 +25,12 @@ class _Outgoing:
         self.descriptors = list(descriptors)
         self.done = done
 
-    def write(self, connection: socket.socket) -> bool:
-        """Write as much as the socket accepts; True when complete."""
+    def write(self, connection: socket.socket) -> None:
+        """Write the rest; ``BlockingIOError`` if the socket does not accept all of it."""
         while self.rest:
             sent = connection.sendmsg([self.rest], ancillary(self.descriptors))
             self.close()
             self.rest = self.rest[sent:]
-        return True
 
     def close(self) -> None:
         for descriptor in self.descriptors:
@@ -91,7 +90,7 @@ class Channel:
 
     def _check(self) -> None:
         if self._is_closed:
-            raise Unreachable("the channel is closed", why="the other process is gone")
+            raise closed_error()
         if len(self._outgoing) >= QUEUE_FRAMES_MAX:
             raise Busy("the channel is full", why="the other process does not read")
 
@@ -115,7 +114,7 @@ class Channel:
         if len(self._outgoing) == 1:
             self._flush()
             if self._is_closed:
-                raise Unreachable("the channel is closed", why="the other process is gone")
+                raise closed_error()
             if self._outgoing:
                 self._loop.add_writer(self._connection.fileno(), self._flush)
 
@@ -156,14 +155,13 @@ class Channel:
         self._loop.remove_reader(self._connection.fileno())
         self._connection.close()
         self._assembly.close()
-        self._wake()
+        if self._readable is not None and not self._readable.done():
+            self._readable.set_result(None)
         while self._outgoing:
             outgoing = self._outgoing.popleft()
             outgoing.close()
             if not outgoing.done.done():
-                outgoing.done.set_exception(
-                    Unreachable("the channel is closed", why="the other process is gone")
-                )
+                outgoing.done.set_exception(closed_error())
 
     async def _wait_readable(self) -> None:
         assert self._readable is None, "one task receives"
@@ -192,10 +190,6 @@ class Channel:
         except Malformed as error:
             self._readable.set_exception(error)
         else:
-            self._readable.set_result(None)
-
-    def _wake(self) -> None:
-        if self._readable is not None and not self._readable.done():
             self._readable.set_result(None)
 
     def _flush(self) -> None:

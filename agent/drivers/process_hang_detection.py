@@ -40,7 +40,7 @@ class Progress:
     def _used(self) -> int:
         """Return the clock ticks used by its threads, including ended ones."""
         with suppress(OSError):
-            fields = _fields(self._folder / "stat")
+            fields = stat_fields(self._folder / "stat")
             return int(fields[11]) + int(fields[12])  # utime and stime
         return 0
 
@@ -50,7 +50,7 @@ class Progress:
         with suppress(OSError):
             for thread in (self._folder / "task").iterdir():
                 with suppress(OSError):
-                    states.add(_fields(thread / "stat")[0])
+                    states.add(stat_fields(thread / "stat")[0])
         return states
 
     def _is_traced(self) -> bool:
@@ -85,6 +85,6 @@ async def hang_of(pid: int, liveness: Liveness, ask: Callable[[], object] = lamb
             return reason
 
 
-def _fields(path: Path) -> list[str]:
-    """Split the fields after the name, which may contain spaces and brackets."""
+def stat_fields(path: Path) -> list[str]:
+    """Split a ``stat`` file after the name, which may contain spaces and brackets."""
     return path.read_text().rpartition(") ")[2].split()

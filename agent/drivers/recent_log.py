@@ -51,7 +51,7 @@ class _Formatter(logging.Formatter):
         return text
 
 
-class _Waiting(QueueHandler):
+class _Enqueuer(QueueHandler):
     """Passes records to the thread.
 
     A record may have ``private``: the part of its text that must not leave this site (``extra`` of the logging calls).
@@ -93,7 +93,7 @@ class _Writer(logging.Handler):
 def keep_recent(path: Path, process: str) -> Callable[[], None]:
     """Keep this process's log records from now on; returns a function that stops this and flushes the rest."""
     waiting: queue.Queue[logging.LogRecord] = queue.Queue(WAITING_MAX)
-    handler = _Waiting(waiting)
+    handler = _Enqueuer(waiting)
     handler.setFormatter(_Formatter())
     listener = QueueListener(waiting, _Writer(path, process))
     logging.getLogger().addHandler(handler)
@@ -133,9 +133,9 @@ def read_recent(
                 start = int(after.partition(":")[2])
             file.seek(start)
             data = file.read(2 * FILE_BYTES_MAX)
-            whole = data.rfind(b"\n") + 1
-            lines.extend(data[:whole].splitlines())
-            mark = f"{number}:{start + whole}"
+            end = data.rfind(b"\n") + 1
+            lines.extend(data[:end].splitlines())
+            mark = f"{number}:{start + end}"
     found: list[dict[str, Any]] = []
     while lines and len(found) < min(records_max, READ_MAX):
         line = lines.pop()

@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 
 AT_ONCE: Final = 3
 """Relays that are tried at once; the first that connects is used."""
-CUT_S: Final = 30.0
+RELAYED_FOR_S: Final = 30.0
 """Time for which a relay is used at once after a failed direct connection."""
-CUT_MAX: Final = 1024
+RELAYED_SITES_MAX: Final = 1024
 CONNECT_SHARE: Final = 0.5
 """Share of a call's time-out for the direct connection."""
 
@@ -62,7 +62,7 @@ class RelayClient:
     def __init__(self, members: RelayContext, relay: RelayServer, open_at: OpenAt) -> None:
         """``relay``: this site's own; ``open_at`` opens a connection through another one."""
         self._members, self._relay, self._open_at = members, relay, open_at
-        self._cut: OrderedDict[SiteId, float] = OrderedDict()
+        self._relayed_until: OrderedDict[SiteId, float] = OrderedDict()
         """Time until which no direct connection is tried."""
 
     async def either(
@@ -74,7 +74,9 @@ class RelayClient:
     ) -> T:
         """Return the result of ``direct``, or of ``relayed`` if no connection is possible; that gets the time left."""
         end_s, failure = monotonic_s() + timeout_s, None
-        if not self._members.is_closed(site) and monotonic_s() >= self._cut.get(site, 0.0):
+        if not self._members.is_closed(site) and monotonic_s() >= self._relayed_until.get(
+            site, 0.0
+        ):
             try:
                 return await direct()
             except NotConnected as error:
@@ -82,18 +84,18 @@ class RelayClient:
         try:
             answer = await relayed(max(end_s - monotonic_s(), 0.1))
         except NotConnected as error:
-            self._cut.pop(site, None)
+            self._relayed_until.pop(site, None)
             raise failure or error from None
         if failure is not None:
-            self._cut[site] = monotonic_s() + CUT_S
-            self._cut.move_to_end(site)
-            if len(self._cut) > CUT_MAX:
-                self._cut.popitem(last=False)
+            self._relayed_until[site] = monotonic_s() + RELAYED_FOR_S
+            self._relayed_until.move_to_end(site)
+            if len(self._relayed_until) > RELAYED_SITES_MAX:
+                self._relayed_until.popitem(last=False)
         return answer
 
     def forget(self, site: SiteId) -> None:
         """Try the direct connection again, after the site's address has changed."""
-        self._cut.pop(site, None)
+        self._relayed_until.pop(site, None)
 
     async def open(self, site: SiteId, port: Port) -> SplicedConnection:
         """Open a connection to a port of ``site`` through the first relay that succeeds.

@@ -41,7 +41,7 @@ class RelayServer:
         """``where`` returns the address of a live member, else None."""
         self._where = where
         self._numbers = count(1)
-        self._count = 0
+        self._relayed = 0
         self._waiting: dict[SiteId, web.WebSocketResponse] = {}
         self._coming: dict[int, tuple[SiteId, asyncio.Future[SocketLink]]] = {}
 
@@ -68,7 +68,7 @@ class RelayServer:
             return handle
 
         return [
-            web.get(TO_PATH, for_members(self._pass)),
+            web.get(TO_PATH, for_members(self._relay)),
             web.get(WAIT_PATH, for_members(self._wait)),
             web.get(COME_PATH, for_members(self._come)),
         ]
@@ -80,10 +80,10 @@ class RelayServer:
             Unreachable: this site cannot reach it either.
         """
         if (waiting := self._waiting.get(site)) is not None:
-            return await self._call(site, waiting, port)
+            return await self._call_back(site, waiting, port)
         where = self._where(site)
         if where is None:
-            raise Unreachable(f"{short(site)} is no living member here")
+            raise Unreachable(f"{short(site)} is not a live member, as far as this relay knows")
         number = where.mesh_port if port == "mesh" else where.data_port
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
@@ -91,7 +91,7 @@ class RelayServer:
         except OSError as error:  # a TimeoutError is one
             raise Unreachable(f"{short(site)} cannot be reached", why=str(error)) from None
 
-    async def _call(
+    async def _call_back(
         self, site: SiteId, waiting: web.WebSocketResponse, port: Port
     ) -> SplicedConnection:
         """Ask a waiting member to connect its own ``port`` to this site."""
@@ -103,18 +103,18 @@ class RelayServer:
                 await waiting.send_str(f"{number} {port}")
                 return await link
         except (OSError, RuntimeError) as error:  # it has just disconnected
-            raise Unreachable(f"{short(site)} does not come", why=str(error)) from None
+            raise Unreachable(f"{short(site)} does not connect back", why=str(error)) from None
         finally:
             del self._coming[number]
 
     # --- what members ask ------------------------------------------------------------------------
-    async def _pass(self, request: web.Request, sender: SiteId) -> web.StreamResponse:
+    async def _relay(self, request: web.Request, sender: SiteId) -> web.StreamResponse:
         site, port = _site(request.match_info["site"]), request.match_info["port"]
         if site is None or site == sender or port not in PORTS:
             return web.Response(status=400, text="name another site, and mesh or data")
-        if self._count >= RELAYED_MAX:
-            return web.Response(status=503, text="too many connections pass here")
-        self._count += 1
+        if self._relayed >= RELAYED_MAX:
+            return web.Response(status=503, text="this relay has too many connections")
+        self._relayed += 1
         try:
             far = await self.open(site, "mesh" if port == "mesh" else "data")
             try:
@@ -127,12 +127,12 @@ class RelayServer:
         except Unreachable as error:
             return web.Response(status=502, text=str(error))
         finally:
-            self._count -= 1
+            self._relayed -= 1
         return socket
 
     async def _wait(self, request: web.Request, sender: SiteId) -> web.StreamResponse:
         if len(self._waiting) >= WAITING_MAX and sender not in self._waiting:
-            return web.Response(status=503, text="too many wait here")
+            return web.Response(status=503, text="too many members wait at this relay")
         socket = _socket()
         await socket.prepare(request)
         self._waiting[sender] = socket
@@ -148,7 +148,7 @@ class RelayServer:
         number = request.match_info["number"]
         called = self._coming.get(int(number)) if number.isdecimal() and len(number) < 16 else None  # noqa: PLR2004 - digits
         if called is None or called[0] != sender or called[1].done():
-            return web.Response(status=404, text="nobody waits for that")
+            return web.Response(status=404, text="no caller waits for this connection")
         socket = _socket()
         await socket.prepare(request)
         if called[1].done():  # the caller has given up meanwhile

@@ -33,7 +33,7 @@ from agent.drivers.sqlite_utils_light_import import Database
 from agent.drivers.store_opening import open_examined
 from agent.drivers.store_schema import TABLES
 from agent.foundation.database_write_requests import Delete, Put, Scalar, Write
-from agent.foundation.errors import AtollError, Busy, Corruption, StoreFault
+from agent.foundation.errors import Busy, Corruption, StoreFault
 
 T = TypeVar("T")
 Statement = tuple[str, tuple[Scalar, ...]]
@@ -139,7 +139,7 @@ class Store:
     def submit(self, writes: Sequence[Write]) -> "asyncio.Future[None]":
         """As ``commit``, for callers that do not wait: the future is done when the rows are on disk."""
         statements = tuple(_statement(write) for write in writes)
-        return self._submit(lambda done: _Commit(statements, done), self._loop.create_future())
+        return self._submit(_Commit(statements, self._loop.create_future()))
 
     async def read(self, query: Callable[[Database], T]) -> T:
         """Run ``query`` in the store's thread, after all commits that were queued before.
@@ -149,8 +149,8 @@ class Store:
         Raises:
             Busy, StoreFault: as ``commit``; whatever ``query`` itself raises.
         """
-        done: asyncio.Future[T] = self._loop.create_future()
-        return await self._submit(lambda future: _Query(query, future), done)
+        result: T = await self._submit(_Query(query, self._loop.create_future()))
+        return result
 
     async def copy_to(self, path: Path) -> None:
         """Write a copy of the whole database to the new file ``path``; commits go on meanwhile.
@@ -163,7 +163,7 @@ class Store:
             raise Busy("another copy of the database is being made")
         self._is_copying = True
         try:
-            await self._submit(lambda done: _Copy(path, done), self._loop.create_future())
+            await self._submit(_Copy(path, self._loop.create_future()))
         finally:
             self._is_copying = False
 
@@ -178,9 +178,7 @@ class Store:
         await done
         self._thread.join()
 
-    def _submit(
-        self, task: Callable[[asyncio.Future[T]], _Task], done: "asyncio.Future[T]"
-    ) -> "asyncio.Future[T]":
+    def _submit(self, task: _Task) -> "asyncio.Future[Any]":
         if self._is_closed:
             raise StoreFault("the store is closed", why="the agent is stopping")
         if self._fault is not None:
@@ -188,8 +186,8 @@ class Store:
         if self._waiting >= QUEUE_MAX:
             raise Busy("the store is overloaded", why=f"{QUEUE_MAX} operations wait for the disk")
         self._waiting += 1
-        self._queue.put(task(done))
-        return done
+        self._queue.put(task)
+        return task.done
 
     # --- the store's thread ----------------------------------------------------------------------
     def _run(self, path: Path, opened: "asyncio.Future[tuple[Corruption, ...]]") -> None:
@@ -203,8 +201,7 @@ class Store:
         while True:
             first = carried or self._queue.get()
             if isinstance(first, _Close):
-                closed = _closing(database)
-                self._deliver([(first.done, None, closed)])
+                self._deliver([(first.done, None, _close(database))])
                 return
             if isinstance(first, _Copy):
                 carried = self._copy(database, first)
@@ -363,14 +360,10 @@ def _fault(error: BaseException) -> StoreFault:
 
 
 def _as_atoll_error(error: BaseException) -> BaseException:
-    if isinstance(error, AtollError):
-        return error
-    if isinstance(error, (sqlite3.Error, OSError)):
-        return _fault(error)
-    return error
+    return _fault(error) if isinstance(error, (sqlite3.Error, OSError)) else error
 
 
-def _closing(database: Database) -> StoreFault | None:
+def _close(database: Database) -> StoreFault | None:
     try:
         database.close()
     except sqlite3.Error as error:

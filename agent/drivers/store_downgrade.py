@@ -46,7 +46,7 @@ def keep_copy(connection: sqlite3.Connection, path: Path) -> None:
     if shutil.disk_usage(path.parent).free < path.stat().st_size + RESERVE_BYTES:
         raise ConfigError(
             "there is no room for a copy of the database",
-            why="this version changes its format, and the former one needs the copy to come back",
+            why="this version changes its format, and the copy is needed to go back to the former version",
             mend=f"free some space at {path.parent}",
         )
     connection.execute("VACUUM INTO ?", [str(fresh)])

@@ -250,5 +250,5 @@ def _restore(database: Database, rescued: _Rescued, reason: str) -> None:
         row = dict(zip(table.columns, values, strict=True))
         database.conn.execute(table.insert, table.values(row))
     meta = TABLES["meta"]
-    why = f"{reason}; {len(rescued)} sound rows were kept"
+    why = f"{reason}; {len(rescued)} intact rows were kept"
     database.conn.execute(meta.insert, meta.values({"key": FINDING, "value": why}))

@@ -9,7 +9,8 @@ Schema versions are sqlite-utils migrations, counted in ``user_version``; a file
 import hashlib
 import sqlite3
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from functools import cached_property
 from typing import Final
 
 import msgpack
@@ -25,7 +26,7 @@ _ROW_HASH_BYTES: Final = 8
 """Detects accidental damage, not manipulation; misses a damaged row with probability 2^-64."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Table:
     """One table: its name, the number of key columns, and the columns with their types."""
 
@@ -37,20 +38,19 @@ class Table:
     outlives_damage: bool = False
     """Whether intact rows are copied from a damaged file: they are signed by their authors, or an old value is
     better than none (a boot epoch that restarts at zero would repeat nonces)."""
-    insert: str = field(init=False)
-    delete: str = field(init=False)
 
-    def __post_init__(self) -> None:
-        """Build the SQL statements; all names are constants of this module."""
+    @cached_property
+    def insert(self) -> str:
+        """SQL that writes one row; all names are constants of this module."""
         names = [*self.columns, ROW_HASH]
         marks = ", ".join("?" * len(names))
-        object.__setattr__(
-            self,
-            "insert",
-            f"INSERT OR REPLACE INTO {self.name} ({', '.join(names)}) VALUES ({marks})",  # noqa: S608 - constants
-        )
+        return f"INSERT OR REPLACE INTO {self.name} ({', '.join(names)}) VALUES ({marks})"  # noqa: S608 - constants
+
+    @cached_property
+    def delete(self) -> str:
+        """SQL that deletes one row."""
         where = " AND ".join(f"{name} IS ?" for name in self.key)
-        object.__setattr__(self, "delete", f"DELETE FROM {self.name} WHERE {where}")  # noqa: S608 - constants
+        return f"DELETE FROM {self.name} WHERE {where}"  # noqa: S608 - constants
 
     @property
     def key(self) -> tuple[str, ...]:

@@ -52,17 +52,15 @@ def log_damage(log: Path) -> str:
     if not _PAGE_BYTES[0] <= page_bytes <= _PAGE_BYTES[1]:
         return "the write-ahead log names an impossible page size"
     size = _FRAME.size + page_bytes
-    is_sound, commits_lost = True, 0
+    is_intact, commits_lost = True, 0
     for start in range(0, len(body) - size + 1, size):
         frame = body[start : start + size]
         _, pages, one, two, *stored = _FRAME.unpack_from(frame)
-        if is_sound:
-            if (one, two) == (salt1, salt2):
-                sums = _sums(frame[:8] + frame[_FRAME.size :], order, *sums)
-                is_sound = sums == tuple(stored)
-            else:
-                is_sound = False
-        if not is_sound and (one, two) == (salt1, salt2) and pages:
+        is_of_this_log = (one, two) == (salt1, salt2)
+        if is_intact and is_of_this_log:
+            sums = _sums(frame[:8] + frame[_FRAME.size :], order, *sums)
+        is_intact = is_intact and is_of_this_log and sums == tuple(stored)
+        if not is_intact and is_of_this_log and pages:
             commits_lost += 1
     if commits_lost > 1:
         return f"the write-ahead log is damaged before {commits_lost - 1} or more durable commits"

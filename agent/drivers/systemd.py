@@ -42,10 +42,6 @@ class Notifier:
         self._unsent = () if self._send(*fields) else fields
         return not self._unsent
 
-    def status(self, text: str) -> bool:
-        """Set the status line of ``systemctl status``."""
-        return self._send(_status(text))
-
     def watchdog(self) -> bool:
         """Report that the control loop is alive."""
         if self._unsent and self._send(*self._unsent):

@@ -50,10 +50,7 @@ def server_context(keys: SiteKeys) -> ssl.SSLContext:
 
 def client_context(keys: SiteKeys) -> ssl.SSLContext:
     """Return the context for calls to members: accepts only sites of this cluster."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False  # addresses change, the site id in the certificate does not
-    context.verify_mode = ssl.CERT_REQUIRED
-    _harden(context)
+    context = _client(ssl.CERT_REQUIRED)
     _trust(context, keys)
     return context
 
@@ -64,11 +61,7 @@ def join_context() -> ssl.SSLContext:
     The joining site compares ``peer_leaf`` and the chain with its token
     (``agent.identity.join_tokens.check_issuer``) before it sends its request.
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    _harden(context)
-    return context
+    return _client(ssl.CERT_NONE)
 
 
 def renew_context(keys: SiteKeys) -> ssl.SSLContext:
@@ -77,10 +70,7 @@ def renew_context(keys: SiteKeys) -> ssl.SSLContext:
     Dates are not checked, because this site's clock may be wrong; the other site reports by how much. No
     secrets are sent, and the reply is verified separately (``agent.identity.renewal_protocol.check_renewed``).
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_REQUIRED
-    _harden(context)
+    context = _client(ssl.CERT_REQUIRED)
     context.verify_flags |= ssl.VerifyFlags(NO_CHECK_TIME)
     context.load_verify_locations(cadata=keys.root)
     return context
@@ -142,7 +132,7 @@ def require_peer(connection: Connection | None, verify: Verify, target: SiteId) 
     if identity is None or identity.site != target:
         raise Refused(
             f"another site than {short(target)} answers at this address",
-            why="nobody" if identity is None else f"it is {short(identity.site)}",
+            why="it shows no identity" if identity is None else f"it is {short(identity.site)}",
             mend="wait for its record with the new address",
         )
     return identity
@@ -160,6 +150,14 @@ def peer_leaf(connection: Connection | None) -> bytes:
     return leaf
 
 
+def _client(verify_mode: ssl.VerifyMode) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False  # addresses change, the site id in the certificate does not
+    context.verify_mode = verify_mode
+    _harden(context)
+    return context
+
+
 def _harden(context: ssl.SSLContext) -> None:
     context.minimum_version = context.maximum_version = ssl.TLSVersion.TLSv1_3
     context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_COMPRESSION | ssl.OP_NO_RENEGOTIATION
@@ -169,4 +167,4 @@ def _harden(context: ssl.SSLContext) -> None:
 
 def _trust(context: ssl.SSLContext, keys: SiteKeys) -> None:
     context.load_verify_locations(cadata=keys.root)
-    context.load_cert_chain(keys.directory / "chain.pem", keys.directory / "site.key")
+    reload_certificate(context, keys)

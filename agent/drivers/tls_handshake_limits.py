@@ -15,11 +15,12 @@ import ipaddress
 import logging
 import socket
 import ssl
-from collections import OrderedDict, deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 
 from agent.drivers.connection_pool import set_link_options
+from agent.foundation.token_bucket import TokenBucket
 
 HANDSHAKE_TIMEOUT_S = 5.0
 """Time limit of a handshake, and of the silence before it."""
@@ -60,7 +61,7 @@ class _Pending:
 
 
 @dataclass(slots=True)
-class _Class:
+class _ConnectionClass:
     """Connections of one class: waiting ones, and running handshakes."""
 
     handshakes_max: int
@@ -84,18 +85,18 @@ class HandshakeGate:
     ) -> None:
         """``member_addresses`` lists the addresses of known members.
 
-        ``is_for_all``: no certificates are required, and all connections count as members', but for the rate of their
-        handshakes if ``is_rated``.
+        ``is_for_all``: no certificates are required, and all connections count as members'. ``is_rated``: all count as
+        strangers' instead, so the rate of their handshakes is limited.
         """
         self._is_for_all, self._is_rated = is_for_all, is_rated
         self._factory, self._context, self._member_addresses = factory, context, member_addresses
         self._known: frozenset[str] = frozenset()
         self._known_until = float("-inf")
         self._listening: socket.socket | None = None
-        self._members = _Class(MEMBER_HANDSHAKES_MAX)
-        self._strangers = _Class(STRANGER_HANDSHAKES_MAX)
+        self._members = _ConnectionClass(MEMBER_HANDSHAKES_MAX)
+        self._strangers = _ConnectionClass(STRANGER_HANDSHAKES_MAX)
         self._anonymous: OrderedDict[asyncio.Transport, asyncio.TimerHandle] = OrderedDict()
-        self._allowance, self._allowance_at = STRANGER_HANDSHAKES_AT_ONCE, float("-inf")
+        self._stranger_rate = TokenBucket(STRANGER_HANDSHAKES_AT_ONCE, STRANGER_HANDSHAKES_PER_S)
         self._retry: asyncio.TimerHandle | None = None
         self.turned_away = 0
         """Connections closed before or during the handshake, or after their time limit."""
@@ -114,7 +115,7 @@ class HandshakeGate:
         Raises:
             OSError: the address cannot be bound.
         """
-        self._listening = listening or self._bound(host, port)
+        self._listening = listening or self._bind(host, port)
         self._listening.setblocking(False)
         if listening is None:
             self.start()
@@ -124,7 +125,7 @@ class HandshakeGate:
         assert self._listening is not None, "open"
         asyncio.get_running_loop().add_reader(self._listening.fileno(), self._accept)
 
-    def _bound(self, host: str, port: int) -> socket.socket:
+    def _bind(self, host: str, port: int) -> socket.socket:
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         listening = socket.socket(family, socket.SOCK_STREAM)
         try:
@@ -181,7 +182,7 @@ class HandshakeGate:
     def _out_of_files(self, error: OSError) -> None:
         """Leave the connection in the kernel's queue, free a descriptor and try again soon."""
         assert self._listening is not None, "readable only while open"
-        _log.warning("connections wait: %s", error)
+        _log.warning("connections cannot be accepted: %s", error)
         if self._strangers.waiting:
             self._drop(self._strangers, next(iter(self._strangers.waiting)))
         loop = asyncio.get_running_loop()
@@ -190,7 +191,7 @@ class HandshakeGate:
 
     def _resume(self) -> None:
         if self._listening is not None:
-            asyncio.get_running_loop().add_reader(self._listening.fileno(), self._accept)
+            self.start()
 
     def _receive(self, connection: socket.socket, host: str) -> None:
         loop = asyncio.get_running_loop()
@@ -210,14 +211,14 @@ class HandshakeGate:
             self._known_until = now + ADDRESSES_CACHED_S
         return self._known
 
-    def _ready(self, group: _Class, pending: _Pending) -> None:
+    def _ready(self, group: _ConnectionClass, pending: _Pending) -> None:
         """Queue a connection whose first bytes (or end) have arrived."""
         asyncio.get_running_loop().remove_reader(pending.connection.fileno())
         pending.is_ready = True
         group.turns.setdefault(pending.network, deque()).append(pending)
         self._admit()
 
-    def _drop(self, group: _Class, pending: _Pending) -> None:
+    def _drop(self, group: _ConnectionClass, pending: _Pending) -> None:
         self._take_out(group, pending)
         if pending.is_ready:
             queue = group.turns[pending.network]
@@ -227,7 +228,7 @@ class HandshakeGate:
         pending.connection.close()
         self.turned_away += 1
 
-    def _take_out(self, group: _Class, pending: _Pending) -> None:
+    def _take_out(self, group: _ConnectionClass, pending: _Pending) -> None:
         del group.waiting[pending]
         if pending.timer is not None:
             pending.timer.cancel()
@@ -242,10 +243,10 @@ class HandshakeGate:
         while self._members.turns and self._has_place(self._members):
             self._begin(self._members)
         while self._strangers.turns and self._has_place(self._strangers):
-            wait_s = self._stranger_wait_s()
-            if wait_s > 0:
+            loop = asyncio.get_running_loop()
+            if not self._stranger_rate.take(loop.time()):
                 if self._retry is None:
-                    self._retry = asyncio.get_running_loop().call_later(wait_s, self._try_again)
+                    self._retry = loop.call_later(self._stranger_rate.wait_s, self._try_again)
                 return
             self._begin(self._strangers)
 
@@ -253,18 +254,7 @@ class HandshakeGate:
         self._retry = None
         self._admit()
 
-    def _stranger_wait_s(self) -> float:
-        """Return 0 if a stranger's handshake may start now (and count it), else the time to wait."""
-        now = asyncio.get_running_loop().time()
-        gained = (now - self._allowance_at) * STRANGER_HANDSHAKES_PER_S
-        self._allowance = min(STRANGER_HANDSHAKES_AT_ONCE, self._allowance + gained)
-        self._allowance_at = now
-        if self._allowance < 1.0:
-            return (1.0 - self._allowance) / STRANGER_HANDSHAKES_PER_S
-        self._allowance -= 1.0
-        return 0.0
-
-    def _has_place(self, group: _Class) -> bool:
+    def _has_place(self, group: _ConnectionClass) -> bool:
         """Whether one more handshake may start; a network with several is interrupted for one with fewer."""
         if len(group.handshakes) < group.handshakes_max:
             return True
@@ -278,7 +268,7 @@ class HandshakeGate:
         slowest.cancel()
         return True
 
-    def _begin(self, group: _Class) -> None:
+    def _begin(self, group: _ConnectionClass) -> None:
         network, queue = next(iter(group.turns.items()))
         pending = queue.popleft()
         if queue:
@@ -339,9 +329,6 @@ def _network(host: str) -> str:
     return host
 
 
-def _oldest_of_busiest(group: _Class) -> _Pending:
-    counts: dict[str, int] = {}
-    for pending in group.waiting:
-        counts[pending.network] = counts.get(pending.network, 0) + 1
-    busiest = max(counts, key=lambda network: counts[network])
+def _oldest_of_busiest(group: _ConnectionClass) -> _Pending:
+    busiest, _ = Counter(pending.network for pending in group.waiting).most_common(1)[0]
     return next(pending for pending in group.waiting if pending.network == busiest)

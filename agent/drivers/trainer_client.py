@@ -188,10 +188,10 @@ class JobTrainer:
             )
         knows_its_progress = False
 
-        def report(said: TrainProgress) -> None:
+        def report(progress: TrainProgress) -> None:
             nonlocal knows_its_progress
             knows_its_progress = True  # the default loop does
-            advanced(TrainProgress(said.done, self.samples))
+            advanced(TrainProgress(progress.done, self.samples))
 
         def report_estimate(share: float) -> None:
             if not knows_its_progress:
@@ -263,9 +263,9 @@ class JobTrainer:
         """Ask all processes; return the first one's reply. If one fails, all are ended, because others may wait for it."""
 
         async def ask(number: int) -> ReplyT:
-            told = advanced if number == 0 else lambda _: None
+            report = advanced if number == 0 else lambda _: None
             return await self.workers[number].ask(
-                request, descriptors, expect=expect, timeout_s=timeout_s, advanced=told
+                request, descriptors, expect=expect, timeout_s=timeout_s, advanced=report
             )
 
         if len(self.workers) == 1:

@@ -71,7 +71,7 @@ class TrainerMemoryLimits:
         losses = self._losses.get(job)
         if losses is not None and losses.in_a_row >= LOSSES_MAX:
             raise OutOfMemory(
-                f"no trainer is started for this job until the site is: {losses.in_a_row} were lost",
+                f"no trainer is started for this job until the site restarts: {losses.in_a_row} were lost",
                 why=losses.last, mend=self._mend, summary="OutOfMemory: its trainers were lost",
             )  # fmt: skip
 

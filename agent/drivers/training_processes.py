@@ -157,7 +157,7 @@ class Trainers:
         """``jobs_dir`` is created if missing; ``memory_bytes`` limits each process's private memory.
 
         ``kept_warm_s``: how long the fork server stays after the last job. ``code_limits``: for jobs' own code.
-        ``gpu``: that trainers may use; -1: none. ``packages_dir``: for packages that jobs bring; None: in ``jobs_dir``.
+        ``gpu``: the one that trainers may use; -1: none. ``packages_dir``: for packages that jobs bring; None: in ``jobs_dir``.
         """
         self._jobs_dir = jobs_dir.absolute()
         self._packages = UnpackedWheels(packages_dir or self._jobs_dir / ".packages")
@@ -175,7 +175,7 @@ class Trainers:
         self._slots: dict[str, _Slot] = {}
         self._averaging = asyncio.Lock()
         self._average: WorkerProcess | None = None
-        self._exporting: dict[WorkerProcess, str] = {}
+        self._single_use: dict[WorkerProcess, str] = {}
         """Trainers for a single request, with their job."""
         self._uses = 0
         self._freed = asyncio.Event()
@@ -190,7 +190,7 @@ class Trainers:
         Raises:
             AttemptFailed: it cannot start, or the data or the code is unusable.
         """
-        async with self._held(job, data, code) as trainer:
+        async with self._warm_trainer(job, data, code) as trainer:
             return trainer.samples
 
     async def train(
@@ -215,7 +215,7 @@ class Trainers:
         Raises:
             AttemptFailed: training failed; a later call starts again.
         """
-        async with self._held(job, data, code) as trainer:
+        async with self._warm_trainer(job, data, code) as trainer:
             self._clean(job, round)
             room_bytes = await asyncio.to_thread(trainer.room_bytes)
             start = " ".join(one.name for one in (base, carried) if one)
@@ -242,7 +242,7 @@ class Trainers:
         Raises:
             AttemptFailed: they belong to another model, or the process failed.
         """
-        async with self._held(job, data, code) as trainer:
+        async with self._warm_trainer(job, data, code) as trainer:
             with opened(parameters) as descriptor:
                 reply = await trainer.ask(
                     EvaluateRequest(),
@@ -265,7 +265,11 @@ class Trainers:
         Raises:
             AttemptFailed: the recipe is unknown, or the process failed.
         """
-        holder = self._alone(job, None, code) if data is None else self._held(job, data, code)
+        holder = (
+            self._single_use_trainer(job, None, code)
+            if data is None
+            else self._warm_trainer(job, data, code)
+        )
         async with holder as trainer:
             request = InitialiseRequest("initial.safetensors")
             await trainer.ask(request, expect=Written, timeout_s=PREPARE_S_MAX)
@@ -286,7 +290,7 @@ class Trainers:
             AttemptFailed: they belong to another model, or the outputs differ.
         """
         request = ExportRequest("model.onnx")
-        async with self._alone(job, data if code else None, code) as trainer:
+        async with self._single_use_trainer(job, data if code else None, code) as trainer:
             with opened(parameters) as descriptor:
                 try:
                     reply = await trainer.ask(
@@ -323,12 +327,12 @@ class Trainers:
             UpdatesRejected: lists invalid updates; call again without them.
             AttemptFailed: there are no updates, or the process failed.
         """
-        name = self._name(round)
-        async with self._begun(job, base) as worker:
+        name = self._result_name(round)
+        async with self._new_mean(job, base) as worker:
             order = sorted(range(len(updates)), key=lambda index: updates[index].update.name)
-            included = await _included(worker, updates, order)
-            with self._results(job, name, carried) as results:
-                await _finished(worker, FinishMean(_outer(job)), results, included)
+            included = await _include_all(worker, updates, order)
+            with self._result_files(job, name, carried) as results:
+                await _finish_mean(worker, FinishMean(_outer(job)), results, included)
             return self._aggregated(job, name)
 
     async def aggregate_range(
@@ -351,11 +355,11 @@ class Trainers:
         Raises:
             UpdatesRejected, AttemptFailed: as ``aggregate``.
         """
-        unfinished = self._folder(job.id) / f"{self._name(round)}.part"
-        async with self._begun(job, base, part) as worker:
-            included = await _included(worker, updates, range(len(updates)))
+        unfinished = self._folder(job.id) / f"{self._result_name(round)}.part"
+        async with self._new_mean(job, base, part) as worker:
+            included = await _include_all(worker, updates, range(len(updates)))
             with created(unfinished) as out:
-                await _finished(worker, FinishRange(), [out], included)
+                await _finish_mean(worker, FinishRange(), [out], included)
             return unfinished.rename(unfinished.with_suffix(".range"))
 
     async def join(
@@ -371,28 +375,28 @@ class Trainers:
         Raises:
             AttemptFailed: they do not fit together, or the process failed.
         """
-        name = self._name(round)
-        async with self._begun(job, base) as worker:
+        name = self._result_name(round)
+        async with self._new_mean(job, base) as worker:
             for path in ranges:
                 with opened(path) as one:
                     await worker.ask(IncludeRange(), [one], expect=Included, timeout_s=STEP_S_MAX)
-            with self._results(job, name, carried) as results:
-                await _finished(worker, JoinRanges(_outer(job)), results, [])
+            with self._result_files(job, name, carried) as results:
+                await _finish_mean(worker, JoinRanges(_outer(job)), results, [])
             return self._aggregated(job, name)
 
-    def _name(self, round_: int) -> str:
+    def _result_name(self, round_: int) -> str:
         """Return a unique name for a result's files, which the caller deletes."""
         self._uses += 1
         return f"mean-{round_}-{self._uses}"
 
     @contextlib.asynccontextmanager
-    async def _begun(
+    async def _new_mean(
         self, job: Job, base: Path | None, part: tuple[int, int] = (0, 0)
     ) -> AsyncIterator[WorkerProcess]:
         """Lock the aggregation process and begin a new mean."""
         self._folder(job.id)
         async with self._averaging:
-            worker = await self._averager()
+            worker = await self._aggregation_process()
             with contextlib.ExitStack() as files:
                 like = [] if base is None else [files.enter_context(opened(base))]
                 begin = BeginMean(job.is_float_mean, *part, job.correction != "none")
@@ -400,12 +404,12 @@ class Trainers:
             yield worker
 
     @contextlib.contextmanager
-    def _results(self, job: Job, name: str, carried: Path | None) -> Iterator[list[int]]:
+    def _result_files(self, job: Job, name: str, carried: Path | None) -> Iterator[list[int]]:
         """Create the files for a round's parameters and state; yield their descriptors."""
         folder = self._folder(job.id)
         with contextlib.ExitStack() as files:
             given = [files.enter_context(created(folder / f"{name}.part"))]
-            if _carries(job):
+            if _has_carried_state(job):
                 given.append(files.enter_context(created(folder / f"{name}.carried")))
                 if carried is not None:
                     given.append(files.enter_context(opened(carried)))
@@ -414,12 +418,12 @@ class Trainers:
     def _aggregated(self, job: Job, name: str) -> Aggregated:
         folder = self._folder(job.id)
         made = (folder / f"{name}.part").rename(folder / f"{name}.safetensors")
-        return Aggregated(made, folder / f"{name}.carried" if _carries(job) else None)
+        return Aggregated(made, folder / f"{name}.carried" if _has_carried_state(job) else None)
 
     async def release(self, job_id: str, *, is_paused: bool = False) -> None:
         """End the job's trainers; delete its folder unless the job is paused."""
         folder = self._path(job_id)
-        workers = [worker for worker, job in self._exporting.items() if job == job_id]
+        workers = [worker for worker, job in self._single_use.items() if job == job_id]
         if (slot := self._slots.pop(job_id, None)) is not None and slot.trainer is not None:
             workers += slot.trainer.workers
         for worker in workers:
@@ -447,7 +451,7 @@ class Trainers:
         await self._fork_server.close()
         trainers = [slot.trainer for slot in self._slots.values() if slot.trainer]
         workers = [worker for one in trainers for worker in one.workers]
-        workers += [*self._exporting, *filter(None, (self._average,))]
+        workers += [*self._single_use, *filter(None, (self._average,))]
         self._slots.clear()
         self._average = None
         for worker in workers:
@@ -468,7 +472,7 @@ class Trainers:
         )
 
     @contextlib.asynccontextmanager
-    async def _held(
+    async def _warm_trainer(
         self, job: Job, data: LocalData, code: JobFiles | None
     ) -> AsyncIterator[JobTrainer]:
         """Lock the job's trainer, start it if necessary and prepare it."""
@@ -476,7 +480,7 @@ class Trainers:
         self.memory.check(job.id)
         self._folder(job.id)
         slot = self._slots.setdefault(job.id, _Slot())
-        async with self._at_work(slot):
+        async with self._locked(slot):
             self._check_open()
             self._uses += 1
             slot.used = self._uses
@@ -507,7 +511,7 @@ class Trainers:
         return trainer
 
     @contextlib.asynccontextmanager
-    async def _at_work(self, slot: _Slot) -> AsyncIterator[None]:
+    async def _locked(self, slot: _Slot) -> AsyncIterator[None]:
         try:
             async with slot.lock:
                 yield
@@ -515,7 +519,7 @@ class Trainers:
             self._freed.set()
 
     @contextlib.asynccontextmanager
-    async def _alone(
+    async def _single_use_trainer(
         self, job: Job, data: LocalData | None, code: JobFiles | None
     ) -> AsyncIterator[JobTrainer]:
         """Start a trainer for one request."""
@@ -526,7 +530,7 @@ class Trainers:
                 own = replace(own, limits=own.limits.with_model(os.fstat(base).st_size))
         trainer = await self._start(job, data, own, is_alone=True)
         (worker,) = trainer.workers
-        self._exporting[worker] = job.id
+        self._single_use[worker] = job.id
         try:
             self._check_open()
             await trainer.prepare(job)
@@ -535,7 +539,7 @@ class Trainers:
             self._check_open()
             raise self.memory.with_remedy(error) from None
         finally:
-            self._exporting.pop(worker, None)
+            self._single_use.pop(worker, None)
             await worker.end()
 
     async def _own_code(self, files: JobFiles | None) -> OwnCode | None:
@@ -579,9 +583,9 @@ class Trainers:
         )
         if processes == 1:
             return JobTrainer([await start()], data, code, folder)
-        return JobTrainer(await _started_together(start, processes), data, code, folder)
+        return JobTrainer(await _start_together(start, processes), data, code, folder)
 
-    async def _averager(self) -> WorkerProcess:
+    async def _aggregation_process(self) -> WorkerProcess:
         self._check_open()
         if self._average is not None and not self._average.is_alive:
             await self._average.end()
@@ -617,7 +621,9 @@ class Trainers:
 
     def _path(self, job_id: str) -> Path:
         if not JOB_ID.fullmatch(job_id):
-            raise AttemptFailed(f"{job_id!r} is no job id", why="it would name a folder")
+            raise AttemptFailed(
+                f"{job_id!r} is not a job id", why="it is used as the name of a folder"
+            )
         return self._jobs_dir / job_id
 
     def _folder(self, job_id: str) -> Path:
@@ -636,7 +642,7 @@ class Trainers:
         except OSError as error:
             raise AttemptFailed(f"{path} is not there", why=error.strerror or "") from None
         if not stat.S_ISREG(found.st_mode) or found.st_size > FILE_BYTES_MAX:
-            raise AttemptFailed(f"{path} is not a plain file", why="or it is too large")
+            raise AttemptFailed(f"{path} is not a plain file, or is too large")
         return path
 
     def _clean(self, job: Job, round_: int) -> None:
@@ -674,7 +680,7 @@ def _outer(job: Job) -> OuterOptimizerSettings | None:
     )
 
 
-async def _started_together(
+async def _start_together(
     start: Callable[..., Awaitable[WorkerProcess]], processes: int
 ) -> Sequence[WorkerProcess]:
     """Start the processes of a trainer, the first of which creates their shared network."""
@@ -695,7 +701,7 @@ async def _started_together(
     return workers
 
 
-def _carries(job: Job) -> bool:
+def _has_carried_state(job: Job) -> bool:
     """Whether the job has state between rounds besides the parameters."""
     return job.outer != "none" or job.correction != "none"
 
@@ -708,7 +714,7 @@ def _folders(parent: Path) -> list[str]:
     return [path.name for path in parent.iterdir()] if parent.is_dir() else []
 
 
-async def _included(
+async def _include_all(
     worker: WorkerProcess, updates: Sequence[WeightedUpdate], order: Sequence[int]
 ) -> Sequence[int]:
     """Include all updates in the given order, and return it."""
@@ -739,7 +745,7 @@ async def _included(
 def _invalid_weights(updates: Sequence[WeightedUpdate]) -> list[tuple[int, str]]:
     """Return updates with an invalid weight, and the heaviest ones if the round's total is too large."""
     rejected = [
-        (index, f"{one.weight} samples are no weight")
+        (index, f"{one.weight} samples are not a valid weight")
         for index, one in enumerate(updates)
         if not 0 < one.weight < SAMPLES_MAX
     ]
@@ -751,7 +757,7 @@ def _invalid_weights(updates: Sequence[WeightedUpdate]) -> list[tuple[int, str]]
     return rejected
 
 
-async def _finished(
+async def _finish_mean(
     worker: WorkerProcess,
     request: FinishMean | FinishRange | JoinRanges,
     results: Sequence[int],

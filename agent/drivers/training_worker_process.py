@@ -43,7 +43,7 @@ HUNG_LOOKS = 60
 REPORTS_PER_S_MAX = 100
 """Progress reports; a worker that sends more would keep this process busy."""
 LOG_TAIL_BYTES = 4096
-LAST_WORDS_CHARS = 300
+LAST_OUTPUT_CHARS = 300
 
 
 @contextlib.contextmanager
@@ -228,7 +228,7 @@ class WorkerProcess:
         try:
             await self._channel.send(self._requests.pack(request), descriptors)
         except AtollError:
-            raise await self._dead() from None
+            raise await self._exit_error() from None
         except asyncio.CancelledError:
             await self.end()
             raise
@@ -284,13 +284,15 @@ class WorkerProcess:
                 reply.reason, summary=reply.summary, fault=reply.fault, cause="site"
             )
         await self.end()
-        raise AttemptFailed(f"the {self.name} was ended", why="its answer was to no question")
+        raise AttemptFailed(
+            f"the {self.name} was ended", why="its answer does not match the request"
+        )
 
     async def _receive(self, timeout_s: float) -> object:
         async with asyncio.timeout(timeout_s):
             frame = await self._frame()
         if frame is None:
-            raise await self._dead()
+            raise await self._exit_error()
         return self._decoded(*frame)
 
     async def _frame(self) -> Frame | None:
@@ -321,23 +323,27 @@ class WorkerProcess:
         reply: object = self._replies.unpack(data)
         return reply
 
-    async def _dead(self) -> AttemptFailed:
+    async def _exit_error(self) -> AttemptFailed:
         """End a process whose channel is closed; return the reason as an error."""
         was_wanted = not self._is_ended
         await self.end(DYING_S_MAX)
         status = self._status
-        last_words = await asyncio.to_thread(_last_line, self._log, self._log_start)
+        last_output = await asyncio.to_thread(_last_line, self._log, self._log_start)
         if status is None or status >= 0:
             what = f"the {self.name} ended with status {status}"
-            if last_words.startswith(MemoryError.__name__):
+            if last_output.startswith(MemoryError.__name__):
                 what = f"the {self.name} was refused memory"
-                return OutOfMemory(what, why=last_words, summary=what)
-            return AttemptFailed(what, why=last_words, summary=what)
+                return OutOfMemory(what, why=last_output, summary=what)
+            return AttemptFailed(what, why=last_output, summary=what)
         what = f"the {self.name} was killed by {signal.Signals(-status).name}"
         if status != -signal.SIGKILL or not was_wanted:
-            return AttemptFailed(what, why=last_words, summary=what)
-        is_told = kills() > self._kills
-        what += ": the machine ran out of memory" if is_told else ", most likely for want of memory"
+            return AttemptFailed(what, why=last_output, summary=what)
+        is_certain = kills() > self._kills
+        what += (
+            ": the machine ran out of memory"
+            if is_certain
+            else ", most likely because memory ran out"
+        )
         return OutOfMemory(what, summary=what)
 
 
@@ -372,4 +378,4 @@ def _last_line(log: Path, start: int) -> str:
             lines = file.read(LOG_TAIL_BYTES).decode(errors="replace").strip().splitlines()
     except OSError:
         return ""
-    return lines[-1][:LAST_WORDS_CHARS] if lines else ""
+    return lines[-1][:LAST_OUTPUT_CHARS] if lines else ""

@@ -93,11 +93,8 @@ def _of_tls(error: BaseException) -> UnreachableReason | None:
     alert = next((cause for words, cause in _ALERTS.items() if words in reason), None)
     if "ALERT" in reason:
         return alert or UnreachableReason.TURNED_AWAY
-    return (
-        UnreachableReason.BROKEN_OFF
-        if isinstance(error, ssl.SSLEOFError)
-        else UnreachableReason.NOT_ATOLL
-    )
+    is_eof = isinstance(error, ssl.SSLEOFError)
+    return UnreachableReason.BROKEN_OFF if is_eof else UnreachableReason.NOT_ATOLL
 
 
 def _of_kernel(error: BaseException) -> UnreachableReason | None:

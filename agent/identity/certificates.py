@@ -342,7 +342,9 @@ def read_passport(passport: Passport, root_der: bytes) -> Identity:
     issuer = _issuer(chain[1], root_der)
     identity, leaf = _leaf(chain[0], root_der)
     if identity.issuer != key_id(_ed25519(issuer)):
-        raise Refused(f"certificate of {identity.claims.name} is from another issuer than shown")
+        raise Refused(
+            f"certificate of {identity.claims.name} is not from the issuer that is sent with it"
+        )
     _check_signature(leaf, issuer, f"certificate of {identity.claims.name}")
     if not (
         issuer.not_valid_before_utc <= identity.not_before
@@ -431,7 +433,9 @@ def _leaf(leaf_der: bytes, root_der: bytes) -> tuple[Identity, x509.Certificate]
         statement = extensions.get_extension_for_oid(CLAIMS_OID).value
         start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
     except _PARSE_FAULTS as error:
-        raise Malformed("site certificate lacks a part", why=type(error).__name__) from None
+        raise Malformed(
+            "site certificate lacks a required extension", why=type(error).__name__
+        ) from None
     if basic.ca:
         raise Malformed("site certificate claims to be an authority")
     if not isinstance(statement, x509.UnrecognizedExtension):
@@ -450,7 +454,7 @@ def _leaf(leaf_der: bytes, root_der: bytes) -> tuple[Identity, x509.Certificate]
     if issuer is None or len(issuer) != ID_BYTES:
         raise Malformed("site certificate does not name its issuer")
     if end - start > SITE_LIFE + BACKDATE:
-        raise Malformed("site certificate lives too long", why=f"the bound is {SITE_LIFE}")
+        raise Malformed("site certificate lives too long", why=f"the limit is {SITE_LIFE}")
     return Identity(site, claims, public_key, issuer, start, end), certificate
 
 
@@ -468,14 +472,14 @@ def _interned(claims: Claims, cluster: bytes) -> Claims:
 def _check_names(claims: Claims) -> None:
     for text in (claims.name, claims.region, *claims.roles):
         if not is_name(text):
-            raise Malformed("site certificate holds an impossible name")
+            raise Malformed("site certificate holds an invalid name")
     if not is_jurisdiction(claims.jurisdiction):
-        raise Malformed("site certificate holds an impossible jurisdiction")
+        raise Malformed("site certificate holds an invalid jurisdiction")
 
 
 def _parse(der: bytes, what: str) -> x509.Certificate:
     if len(der) > CERTIFICATE_BYTES_MAX:
-        raise Malformed(f"{what} of {len(der)} bytes", why=f"the bound is {CERTIFICATE_BYTES_MAX}")
+        raise Malformed(f"{what} of {len(der)} bytes", why=f"the limit is {CERTIFICATE_BYTES_MAX}")
     try:
         certificate = x509.load_der_x509_certificate(der)
         is_expected = (
@@ -513,9 +517,9 @@ def _check_authority(certificate: x509.Certificate, what: str, path_length: int)
         basic = extensions.get_extension_for_class(x509.BasicConstraints).value
         own = extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     except _PARSE_FAULTS as error:
-        raise Malformed(f"{what} lacks a part", why=type(error).__name__) from None
+        raise Malformed(f"{what} lacks a required extension", why=type(error).__name__) from None
     if not basic.ca or basic.path_length != path_length:
-        raise Malformed(f"{what} may not certify what it would have to")
+        raise Malformed(f"{what} is not a CA certificate with the right path length")
     if own.digest != key_id(_ed25519(certificate)):
         raise Malformed(f"{what} does not carry the hash of its key")
 

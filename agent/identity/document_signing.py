@@ -48,7 +48,7 @@ def sign_packed(admin_key: Ed25519PrivateKey, stamp: Stamp, packed: bytes) -> Do
     """As ``sign_document``, for a packed body, so that fields unknown to this version are kept."""
     if len(packed) > DOCUMENT_BYTES_MAX:
         raise Malformed(
-            f"document of {len(packed)} bytes", why=f"the bound is {DOCUMENT_BYTES_MAX}"
+            f"document of {len(packed)} bytes", why=f"the limit is {DOCUMENT_BYTES_MAX}"
         )
     author = key_id(admin_key.public_key())
     return Document(stamp, author, packed, admin_key.sign(pack(Unsigned(stamp, author, packed))))

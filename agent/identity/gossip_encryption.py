@@ -133,7 +133,7 @@ class Sealer:
         if len(body) > BODY_BYTES_MAX:
             raise UsageError(
                 f"gossip body of {len(body)} bytes",
-                why=f"the bound is {BODY_BYTES_MAX}",
+                why=f"the limit is {BODY_BYTES_MAX}",
                 mend="put fewer rumors into it",
             )
         link = self._link(target)
@@ -168,7 +168,7 @@ class Sealer:
             if boot_epoch < window.boot_epoch:
                 raise Malformed(f"packet of an earlier boot of {short(sender)}")
             if not window.is_fresh(counter):
-                raise Malformed(f"packet of {short(sender)} came before")
+                raise Malformed(f"packet of {short(sender)} was received before")
         link = self._link(sender)
         if link is None:
             raise Malformed(f"packet of {short(sender)}, whose key is not known")

@@ -201,11 +201,13 @@ def create_token(
             " (atoll trust jurisdictions)",
         )
     if not 0 < ttl_s <= TTL_S_MAX:
-        raise UsageError(f"a lifetime of {ttl_s:g} s", why=f"it is above 0, at most {TTL_S_MAX:g}")
+        raise UsageError(
+            f"a lifetime of {ttl_s:g} s", why=f"it must be above 0 and at most {TTL_S_MAX:g}"
+        )
     if life_s and not LIFE_S_MIN <= life_s <= LIFE_S_MAX:
         raise UsageError(
             f"certificates that live {life_s} s",
-            why=f"they live {LIFE_S_MIN} s to {LIFE_S_MAX // 86_400} days",
+            why=f"their lifetime must be {LIFE_S_MIN} s to {LIFE_S_MAX // 86_400} days",
         )
     if len(seeds) > SEEDS_MAX:
         raise UsageError(f"{len(seeds)} seed addresses", why=f"a token holds at most {SEEDS_MAX}")
@@ -243,13 +245,13 @@ def redeem(
     if row is None:
         return None, Refused(
             "this issuer knows no such token",
-            why="another issuer minted it, or it expired and was forgotten",
+            why="another issuer created it, or it expired and was deleted",
             mend="use the seed address in the token, or make a new token",
         )
     if now.timestamp() > row.expires_at:
         return row, Refused(
             "the token has expired",
-            why=f"it was good until {datetime.fromtimestamp(row.expires_at, UTC).isoformat(timespec='seconds')}",
+            why=f"it was valid until {datetime.fromtimestamp(row.expires_at, UTC).isoformat(timespec='seconds')}",
             mend="make a new one with atoll token create",
         )
     if row.state == "burned":
@@ -264,7 +266,7 @@ def redeem(
         return replace(row, wrong_tries=tries, state="burned" if is_burned else row.state), Refused(
             "the proof does not match the token",
             why=f"wrong try {tries} of {WRONG_TRIES_MAX}",
-            mend="copy the token again, whole",
+            mend="copy the whole token again",
         )
     return _grant(row, request, revoked)
 
@@ -339,7 +341,7 @@ def decode_token(text: str) -> Token:
         raise UsageError(
             "this is not a join token",
             why=f"a token of this version starts with {_PREFIX}",
-            mend="copy what atoll token create printed, whole",
+            mend="copy the whole token that atoll token create printed",
         )
     encoded = compact[len(_PREFIX) :]
     if "+" in encoded or "/" in encoded:  # which the decoder takes for "-" and "_"
@@ -375,19 +377,19 @@ def check_issuer(token: Token, shown: IssuerProof, peer_leaf: bytes, now: dateti
         raise Refused(
             "the seed belongs to another cluster than the token",
             why="its root key has another hash",
-            mend="check the address in the token; somebody may stand between",
+            mend="check the address in the token; somebody may be intercepting the connection",
         )
     identity = verify_passport(Passport(shown.chain), shown.root, now, ())
     if shown.chain[0] != peer_leaf:
         raise Refused(
             "the seed shows a certificate that is not its own",
             why="the TLS connection uses another key",
-            mend="somebody may stand between; do not go on from this network",
+            mend="somebody may be intercepting it; do not join from this network",
         )
     if identity.site != token.issuer:
         raise Refused(
             f"the seed is {identity.claims.name}, not the issuer of the token",
-            why=f"the token is redeemed by {short(token.issuer)} only",
+            why=f"only {short(token.issuer)} accepts the token",
             mend="use the issuer's address, or have this site make a token",
         )
     return identity
@@ -420,7 +422,10 @@ def accept_reply(
         Malformed: not certificates or entries of this protocol.
     """
     if cluster_id(reply.root) != token.root:
-        raise Refused("the issuer answered for another cluster", mend="do not go on; ask it again")
+        raise Refused(
+            "the issuer answered for another cluster",
+            mend="do not use this answer; try to join again",
+        )
     log = TrustLog(token.root)
     log.learn(reply.trust)
     if log.height == 0:
@@ -460,7 +465,7 @@ def _mistyped(why: str) -> UsageError:
     return UsageError(
         "the join token is cut off or mistyped",
         why=why,
-        mend="copy what atoll token create printed, whole",
+        mend="copy the whole token that atoll token create printed",
     )
 
 

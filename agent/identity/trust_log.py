@@ -349,7 +349,7 @@ class TrustLog:
             raise Refused(
                 "the trust log is frozen",
                 why=f"two entries of height {self.fork.height} exist",
-                mend="decide with the root key which one holds: atoll trust mend",
+                mend="choose one of them with the root key: atoll trust mend",
             )
         if content.previous != self.head or content.height != self.height + 1:
             raise Refused(
@@ -411,7 +411,7 @@ class TrustLog:
         if allowed is None:
             raise Refused(
                 f"{type(action).__name__} by {short(content.author)} is not allowed",
-                why="only the root may sign it, and an admin only revocations",
+                why="only the root may sign it; an admin may sign revocations only",
             )
         if not is_signed(entry, allowed):
             raise Refused(f"trust log entry {content.height} is not signed by its author")

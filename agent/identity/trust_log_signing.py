@@ -41,7 +41,7 @@ def sign_entry(log: TrustLog, action: Action, key: Ed25519PrivateKey, now: datet
     if signer != log.cluster and not is_admin:
         raise Refused(
             f"{type(action).__name__} cannot be signed with this key",
-            why="only the root may, and an admin only revocations",
+            why="only the root may sign it; an admin may sign revocations only",
             mend="use the operator's root key",
         )
     return seal_entry(log.height + 1, log.head, action, key, now)

@@ -138,10 +138,10 @@ def _with_group(groups: tuple[Group, ...], action: SetGroup) -> tuple[Group, ...
     if action.members:
         found.append(Group(action.name, tuple(sorted(set(action.members)))))
     if len(found) > GROUPS_MAX:
-        raise Refused("the trust log has too many groups", why=f"the bound is {GROUPS_MAX}")
+        raise Refused("the trust log has too many groups", why=f"the limit is {GROUPS_MAX}")
     return tuple(sorted(found, key=lambda one: one.name))
 
 
 def _check_vocabulary(labels: tuple[str, ...]) -> None:
     if not all(is_jurisdiction(label) for label in labels):
-        raise Malformed("trust log names an impossible jurisdiction")
+        raise Malformed("trust log names an invalid jurisdiction")

@@ -11,7 +11,6 @@ from agent.wire.model_inventory import find_model, keys_of, unpack_inventory
 
 State = Literal["alive", "suspect", "dead", "left"]
 REACHABLE: frozenset[State] = frozenset(("alive", "suspect"))
-LOST: frozenset[State] = frozenset(("dead", "left"))
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,12 +21,14 @@ from agent.foundation.ids import SiteId
 from agent.foundation.signer_interface import Signer
 from agent.foundation.state_machine_interface import NEVER
 from agent.membership.events import MemberChanged, RecordChanged, RememberPeer, SwimEffect
-from agent.membership.member import LOST, REACHABLE, Member, Peer, State
+from agent.membership.member import REACHABLE, Member, Peer, State
 from agent.membership.settings import Settings
 from agent.membership.suspicion import Suspicion
 from agent.wire.limits import MEMBERS_MAX
 from agent.wire.membership_records import Accusation, Signed, SiteRecord
 from agent.wire.model_inventory import apply_changes, matches_record
+
+LOST: frozenset[State] = frozenset(("dead", "left"))
 
 
 class StatementResult(enum.Enum):

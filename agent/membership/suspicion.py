@@ -38,7 +38,7 @@ class Suspicion:
     """Number of accusers that saw the member's port refused."""
 
     def add(self, accusation: Accusation, signed: Signed) -> bool:
-        """Count one accusation; False if its accuser is counted already or the bound is reached."""
+        """Count one accusation; False if its accuser is counted already or the limit is reached."""
         if accusation.accuser in self.accusers or len(self.accusers) >= ACCUSERS_KEPT:
             return False
         self.accusers[accusation.accuser] = SignedAccusation(signed, accusation.is_refused)

@@ -131,7 +131,7 @@ class Tagged:
 def _unpack(data: bytes | memoryview, bytes_max: int, what: str, decode: Decode) -> Any:
     """Read MessagePack as lists and scalars, and let ``decode`` check and convert them."""
     if len(data) > bytes_max:
-        raise Malformed(f"{what} of {len(data)} bytes", why=f"the bound is {bytes_max}")
+        raise Malformed(f"{what} of {len(data)} bytes", why=f"the limit is {bytes_max}")
     try:
         plain = msgpack.unpackb(data, raw=False, object_pairs_hook=_refuse_map, use_list=True)
     except (ValueError, TypeError, RecursionError, msgpack.UnpackException) as error:
@@ -150,7 +150,7 @@ def _refuse_map(_pairs: object) -> NoReturn:
 def _check_depth(value: Any, left: int) -> None:
     """Limit the depth of data that no decoder has checked, because it may be printed."""
     if left == 0:
-        raise Malformed("message nests too deep", why=f"the bound is {NESTING_MAX}")
+        raise Malformed("message nests too deep", why=f"the limit is {NESTING_MAX}")
     if isinstance(value, list):
         for item in value:
             if isinstance(item, list):
@@ -158,8 +158,7 @@ def _check_depth(value: Any, left: int) -> None:
 
 
 # --- to the wire ---------------------------------------------------------------------------------
-@cache
-def _encoder(kind: Any) -> Encode:
+def _build_encoder(kind: Any) -> Encode:
     """Build a function that returns the fields in order, converted to what MessagePack accepts."""
     if not is_dataclass(kind):
         return _plain
@@ -188,6 +187,9 @@ def _encoder(kind: Any) -> Encode:
         return values
 
     return encode
+
+
+_encoder: Callable[[Any], Encode] = cache(_build_encoder)
 
 
 def _few_fields(names: list[str]) -> Encode:
@@ -228,8 +230,7 @@ def _plain(value: Any) -> Any:
 
 
 # --- from the wire -------------------------------------------------------------------------------
-@cache
-def _decoder(kind: Any) -> Decode:  # noqa: C901, PLR0911 - one return for each supported annotation
+def _build_decoder(kind: Any) -> Decode:  # noqa: C901, PLR0911 - one return for each supported annotation
     if isinstance(kind, NewType):
         return _decoder(kind.__supertype__)
     origin = get_origin(kind)
@@ -255,6 +256,9 @@ def _decoder(kind: Any) -> Decode:  # noqa: C901, PLR0911 - one return for each 
     if kind is bool:
         return _boolean
     raise TypeError(f"no wire form for {kind!r}")
+
+
+_decoder: Callable[[Any], Decode] = cache(_build_decoder)
 
 
 def _bounded(base: Any, bounds: list[Any]) -> Decode:
@@ -295,7 +299,7 @@ def _text(kind: type[Any], most: int, exact: int | None) -> Decode:
         if type(value) is not kind:
             raise _wrong_type(kind, value)
         if len(value) > most:
-            raise Malformed(f"{kind.__name__} of {len(value)}", why=f"the bound is {most}")
+            raise Malformed(f"{kind.__name__} of {len(value)}", why=f"the limit is {most}")
         return value
 
     def decode_exact(value: Any) -> Any:

@@ -106,7 +106,7 @@ def test_what_still_does_not_fit_is_refused_with_its_reason(
         "--admin-key", str(berlin.state_dir / "identity/admin.key"), ok=False,
     )  # fmt: skip
     assert "the quota for blobs is used up" in done.stderr
-    assert "atoll model retire NAME:VERSION lets a version go" in done.stderr
+    assert "atoll model retire NAME:VERSION frees the space of a version" in done.stderr
 
 
 def test_a_retired_version_goes_everywhere_and_room_comes_of_it(sites: list[Daemon]) -> None:

@@ -247,7 +247,7 @@ async def test_without_handles_of_processes_it_works_too(
     trainers: Trainers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As on Linux before 5.3."""
-    monkeypatch.setattr("agent.drivers.fork_server_client._handle", lambda _: None)
+    monkeypatch.setattr("agent.drivers.fork_server_client._open_pidfd", lambda _: None)
     folder = bars(tmp_path / "data", 600, 1)
     base = await trainers.initialise(JOB, local(folder))
     os.kill(the(trainers, "trainer", JOB.id).pid, signal.SIGSTOP)

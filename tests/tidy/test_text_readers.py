@@ -34,8 +34,8 @@ MACHINES = {
     "drivers/mdns.py": {"_versions"},
     "drivers/memory_tuning.py": {"resident_bytes"},
     "drivers/oom_kills.py": {"kills"},
-    "drivers/process_hang_detection.py": {"Progress._is_traced", "_fields"},
-    "drivers/code_resource_monitor.py": {"CodeWatch._look", "_fields", "_queued_bytes"},
+    "drivers/process_hang_detection.py": {"Progress._is_traced", "stat_fields"},
+    "drivers/code_resource_monitor.py": {"_fields", "_queued_bytes"},
     "hardware/sysfs_facts.py": {"text_of"},
     "page/connection_owner.py": {"_user"},
     "cli/doctor_site_offline.py": {"_database"},  # the agent's own files

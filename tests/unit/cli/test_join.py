@@ -291,7 +291,7 @@ def test_a_seed_that_shows_another_sites_chain_gets_no_request(
     found = join(token)
     loop_thread.run(server.stop())
     assert found.code == 1
-    assert "somebody may stand between" in found.err
+    assert "somebody may be intercepting" in found.err
     assert between.requests == 0
 
 

@@ -21,6 +21,10 @@ def decision(n: int) -> Decision:
     return Decision("forward", f"request {n}", ME, (), n)
 
 
+async def findings(log: AuditLog, *known: Head) -> list[str]:
+    return (await log.verified(known)).findings()
+
+
 async def test_an_entry_is_durable_when_write_returns(tmp_path: Path) -> None:
     store = await Store.open(tmp_path / "atoll.db")
     log = await AuditLog.open(store, site=ME, signer=Notary(ME))
@@ -33,8 +37,8 @@ async def test_an_entry_is_durable_when_write_returns(tmp_path: Path) -> None:
     log = await AuditLog.open(store, site=ME, signer=Notary(ME))
     assert log.head == head
     await log.write(decision(3), 12)
-    assert await log.findings(head) == []
-    assert "not the one known" in (await log.findings(Head(2, bytes(32))))[0]
+    assert await findings(log, head) == []
+    assert "not the one known" in (await findings(log, Head(2, bytes(32))))[0]
     await store.close()
 
 
@@ -44,7 +48,7 @@ async def test_many_at_once_make_one_chain(tmp_path: Path, monkeypatch: pytest.M
     log = await AuditLog.open(store, site=ME, signer=Notary(ME))
     heads = await asyncio.gather(*[log.write(decision(n), n) for n in range(100)])
     assert [head.sequence for head in heads] == list(range(1, 101))
-    assert await log.findings(log.head) == []
+    assert await findings(log, log.head) == []
     await log.close()
     await store.close()
 
@@ -74,7 +78,7 @@ async def test_a_failed_commit_refuses_its_decisions_and_leaves_no_gap(
     outcomes = await asyncio.gather(first, second, return_exceptions=True)
     assert isinstance(outcomes[0], StoreFault)
     later = await log.write(decision(3), 3)
-    assert await log.findings(later) == []
+    assert await findings(log, later) == []
     assert faults == ["the disk is full", ""]
     await log.close()
     await store.close()
@@ -88,7 +92,7 @@ async def test_a_cancelled_caller_leaves_the_others_their_entries(tmp_path: Path
     tasks[0].cancel()
     outcomes = await asyncio.gather(*tasks, return_exceptions=True)
     assert [type(one) for one in outcomes] == [asyncio.CancelledError, Head, Head, Head]
-    assert await log.findings(log.head) == []
+    assert await findings(log, log.head) == []
     await store.close()
 
 
@@ -110,7 +114,7 @@ async def test_a_damaged_row_is_told_by_its_number(tmp_path: Path) -> None:
     for n in range(3):
         await log.write(decision(n), n)
     await store.commit([Put("audit", {"sequence": 2, "entry": b"garbage", "hash": bytes(32)})])
-    assert "audit entry 2" in (await log.findings())[0]
+    assert "audit entry 2" in (await findings(log))[0]
     await store.close()
 
 
@@ -135,7 +139,7 @@ async def test_an_outcome_goes_with_the_next_decision_and_holds_up_none(tmp_path
     log.note(outcome(2), 4)
     await log.close()
     assert await kinds(store) == ["forward", "outcome", "forward", "outcome"]
-    assert await log.findings(log.head) == []
+    assert await findings(log, log.head) == []
     await store.close()
 
 
@@ -178,7 +182,7 @@ async def test_an_outcome_that_cannot_be_written_is_told_and_leaves_no_gap(
     assert "not in the audit log: 200 of request 1: the disk is full" in caplog.text
     monkeypatch.setattr(store, "submit", submit)
     await log.write(decision(2), 2)
-    assert await log.findings(log.head) == []
+    assert await findings(log, log.head) == []
     await store.close()
 
 
@@ -213,7 +217,7 @@ async def test_a_journaled_decision_is_written_again_until_the_disk_takes_it(
             pass
     assert found == (8, "")
     assert await kinds(store) == ["forward", "forward"]
-    assert await log.findings(log.head) == []
+    assert await findings(log, log.head) == []
     await store.close()
 
 

@@ -1,3 +1,4 @@
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -27,7 +28,7 @@ def test_only_a_digest_names_a_file(digest: bytes) -> None:
 
 
 def test_an_incoming_file_becomes_the_blob(files: BlobFiles) -> None:
-    with Incoming(files, 1 << 30) as incoming:
+    with closing(Incoming(files, 1 << 30)) as incoming:
         for piece in PIECES:
             incoming.add(piece)
         assert incoming.publish() == DIGEST

@@ -99,5 +99,5 @@ async def test_the_files_are_followed_and_a_wrong_one_ends_nothing(
     monkeypatch.setattr(asyncio, "sleep", rest)
     with caplog.at_level(logging.INFO), pytest.raises(asyncio.CancelledError):
         await shown.follow()
-    assert "the former certificate is shown on" in caplog.records[0].getMessage()
+    assert "the former certificate stays in use" in caplog.records[0].getMessage()
     assert "show a renewed certificate" in caplog.records[1].getMessage()

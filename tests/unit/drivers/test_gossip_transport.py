@@ -8,10 +8,10 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from agent.drivers import gossip_transport
 from agent.drivers.gossip_transport import GossipSocket
 from agent.foundation.errors import ConfigError, Malformed, NotFound
 from agent.foundation.ids import SiteId
+from agent.foundation.token_bucket import SenderBuckets
 from agent.wire.gossip import Ack, GossipMessage, Ping
 from agent.wire.membership_records import Endpoint
 
@@ -166,12 +166,9 @@ async def test_a_burst_is_read_in_parts_so_that_other_work_gets_its_turn(
     assert 1 < most <= 32
 
 
-async def test_a_member_that_floods_is_heard_no_more_than_its_share(
-    ends: tuple[End, End], monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_member_that_floods_is_heard_no_more_than_its_share(ends: tuple[End, End]) -> None:
     one, other = ends
-    monkeypatch.setattr(gossip_transport, "_PACKETS_AT_ONCE", 10.0)
-    monkeypatch.setattr(gossip_transport, "_PACKETS_PER_S", 0.0)
+    one.socket._buckets = SenderBuckets(burst=10.0, rate_per_s=0.0, senders_max=2)
     for number in range(30):
         other.socket.send(ONE, one.where, Ping(number, ()))
     one.socket.send(ONE, one.where, Ping(99, ()))  # no key: not sent at all

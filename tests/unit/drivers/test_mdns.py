@@ -265,7 +265,7 @@ async def test_questions_name_an_answer_for_half_its_life_and_with_the_life_left
         left = []
         for later_s in (0, 50, 61, 3000):
             monkeypatch.setattr(mdns, "current_time_millis", lambda s=later_s: heard_at + s * 1000)
-            mdns._ask(zeroconf, one._listener, is_first=False)
+            mdns._query(zeroconf, one._listener, is_first=False)
             answers = DNSIncoming(bytes(asked.pop().packets()[0])).answers()
             left.append([round(answer.ttl, -1) for answer in answers])
         # Its address holds for 120 s, so from 60 s on the site is to answer again.

@@ -8,7 +8,7 @@ from agent.drivers.mdns_packet_filter import (
     SENDERS_MAX,
     TOTAL_BURST,
     TOTAL_RATE,
-    Gated,
+    FilteredProtocol,
     PacketFilter,
 )
 
@@ -43,7 +43,7 @@ def test_many_senders_together_are_bounded_too_in_time_and_memory() -> None:
     gate = PacketFilter()
     passed = sum(gate.admits(OURS, f"10.0.{n % 250}.{n // 250}", 0.0) for n in range(20_000))
     assert passed == TOTAL_BURST
-    assert len(gate._senders) <= SENDERS_MAX
+    assert len(gate._senders._buckets) <= SENDERS_MAX
     again = sum(gate.admits(OURS, f"10.1.{n % 250}.{n // 250}", 1.0) for n in range(20_000))
     assert again == TOTAL_RATE
 
@@ -65,7 +65,7 @@ async def test_the_library_gets_what_passes_and_the_senders_address_without_a_pr
             self.is_lost = exc is None
 
     inner, gate = Inner(), PacketFilter()
-    gated = Gated(inner, gate)
+    gated = FilteredProtocol(inner, gate)
     gated.datagram_received(OURS, ("::ffff:10.0.0.9", 5353, 0, 0))
     gated.datagram_received(b"noise", ("10.0.0.8", 5353))
     gated.error_received(OSError("gone"))

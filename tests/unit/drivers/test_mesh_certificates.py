@@ -140,7 +140,7 @@ async def test_what_refusing_members_say_is_kept_until_one_takes_a_call(
         await client.call(hub.keys.site, hub.where, Have(()), 5.0)
         assert client.refusals == {}
         for number in range(REFUSALS_MAX + 5):
-            client._refused(str(number), "no")
+            client._note_refusal(str(number), "no")
         assert len(client.refusals) == REFUSALS_MAX
     finally:
         await client.close()

@@ -130,13 +130,13 @@ async def test_the_kernel_is_asked_to_tell_and_without_it_one_looks_now_and_then
 ) -> None:
     watch = InterfaceWatcher(lambda: None)
     watch.start()
-    assert not watch.is_polling
+    assert watch._timer is None
     watch.close()
     monkeypatch.delattr(socket, "AF_NETLINK")
     looks: list[int] = []
     poller = InterfaceWatcher(lambda: looks.append(1))
     poller.start()
-    assert poller.is_polling
+    assert poller._timer is not None
     assert looks == [], "what is there at the start is known"
     poller._poll()
     assert looks == [1]

@@ -56,7 +56,7 @@ async def test_the_direct_way_is_taken_again_after_a_while(
     one.around.by.clear()
     await one.client.call(other.me, other.where, ASKED, 5, may_detour=True)  # the open detour
     now = relay_dialer.monotonic_s()
-    monkeypatch.setattr(relay_dialer, "monotonic_s", lambda: now + relay_dialer.CUT_S)
+    monkeypatch.setattr(relay_dialer, "monotonic_s", lambda: now + relay_dialer.RELAYED_FOR_S)
     await three.between.stop()
     await one.client.call(other.me, other.where, ASKED, 5, may_detour=True)
     assert len(other.heard) == 3

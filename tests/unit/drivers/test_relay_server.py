@@ -88,7 +88,7 @@ async def test_a_member_that_waits_and_does_not_come_is_not_waited_for(
     between, other = three.between, three.other
     waiting = await other.client.open_socket(between.me, between.where, WAIT_PATH)
     await until(lambda: relay_of(between).is_waiting(other.me))
-    with pytest.raises(Unreachable, match="does not come"):
+    with pytest.raises(Unreachable, match="does not connect back"):
         await relay_of(between).open(other.me, "mesh")
     await waiting.close()
 

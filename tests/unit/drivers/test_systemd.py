@@ -44,8 +44,8 @@ def test_a_manager_that_was_too_busy_hears_later_that_the_site_is_ready(manager,
 
 
 def test_a_status_stays_one_short_line(manager: socket.socket, notifier: Notifier) -> None:
-    notifier.status("isolated\nREADY=1 " + "x" * 999)
-    received = manager.recv(9999)
+    notifier.ready("isolated\nREADY=1 " + "x" * 999)
+    received = manager.recv(9999).removeprefix(b"READY=1\n")
     assert received.startswith(b"STATUS=isolated READY=1 xxx")
     assert b"\n" not in received
     assert len(received) == len("STATUS=") + 200

@@ -16,6 +16,7 @@ from cryptography.x509.oid import NameOID
 
 from agent.drivers import tls_handshake_limits
 from agent.drivers.tls_handshake_limits import HandshakeGate
+from agent.foundation.token_bucket import TokenBucket
 
 MEMBER, STRANGER, THIRD = "127.0.0.11", "127.0.0.12", "127.0.0.13"
 
@@ -171,10 +172,8 @@ async def test_a_crowded_network_gives_way_to_another_one(
 async def test_strangers_shake_hands_only_so_often_and_members_always(
     opened: HandshakeGate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tls_handshake_limits, "STRANGER_HANDSHAKES_AT_ONCE", 2.0)
-    monkeypatch.setattr(tls_handshake_limits, "STRANGER_HANDSHAKES_PER_S", 0.001)
     monkeypatch.setattr(tls_handshake_limits, "HANDSHAKE_TIMEOUT_S", 0.2)
-    opened._allowance = 2.0
+    opened._stranger_rate = TokenBucket(burst=2.0, rate_per_s=0.001)
     assert [await is_greeted(opened, STRANGER) for _ in range(3)] == [True, True, False]
     assert [await is_greeted(opened, MEMBER) for _ in range(5)] == [True] * 5
 

@@ -15,7 +15,7 @@ def test_a_job_that_loses_one_trainer_after_the_other_is_left_alone_and_reported
     for _ in range(LOSSES_MAX):
         memory.check("a-00000001")
         memory.lost("a-00000001", KILLED)
-    with pytest.raises(OutOfMemory, match="until the site is") as raised:
+    with pytest.raises(OutOfMemory, match="until the site restarts") as raised:
         memory.check("a-00000001")
     assert raised.value.summary == "OutOfMemory: its trainers were lost"
     (report,) = memory.reports()

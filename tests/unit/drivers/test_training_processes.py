@@ -105,7 +105,7 @@ async def test_bad_updates_are_all_named_and_the_rest_still_counts(
     assert "has shape (1,)" in told[2]
     assert "cut off" in told[3]
     assert "cannot read" in told[4]
-    assert "no weight" in told[5]
+    assert "not a valid weight" in told[5]
     assert "samples in one round" in told[6]
     with pytest.raises(UpdatesRejected) as raised:
         await trainers.aggregate(JOB, 1, updates[:2], base=good)
@@ -182,9 +182,9 @@ async def test_a_full_or_forbidden_folder_is_told(trainers: Trainers, tmp_path: 
 @pytest.mark.parametrize("name", ["..", "a/b", "", "/etc", "A", "x" * 81, "a\n"])
 async def test_a_job_id_that_would_be_a_path_is_refused(trainers: Trainers, name: str) -> None:
     job = replace(JOB, id=JobId(name))
-    with pytest.raises(AttemptFailed, match="no job id"):
+    with pytest.raises(AttemptFailed, match="not a job id"):
         await trainers.aggregate(job, 1, [WeightedUpdate(Path("x"), 1)])
-    with pytest.raises(AttemptFailed, match="no job id"):
+    with pytest.raises(AttemptFailed, match="not a job id"):
         await trainers.release(name)
 
 

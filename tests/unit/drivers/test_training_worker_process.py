@@ -72,7 +72,7 @@ async def test_an_answer_is_returned_and_the_child_stays(tmp_path: Path) -> None
     ("answer", "why"),
     [
         ("channel.send(bytes([7]))", "tagged pair"),
-        (f"channel.send({READY!r})", "to no question"),
+        (f"channel.send({READY!r})", "does not match the request"),
         (f"channel.send({WRITTEN!r}, [0])", "with descriptors"),
         ("os.write(channel.fileno(), bytes([255] * 8))", "frame of 4294967295 bytes"),
         ("sys.exit('last words')", "ended with status 1; last words"),
@@ -91,7 +91,7 @@ async def test_a_child_that_answers_wrongly_is_ended(answer: str, why: str, tmp_
 
 
 async def test_a_child_that_does_not_greet_does_not_start(tmp_path: Path) -> None:
-    with pytest.raises(AttemptFailed, match="to no question"):
+    with pytest.raises(AttemptFailed, match="does not match the request"):
         await started(tmp_path, ready=WRITTEN)
 
 

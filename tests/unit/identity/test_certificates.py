@@ -127,7 +127,7 @@ def test_a_certificate_signed_by_a_site_instead_of_an_issuer_is_refused() -> Non
 
 def test_a_leaf_shown_with_another_issuer_than_its_own_is_refused() -> None:
     second = make_issuer(CLUSTER.root, CLUSTER.entropy, NOW)
-    with pytest.raises(Refused, match="from another issuer than shown"):
+    with pytest.raises(Refused, match="not from the issuer that is sent"):
         verify(Passport((SITE.passport.chain[0], second.certificate)))
 
 
@@ -142,10 +142,10 @@ def test_an_issuer_that_lies_about_the_signature_is_found() -> None:
     ("part", "value", "reason"),
     [
         ("BasicConstraints", x509.BasicConstraints(ca=True, path_length=0), "authority"),
-        ("BasicConstraints", None, "lacks a part"),
-        ("UnrecognizedExtension", None, "lacks a part"),
-        ("AuthorityKeyIdentifier", None, "lacks a part"),
-        ("SubjectAlternativeName", None, "lacks a part"),
+        ("BasicConstraints", None, "lacks a required extension"),
+        ("UnrecognizedExtension", None, "lacks a required extension"),
+        ("AuthorityKeyIdentifier", None, "lacks a required extension"),
+        ("SubjectAlternativeName", None, "lacks a required extension"),
         (
             "SubjectAlternativeName",
             x509.SubjectAlternativeName(
@@ -166,7 +166,7 @@ def test_a_leaf_that_deviates_is_malformed_although_its_issuer_signed_it(
 def test_a_name_that_could_be_a_path_is_malformed_although_its_issuer_signed_it() -> None:
     claims = CLUSTER.claims("../../etc")
     leaf = issue_site(CLUSTER.issuer, SITE.private.public_key(), claims, NOW)
-    with pytest.raises(Malformed, match="impossible name"):
+    with pytest.raises(Malformed, match="invalid name"):
         verify(Passport((leaf, CLUSTER.issuer.certificate)))
 
 

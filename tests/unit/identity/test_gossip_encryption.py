@@ -71,7 +71,7 @@ def test_a_replayed_packet_is_refused() -> None:
     _, anna, berta = pair()
     packet = anna.seal(BERTA.site, b"once")
     berta.open(packet)
-    with pytest.raises(Malformed, match="came before"):
+    with pytest.raises(Malformed, match="received before"):
         berta.open(packet)
 
 

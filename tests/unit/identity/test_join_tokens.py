@@ -114,7 +114,7 @@ def test_a_spent_token_is_refused_to_another_key_and_repeated_for_the_same() -> 
 
 def test_an_expired_token_is_refused_and_says_when_it_ended() -> None:
     text, row = minted(ttl_s=60)
-    assert "good until 2026-05-01T12:01:00+00:00" in refusal(row, request_with(text), later_s=61)
+    assert "valid until 2026-05-01T12:01:00+00:00" in refusal(row, request_with(text), later_s=61)
 
 
 def test_five_wrong_proofs_burn_the_token_even_for_the_right_one() -> None:

@@ -148,7 +148,7 @@ def test_a_site_that_may_only_renew_learns_of_revocations_by_doing_so() -> None:
     request = make_renewal(HUB.site, EDGE.passport, EDGE.private, EDGE.gossip, NOW, head)
     assert check_renewal(HUB.site, request, log, NOW).site == EDGE.site
     reply = with_trust(RenewalReply(()), request, log)
-    assert reply.trust_entries == log.entries(after=1)
+    assert reply.trust_entries == log.entries()[1:]
     assert unpack(RenewalReply, pack(reply)) == reply
     silent = replace(request, trust_head=b"")
     assert check_renewal(HUB.site, silent, log, NOW).site == EDGE.site, "as of an older version"

@@ -157,7 +157,7 @@ def test_known_entries_change_nothing_and_a_gap_is_refused() -> None:
     assert log.append(log.entries()[0]) == ()
     with pytest.raises(Refused, match="fetch the entries between"):
         behind.append(second)
-    for entry in log.entries(after=behind.height):
+    for entry in log.entries()[behind.height :]:
         behind.append(entry)
     assert behind.head == log.head
 
@@ -555,10 +555,10 @@ def test_while_the_log_is_in_doubt_or_forked_there_are_no_groups() -> None:
 def test_an_impossible_jurisdiction_or_key_is_malformed_although_the_root_signed_it() -> None:
     cluster = Cluster()
     log = cluster.log()
-    with pytest.raises(Malformed, match="impossible jurisdiction"):
+    with pytest.raises(Malformed, match="invalid jurisdiction"):
         log.append(by_root(cluster, log, SetJurisdictions(("../x",))))
     for impossible in (SetGroup("a b", ("DE",)), SetGroup("EU", ("../x",))):
-        with pytest.raises(Malformed, match="impossible jurisdiction"):
+        with pytest.raises(Malformed, match="invalid jurisdiction"):
             log.append(by_root(cluster, log, impossible))
     with pytest.raises(Malformed):
         log.append(seal_entry(2, log.head, AddIssuer(b"no"), cluster.root.private_key, NOW))

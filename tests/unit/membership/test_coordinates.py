@@ -116,7 +116,7 @@ def test_who_is_unsure_moves_more_than_who_is_sure() -> None:
     moves = []
     for error in (0.05, 1.5):
         position = Position(Random(5), at(0.0, error=0.05))
-        position._become(at(0.0, error=error))
+        position._error = error
         position.observe(b"1", at(0.05, error=0.2), 0.2)
         moves.append(position.coordinate.moved_s(at(0.0, error=error)))
     assert moves[1] > 2 * moves[0]

@@ -97,11 +97,11 @@ def test_nobody_is_woken_once_nothing_is_open() -> None:
     relay = probes.relay(site("b"), 7, site("c"), 0.3, 1.0)
     assert probe is not None
     assert relay is not None
-    assert probes.wake_at() == 0.3
+    assert probes.wake_at == 0.3
     probes.close(probe)
-    assert probes.wake_at() == 0.3
+    assert probes.wake_at == 0.3
     probes.close_relay(relay)
-    assert probes.wake_at() == NEVER
+    assert probes.wake_at == NEVER
 
 
 def test_a_deadline_that_has_moved_is_found_when_the_former_one_comes() -> None:
@@ -111,8 +111,8 @@ def test_a_deadline_that_has_moved_is_found_when_the_former_one_comes() -> None:
     probes.hold(2.0)
     assert probes.due(0.5) == []
     probes.update_deadline()
-    assert probes.wake_at() == 2.0
+    assert probes.wake_at == 2.0
     probe.repeat_at = 1.0
     probes.wake_by(1.0)
-    assert probes.wake_at() == 1.0
+    assert probes.wake_at == 1.0
     assert probes.due(1.0) == [probe]

@@ -168,13 +168,13 @@ def test_lifeguard_4_a_a_probe_with_a_missed_nack_counts_against_ourselves() -> 
     for answered in (0, 1, 2, 3):
         one = OneSite(silent="a")
         asked = until_sent(one, PingRequest)
-        before = one.swim.health
+        before = one.health
         for request in asked[:answered]:
             assert isinstance(request.message, PingRequest)
             one.step(Heard(request.target, Nack(request.message.number)))
         while one.state("a") == "alive":
             one.run(0.01)
-        scores.append(one.swim.health - before)
+        scores.append(one.health - before)
     assert scores == sorted(scores, reverse=True)
     assert scores[0] > scores[-1]
 

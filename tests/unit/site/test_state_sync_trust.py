@@ -240,7 +240,7 @@ def test_a_page_too_long_is_cut_before_its_signatures_are_checked() -> None:
     for number in range(TRUST_PER_MESSAGE_MAX + 50):
         site = SiteId(number.to_bytes(32, "big"))
         one.site.trust.append(sign_revocation(one.site.trust, site, "", world.keys.admin, NOW))
-    two.site.state_sync.learn(one.site.trust.entries(after=1))
+    two.site.state_sync.learn(one.site.trust.entries()[1:])
     assert two.site.trust.height == TRUST_PER_MESSAGE_MAX + 1
 
 

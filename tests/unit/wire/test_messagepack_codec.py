@@ -124,7 +124,7 @@ def test_maps_are_not_part_of_the_protocol() -> None:
 
 
 def test_length_is_bounded() -> None:
-    with pytest.raises(Malformed, match="bound"):
+    with pytest.raises(Malformed, match="limit"):
         unpack(Point, pack(Point(1)), bytes_max=1)
 
 
