@@ -121,7 +121,7 @@ def read_journal(path: Path) -> list[tuple[int, JournalEntry]]:
 
 
 def _joined(group: list[tuple[int, bytes, Done]]) -> list[tuple[int, bytes]]:
-    """Return what to write where: one piece, unless the journal begins at its start again within the group."""
+    """Join adjacent records into (offset, bytes); there are several only if the journal wraps around."""
     pieces: list[tuple[int, bytes]] = []
     for place, record, _ in group:
         if pieces and pieces[-1][0] + len(pieces[-1][1]) == place:

@@ -161,12 +161,12 @@ class ForkServerClient:
         """Start a worker and wait until it is ready.
 
         Args:
-            kind: of worker.
+            kind: what the worker does.
             folder: the worker's own; its log is ``folder.log`` beside it.
             dataset: file or folder that the worker may read.
             memory_bytes: limit of its private memory.
             file_bytes: limit of each file that it writes; 0: as large as parameters may be.
-            threads: of its numerical libraries; 0: as every worker.
+            threads: limit for its numerical libraries; 0: the default of all workers.
             uses_optimizers: see ``ForkRequest``.
             rank: its place among those that train together.
             packages: folder with packages that the job's code brings.

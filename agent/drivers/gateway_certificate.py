@@ -18,7 +18,7 @@ from agent.foundation.text_file_encoding import plain_pem
 CHECK_EVERY_S = 30.0
 """Interval of checking the files; ACME renews certificates weeks before they expire."""
 SERVED_DAYS_MIN = 14
-"""With fewer days left, operators are told; ACME clients renew a month before the end."""
+"""With fewer days left, operators are warned; ACME clients renew a month before the end."""
 FILE_BYTES_MAX = 1 << 20
 """Size limit; a chain has some 10 kB."""
 

@@ -59,7 +59,7 @@ class MeshTraffic:
             _attach_filter(self._events, ports)
 
     def read(self) -> TrafficBytes:
-        """Everything until now; takes a fraction of a millisecond."""
+        """Return the totals so far; takes a fraction of a millisecond."""
         if self._events is None:
             return self._gossip()
         # Reading ends when no message is left. After ENOBUFS some were lost, and the rest is read next time.
@@ -73,7 +73,7 @@ class MeshTraffic:
         return self._latest
 
     async def close(self) -> None:
-        """Count no more."""
+        """Stop counting."""
         if self._events is not None:
             self._events.close()
 

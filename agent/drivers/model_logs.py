@@ -1,7 +1,7 @@
 """Keeps the latest output of code models at this site.
 
-All versions and processes of a model append to one file. The kernel ends their writing at the size limit, so this
-module has to shorten the file before.
+All versions and processes of a model append to one file. The kernel refuses their writes at the size limit, so this
+module shortens the file in time.
 """
 
 from collections.abc import Collection
@@ -16,7 +16,7 @@ class ModelLogs:
     """One log for each model."""
 
     def __init__(self, folder: Path, bytes_max: int) -> None:
-        """``folder``: made when the first log is."""
+        """``folder`` is created with the first log."""
         self._folder, self.bytes_max = folder, bytes_max
 
     def path(self, model: str) -> Path:

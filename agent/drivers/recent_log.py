@@ -58,7 +58,7 @@ class _Enqueuer(QueueHandler):
     """
 
     def prepare(self, record: logging.LogRecord) -> logging.LogRecord:
-        """As the base, without what is private."""
+        """Format the record and remove its private part."""
         fresh = copy(record)
         fresh.exc_text = None  # another handler may have formatted the exception
         found: logging.LogRecord = super().prepare(fresh)

@@ -238,7 +238,7 @@ class JobTrainer:
             change(one)
 
     async def _end(self, reason: str) -> None:
-        """End a process that exceeds a limit; an empty reason is none."""
+        """End the processes because they exceed a limit; does nothing without a reason."""
         if reason:
             await self.end()
             await asyncio.to_thread(self._make_room)

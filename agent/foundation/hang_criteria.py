@@ -42,7 +42,7 @@ class Liveness:
 
     def look(self, condition: Condition) -> str:
         """Count an unanswered check; returns why the process hangs, or an empty text."""
-        if condition == "traced":  # whoever debugs it knows that it stands still
+        if condition == "traced":  # a debugger has stopped it on purpose
             self.answered()
             return ""
         self.silent += 1

@@ -1,9 +1,9 @@
 """Proves to a site that an admin asks something of it now: challenge and response.
 
-The site issues a random challenge, and the admin signs it together with the site's name and id, the question and its
-arguments. So a signature is void at every other site and the second time. The name is the one that the operator has typed:
-the id comes from the site that passes the question on, which may name another one. No clocks are compared, because a site with a wrong one
-must answer too. The signed text is plain, so that a browser can make it.
+The site issues a random challenge. The admin signs it together with the site's name and id, the question and its
+arguments, so the signature is valid only once and only at that site. The name is the one that the operator typed,
+because the id comes from the site that relays the question, which could name another site. No clocks are compared,
+because a site with a wrong clock must answer too. The signed text is plain, so that a browser can make it.
 """
 
 from collections import OrderedDict
@@ -47,7 +47,7 @@ class Challenges:
     """The challenges of one site that nobody has used yet."""
 
     def __init__(self, me: SiteId, name: str) -> None:
-        """``name``: that in the certificate of ``me``."""
+        """``name``: this site's name, as in its certificate."""
         self._me, self._name = me, name
         self._open: dict[SiteId, OrderedDict[bytes, float]] = {}
 

@@ -181,7 +181,7 @@ def create_token(
         jurisdiction: see ``name``.
         roles: see ``name``.
         seeds: where this issuer listens (host, mesh port), at most ``SEEDS_MAX``.
-        entropy: of the operating system.
+        entropy: the system's source of random bytes.
         now: wall-clock time, with time zone.
         ttl_s: how long the token is valid, seconds, at most a week.
         vocabulary: the jurisdictions that issuers may use (``TrustLog.jurisdictions``); empty =
@@ -363,7 +363,7 @@ def check_issuer(token: Token, shown: IssuerProof, peer_leaf: bytes, now: dateti
     """Verify that the TLS connection leads to the token's issuer, before the request is sent.
 
     Args:
-        token: the operator's.
+        token: as the operator gave it.
         shown: the seed's reply.
         peer_leaf: the peer's certificate (DER) on this connection
             (``agent.drivers.tls.peer_leaf``).

@@ -129,7 +129,8 @@ class TrustLog:
         """As ``restore``, but keep everything that is still valid in a damaged table.
 
         A revocation whose previous entries are lost stays in force; after ``confirm`` only if the
-        root or a known admin signed it. ``trouble`` says what is missing.
+        root or a known admin signed it. What only a lost row revoked is unknown until a member
+        sends that entry again. ``trouble`` says what is missing.
 
         Args:
             cluster: the cluster's id.
@@ -371,7 +372,7 @@ class TrustLog:
         return tuple(Delete("trust", (number,)) for number in gone if number not in self._rows)
 
     def _add(self, data: bytes, *, is_stored: bool = False) -> LogNode | None:
-        """``is_stored``: it was added before, when its admin had not been removed yet."""
+        """Verify and add an entry; None if it is known. ``is_stored``: keep it even if its admin was removed."""
         entry, action = read_entry(data)
         digest = hash_of(entry.content)
         if digest in self._tree.nodes:

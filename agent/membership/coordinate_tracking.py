@@ -50,9 +50,9 @@ class CoordinateTracker:
         self._me, self._own, self._out = me, own, out
         self._remembered = Coordinate.unpack(own.record.coordinate)
         self._position = Position(rng, self._remembered)
-        self._usual_s = 0.0
-        self._pace_s = FIRST_AFTER_PERIODS * settings.probe_interval_s
-        self._publish_at = now + self._pace_s
+        self._usual_round_trip_s = 0.0
+        self._publish_wait_s = FIRST_AFTER_PERIODS * settings.probe_interval_s
+        self._publish_at = now + self._publish_wait_s
         self._remember_at = now + REMEMBER_S
         self._packed = self._position.coordinate.pack()
 
@@ -78,11 +78,13 @@ class CoordinateTracker:
         trip_s = peer.round_trip.filtered_s
         if other is None or trip_s is None or not self._position.observe(peer.site, other, trip_s):
             return
-        self._usual_s += (trip_s - self._usual_s) / min(self._position.samples, 16)
+        self._usual_round_trip_s += (trip_s - self._usual_round_trip_s) / min(
+            self._position.samples, 16
+        )
         self._packed = self._position.coordinate.pack()
         if now >= self._publish_at and self._has_moved(self._in_record()):
-            self._pace_s = min(2 * self._pace_s, PUBLISH_S_MAX)
-            self._publish_at = now + self._pace_s
+            self._publish_wait_s = min(2 * self._publish_wait_s, PUBLISH_S_MAX)
+            self._publish_at = now + self._publish_wait_s
             if self._own.move(self._packed, now):
                 self._out.append(RecordChanged(self._me, self._own.record))
         is_first = self._remembered is None and not Coordinate.is_vague(self._packed)
@@ -114,5 +116,5 @@ class CoordinateTracker:
     def _has_moved(self, since: Coordinate | None) -> bool:
         if since is None:
             return True
-        notable_s = max(NOTABLE_S, NOTABLE_SHARE * self._usual_s)
+        notable_s = max(NOTABLE_S, NOTABLE_SHARE * self._usual_round_trip_s)
         return self._position.coordinate.moved_s(since) >= notable_s

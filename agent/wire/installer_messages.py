@@ -1,7 +1,7 @@
 """Files through which the agent and the installer, which runs as root, talk about a new version of the agent.
 
-The agent writes an ``InstallerOrder``. The installer believes nothing in it but the signatures. Its ``Journal``
-tells the agent what has become of the order, and itself where to go on after a power failure.
+The agent writes an ``InstallerOrder``, of which the installer trusts only the signatures. The installer's ``Journal``
+holds the outcome for the agent, and the point at which to resume after a power failure.
 """
 
 from dataclasses import dataclass

@@ -1,7 +1,7 @@
 """Messages between control process and model workers, sent over inherited socket pairs with file descriptors.
 
-Both ends always have the same version, so these may change freely. They are apart from those of the gateway, because
-defining a message takes time, and a worker should start soon.
+Both ends always have the same version, so these may change freely. They are kept apart from the gateway's, because
+defining a message takes time, and a worker should start quickly.
 """
 
 from dataclasses import dataclass

@@ -3,22 +3,19 @@
 import asyncio
 import logging
 import ssl
-from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
+from cluster_of_site_keys import founded
 
-from agent.drivers import gateway_certificate, keystore
+from agent.drivers import gateway_certificate
 from agent.drivers.gateway_certificate import ServedCertificate
 from agent.foundation.errors import ConfigError
 
 
 def certificate(folder: Path, number: int = 1) -> tuple[Path, Path]:
     """Files of a certificate and its key; with another ``number`` others take their places."""
-    keys = keystore.found_cluster(
-        folder / f"site-{number}", name="berlin", region="eu", tier="edge", jurisdiction="DE",
-        roles=(), passphrase="correct horse", now=datetime.now(UTC),
-    ).keys  # fmt: skip
+    keys = founded(folder / f"site-{number}")
     chain, key = folder / "certificate.pem", folder / "key.pem"
     chain.write_bytes((keys.directory / "chain.pem").read_bytes())
     key.write_bytes((keys.directory / "site.key").read_bytes())

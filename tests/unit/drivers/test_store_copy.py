@@ -1,7 +1,6 @@
 """A copy of the database, made while it is written."""
 
 import asyncio
-from pathlib import Path
 
 import pytest
 
@@ -17,14 +16,17 @@ def job(number: int) -> Put:
     return Put("jobs", {"job": f"j{number:04}", "value": value, "note": ""})
 
 
-async def test_commits_go_on_and_are_in_the_copy(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def start_copy(tmp_path, monkeypatch) -> tuple[Store, asyncio.Task[None]]:
     monkeypatch.setattr(store_module, "COPIED_PAGES", 1)
     store = await Store.open(tmp_path / "atoll.db")
     await store.commit([job(number) for number in range(400)])
     copying = asyncio.create_task(store.copy_to(tmp_path / "copy.db"))
     await asyncio.sleep(0)
+    return store, copying
+
+
+async def test_commits_go_on_and_are_in_the_copy(tmp_path, monkeypatch):
+    store, copying = await start_copy(tmp_path, monkeypatch)
     with pytest.raises(Busy):
         await store.copy_to(tmp_path / "another.db")
     during = 400
@@ -45,14 +47,8 @@ async def test_commits_go_on_and_are_in_the_copy(
     assert len(rows) >= during - 1  # the last one may have come when the copy was complete
 
 
-async def test_a_store_that_closes_does_not_wait_for_the_copy(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(store_module, "COPIED_PAGES", 1)
-    store = await Store.open(tmp_path / "atoll.db")
-    await store.commit([job(number) for number in range(400)])
-    copying = asyncio.create_task(store.copy_to(tmp_path / "copy.db"))
-    await asyncio.sleep(0)
+async def test_a_store_that_closes_does_not_wait_for_the_copy(tmp_path, monkeypatch):
+    store, copying = await start_copy(tmp_path, monkeypatch)
     await store.close()
     with pytest.raises(StoreFault, match="not copied"):
         await copying

@@ -14,11 +14,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from agent.drivers import tls
-from agent.drivers.keystore import (
-    SiteKeys,
-    load,
-    store_chain,
-)
+from agent.drivers.keystore import SiteKeys, load, store_chain
 from agent.drivers.tls import (
     ALPN,
     client_context,
@@ -103,16 +99,28 @@ async def meet(
     return meeting
 
 
-async def test_two_members_know_each_other(tmp_path: Path) -> None:
-    hub = founded(tmp_path / "hub")
-    edge = joined(hub, tmp_path / "edge")
-    meeting = await meet(
-        server_context(hub),
-        client_context(edge),
-        verify_with(hub),
-        verify_with(edge),
-        target=hub.site,
-    )
+async def members_meet(server: SiteKeys, client: SiteKeys, target: SiteId | None = None) -> Meeting:
+    contexts = server_context(server), client_context(client)
+    return await meet(*contexts, verify_with(server), verify_with(client), target)
+
+
+@pytest.fixture(scope="module")
+def hub(tmp_path_factory) -> SiteKeys:
+    return founded(tmp_path_factory.mktemp("hub"))
+
+
+@pytest.fixture(scope="module")
+def stranger(tmp_path_factory) -> SiteKeys:
+    return founded(tmp_path_factory.mktemp("stranger"))
+
+
+@pytest.fixture
+def edge(hub, tmp_path) -> SiteKeys:
+    return joined(hub, tmp_path / "edge")
+
+
+async def test_two_members_know_each_other(hub, edge):
+    meeting = await members_meet(hub, edge, target=hub.site)
     assert isinstance(meeting.server_saw, Identity)
     assert isinstance(meeting.client_saw, Identity)
     assert (meeting.server_saw.site, meeting.server_saw.claims.name) == (edge.site, "edge")
@@ -120,39 +128,20 @@ async def test_two_members_know_each_other(tmp_path: Path) -> None:
     assert (meeting.version, meeting.is_refused) == ("TLSv1.3", False)
 
 
-async def test_another_member_than_the_one_meant_is_noticed_before_anything_is_sent(
-    tmp_path: Path,
-) -> None:
-    hub = founded(tmp_path / "hub")
-    edge = joined(hub, tmp_path / "edge")
-    meeting = await meet(
-        server_context(hub),
-        client_context(edge),
-        verify_with(hub),
-        verify_with(edge),
-        target=edge.site,
-    )
+async def test_another_member_than_the_one_meant_is_noticed_before_anything_is_sent(hub, edge):
+    meeting = await members_meet(hub, edge, target=edge.site)
     assert "another site than" in str(meeting.client_saw)
 
 
-async def test_a_site_of_another_cluster_is_refused_by_either_side(tmp_path: Path) -> None:
-    hub, stranger = founded(tmp_path / "hub"), founded(tmp_path / "stranger")
+async def test_a_site_of_another_cluster_is_refused_by_either_side(hub, stranger):
     for server, client in ((hub, stranger), (stranger, hub)):
-        meeting = await meet(
-            server_context(server),
-            client_context(client),
-            verify_with(server),
-            verify_with(client),
-        )
+        meeting = await members_meet(server, client)
         assert meeting.is_refused
         assert meeting.server_saw is None
         assert meeting.client_saw is None
 
 
-async def test_a_stranger_that_verifies_nothing_gets_in_by_no_certificate_of_its_own(
-    tmp_path: Path,
-) -> None:
-    hub, stranger = founded(tmp_path / "hub"), founded(tmp_path / "stranger")
+async def test_a_stranger_that_verifies_nothing_gets_in_by_no_certificate_of_its_own(hub, stranger):
     careless = join_context()
     reload_certificate(careless, stranger)
     meeting = await meet(server_context(hub), careless, verify_with(hub), None)
@@ -160,11 +149,7 @@ async def test_a_stranger_that_verifies_nothing_gets_in_by_no_certificate_of_its
     assert meeting.server_saw is None
 
 
-async def test_a_revoked_peer_and_a_removed_issuer_are_refused_after_the_handshake(
-    tmp_path: Path,
-) -> None:
-    hub = founded(tmp_path / "hub")
-    edge = joined(hub, tmp_path / "edge")
+async def test_a_revoked_peer_and_a_removed_issuer_are_refused_after_the_handshake(hub, edge):
     for revoked in (edge.site, edge.identity.issuer):
         meeting = await meet(
             server_context(hub),
@@ -176,10 +161,8 @@ async def test_a_revoked_peer_and_a_removed_issuer_are_refused_after_the_handsha
         assert "is revoked" in str(meeting.client_saw)
 
 
-async def test_an_issuer_cannot_sign_under_the_name_of_another(tmp_path: Path) -> None:
+async def test_an_issuer_cannot_sign_under_the_name_of_another(hub, edge):
     """``read_verified_leaf`` relies on OpenSSL comparing the two key identifiers."""
-    hub = founded(tmp_path / "hub")
-    edge = joined(hub, tmp_path / "edge")
     assert hub.issuer is not None
     honest = x509.load_der_x509_certificate(edge.chain[0])
     for identifier in (hub.identity.issuer, bytes(range(32))):
@@ -213,9 +196,7 @@ async def test_an_expired_peer_is_refused_by_either_side(tmp_path: Path) -> None
     expired = joined(hub, tmp_path / "expired", timedelta(days=15))
     edge = joined(hub, tmp_path / "edge")
     for server, client in ((edge, expired), (expired, edge)):
-        meeting = await meet(
-            server_context(server), client_context(client), verify_with(server), verify_with(client)
-        )
+        meeting = await members_meet(server, client)
         assert meeting.is_refused
         assert not isinstance(meeting.server_saw, Identity)
         assert meeting.client_saw is None or client is expired
@@ -236,10 +217,7 @@ async def test_an_expired_site_can_still_reach_an_issuer_to_renew(tmp_path: Path
     assert (meeting.server_saw, meeting.is_refused) == (None, False)
 
 
-async def test_a_joiner_without_certificate_is_nobody_and_sees_whose_key_it_talks_to(
-    tmp_path: Path,
-) -> None:
-    hub = founded(tmp_path / "hub")
+async def test_a_joiner_without_certificate_is_nobody_and_sees_whose_key_it_talks_to(hub):
     meeting = await meet(server_context(hub), join_context(), verify_with(hub), None)
     assert (meeting.server_saw, meeting.is_refused) == (None, False)
     assert meeting.leaf == hub.chain[0]
@@ -255,8 +233,7 @@ async def test_a_renewed_certificate_is_shown_by_the_running_listener(tmp_path: 
     assert meeting.leaf == leaf != hub.chain[0]
 
 
-async def test_older_tls_is_not_spoken(tmp_path: Path) -> None:
-    hub = founded(tmp_path / "hub")
+async def test_older_tls_is_not_spoken(hub):
     old = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     old.check_hostname = False
     old.verify_mode = ssl.CERT_NONE
@@ -266,18 +243,14 @@ async def test_older_tls_is_not_spoken(tmp_path: Path) -> None:
     assert (meeting.is_refused, meeting.version) == (True, None)
 
 
-async def test_a_peer_of_another_protocol_is_refused(tmp_path: Path) -> None:
-    hub = founded(tmp_path / "hub")
-    edge = joined(hub, tmp_path / "edge")
+async def test_a_peer_of_another_protocol_is_refused(hub, edge):
     other = client_context(edge)
     other.set_alpn_protocols(["h2"])
     meeting = await meet(server_context(hub), other, verify_with(hub), None)
     assert f"ALPN {ALPN} was not agreed" in str(meeting.server_saw)
 
 
-async def test_no_session_is_resumed_past_a_revocation(tmp_path: Path) -> None:
-    hub = founded(tmp_path / "hub")
-    edge = joined(hub, tmp_path / "edge")
+async def test_no_session_is_resumed_past_a_revocation(hub, edge):
     context = client_context(edge)
     listener = await asyncio.start_server(
         lambda _, writer: writer.close(), "127.0.0.1", 0, ssl=server_context(hub)
@@ -291,8 +264,7 @@ async def test_no_session_is_resumed_past_a_revocation(tmp_path: Path) -> None:
         writer.close()
 
 
-def test_an_unverified_connection_never_yields_an_identity(tmp_path: Path) -> None:
-    hub = founded(tmp_path / "hub")
+def test_an_unverified_connection_never_yields_an_identity(hub):
     unverified = join_context().wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO())
     with pytest.raises(AssertionError):
         peer_identity(unverified, verify_with(hub))

@@ -83,7 +83,7 @@ def test_records_for_the_place_alone_become_rarer_and_end_when_it_settles() -> N
         rig.measure(0.05 if turn % 400 < 200 else 0.09)
     restless = len(rig.made(RecordChanged))
     assert 3 <= restless <= 14
-    assert rig.where._pace_s == PUBLISH_S_MAX
+    assert rig.where._publish_wait_s == PUBLISH_S_MAX
     rig.out.clear()
     for _ in range(3600):
         rig.measure(0.05)
