@@ -84,7 +84,7 @@ class SimulatedPage:
     def tell(self, path: str) -> None:
         """Tell the browser at once that an answer has changed; the server would notice it within a second."""
         self.server._answers.expire()
-        self.server._answers._tell(path)
+        self.server._answers._notify(path)
 
     async def hide(self, *, is_hidden: bool = True) -> None:
         """Make the page believe that another tab is in front, where it asks nothing; or that it is back."""

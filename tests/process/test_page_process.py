@@ -256,7 +256,7 @@ async def test_a_thousand_models_can_be_found_and_their_rollouts_paused(
     await browser.until("document.querySelector('.actions button:enabled')?.innerText === 'Pause'")
     await browser.click(".actions button")
     await browser.choose_file("#signing-key", page.key)
-    await browser.until("told.includes('The rollout is paused: no further site begins')")
+    await browser.until("told.includes('The rollout is paused: no further site switches')")
     (signed,) = page.sites.signed
     assert isinstance(signed, Deployment)
     assert (signed.model, signed.rollout) == ("model-77", Rollout("6", is_paused=True))
