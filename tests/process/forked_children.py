@@ -25,6 +25,8 @@ IMPORTED_LATE = ("agent.gateway.grpc_server", "sklearn.datasets", "sklearn.metri
 """What they import when they run, and the code of examples."""
 STREAMS = ((6, 0), (9, 1), (11, 2))
 """Positions of the child's streams in the arguments of ``fork_exec``, and their descriptors."""
+FREE_BYTES_MAX = 64 << 20
+"""glibc keeps up to this much free memory in a process that does not limit it (mallopt(3))."""
 
 _fork_exec = subprocess._fork_exec
 _inherited = []
@@ -98,6 +100,13 @@ def open_streams() -> None:
     sys.stderr = open(2, "w", buffering=1, closefd=False, errors="backslashreplace")  # noqa: SIM115
 
 
+def _forget_heap_limit() -> None:
+    """The control process maps each large block anew, and a trainer would take page faults for each tensor."""
+    from agent.drivers.memory_tuning import keep_free  # noqa: PLC0415 - loaded by the server
+
+    keep_free(FREE_BYTES_MAX)
+
+
 def _become(given) -> None:
     """Take over the descriptors, folder and environment, and forget the control process's loop, signals and log."""
     kept, folder, environment = given[3], given[4], given[5]
@@ -123,6 +132,7 @@ def _become(given) -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)
     asyncio.set_event_loop(None)
     asyncio._set_running_loop(None)
+    _forget_heap_limit()
     logging.root.handlers.clear()
     logging.root.setLevel(logging.WARNING)
     gc.enable()
