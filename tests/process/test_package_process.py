@@ -5,6 +5,7 @@ Three parts cannot run here: the installation by hand needs a package registry, 
 within these systems.
 """
 
+import contextlib
 import os
 import re
 import shutil
@@ -145,6 +146,16 @@ def is_running(system: System) -> bool:
         return False
 
 
+@contextlib.contextmanager
+def restarting(system: System) -> Iterator[None]:
+    """Wait afterwards until a new agent answers: the former one may still do so when a package's scripts have ended."""
+    show = ("systemctl", "show", "--value", "--property=MainPID", "atoll")
+    former = system.run(*show)
+    yield
+    wait_for(lambda: system.run(*show) not in (former, "0\n"), 30, "it restarts")
+    wait_for(lambda: is_running(system), 30, "it runs again")
+
+
 def runtime(system: System) -> str:
     """The folder from which the site takes ONNX Runtime."""
     program = "import onnxruntime; print(onnxruntime.__file__)"
@@ -211,13 +222,8 @@ def test_a_site_is_looked_after_from_another_one(systems):
 def test_a_site_takes_the_runtime_for_graphics_cards(systems, packages):
     berlin, shop = systems
     assert runtime(shop).startswith("/opt/atoll/versions/")
-    begun = shop.run("systemctl", "show", "--property=MainPID", "atoll")
-    install(shop, packages["gpu"], step="apt install ./atoll-gpu")
-    wait_for(
-        lambda: shop.run("systemctl", "show", "--property=MainPID", "atoll") != begun,
-        30,
-        "it restarts",
-    )
+    with restarting(shop):
+        install(shop, packages["gpu"], step="apt install ./atoll-gpu")
     wait_for(lambda: serves(berlin, "at-shop-7"), 30, "it serves on the CPU, as there is no card")
     assert runtime(shop).startswith("/opt/atoll/extras/gpu/")
     told = shop.run("atoll", "doctor")
@@ -246,15 +252,15 @@ def test_settings_and_state_survive_other_versions_and_a_purge_leaves_nothing(sy
     settings = shop.root / "etc/atoll/atoll.toml"
     settings.write_text(f"{settings.read_text()}\n# mine\n")
     for wanted in (NEWER, OLDER):
-        install(shop, packages[wanted], "--allow-downgrades", step="apt install ./atoll_1.2.0")
+        with restarting(shop):
+            install(shop, packages[wanted], "--allow-downgrades", step="apt install ./atoll_1.2.0")
         assert (shop.root / "opt/atoll/current").readlink() == Path("versions", wanted)
         assert [path.name for path in (shop.root / "opt/atoll/versions").iterdir()] == [wanted]
-        wait_for(lambda: is_running(shop), 30, f"the site runs {wanted}")
         assert settings.read_text().endswith("# mine\n")
     assert runtime(shop).startswith("/opt/atoll/extras/gpu/")
-    shop.run(*MANUAL.step("apt remove atoll-gpu").split(), "--yes")
+    with restarting(shop):
+        shop.run(*MANUAL.step("apt remove atoll-gpu").split(), "--yes")
     assert runtime(shop).startswith("/opt/atoll/versions/")
-    wait_for(lambda: is_running(shop), 30, "the site runs without it")
     shop.run("mkdir", "--parents", "/mnt/backups")
     shop.type(MANUAL.step("atoll backup"), {"assphrase": SECRET, "Again": SECRET})
     remove_everything(shop)
