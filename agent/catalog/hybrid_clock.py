@@ -55,7 +55,7 @@ class HybridClock:
         if ahead_ms > AHEAD_MS_MAX:
             raise Malformed(
                 f"a document is stamped {ahead_ms // 1000} s in the future",
-                why=f"the bound is {AHEAD_MS_MAX // 1000} s",
+                why=f"the limit is {AHEAD_MS_MAX // 1000} s",
                 mend="set the clock of the site where it was signed, or of this one",
             )
         self._last = max(self._last, stamp)
@@ -115,7 +115,7 @@ class Clocks:
         raise Refused(
             f"this site's clock is {abs(ahead_ms) // 1000} s "
             f"{'ahead of' if ahead_ms > 0 else 'behind'} {others} it has heard from",
-            why=f"the bound is {AHEAD_MS_MAX // 1000} s; {consequence}",
+            why=f"the limit is {AHEAD_MS_MAX // 1000} s; {consequence}",
             mend="set the clock here (timedatectl status shows whether it is synchronised), or sign "
             "at a site whose clock is right; nothing was signed",
         )

@@ -184,7 +184,7 @@ def _files(folder: Path) -> list[Path]:
     files = sorted(folder.glob("*.toml"))
     if len(files) > PROFILES_MAX:
         raise ConfigError(
-            f"{folder} holds {len(files)} profiles", why=f"the bound is {PROFILES_MAX}"
+            f"{folder} holds {len(files)} profiles", why=f"the limit is {PROFILES_MAX}"
         )
     return files
 
@@ -196,7 +196,7 @@ def _content(path: Path) -> str:
     except OSError as error:
         raise ConfigError(f"the hardware profile {path} cannot be read", why=str(error)) from None
     if len(data) > FILE_BYTES_MAX:
-        raise ConfigError(f"{path} is too long", why=f"the bound is {FILE_BYTES_MAX} bytes")
+        raise ConfigError(f"{path} is too long", why=f"the limit is {FILE_BYTES_MAX} bytes")
     return decode_text(data, path, ConfigError)
 
 

@@ -43,7 +43,7 @@ def check_lock(wheels: Sequence[Wheel]) -> None:
         except ValueError:
             raise Malformed(f"the code brings a file {one.file!r}, which is not a wheel") from None
     if sum(one.size for one in wheels) > WHEELS_BYTES_MAX:
-        raise Malformed("the code's wheels are too large", why=f"the bound is {WHEELS_BYTES_MAX}")
+        raise Malformed("the code's wheels are too large", why=f"the limit is {WHEELS_BYTES_MAX}")
 
 
 def wheels_needed(

@@ -50,7 +50,7 @@ def to_onnx(model: nn.Module, inputs: Inputs, output: str) -> tuple[bytes, float
         raise AttemptFailed(NOT_EXPORTED, why=why, summary=NOT_EXPORTED) from None
     if not error_max <= ERROR_MAX:  # NaN fails too
         what = f"the exported model differs from PyTorch by {error_max:.3g}"
-        raise AttemptFailed(what, why=f"the bound is {ERROR_MAX}", summary=what)
+        raise AttemptFailed(what, why=f"the limit is {ERROR_MAX}", summary=what)
     return content, error_max
 
 

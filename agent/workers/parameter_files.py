@@ -129,7 +129,7 @@ def mapped(descriptor: int) -> memoryview:
     """
     size = os.fstat(descriptor).st_size
     if not 0 < size <= FILE_BYTES_MAX:
-        raise Malformed(f"parameters of {size} bytes", why=f"the bound is {FILE_BYTES_MAX}")
+        raise Malformed(f"parameters of {size} bytes", why=f"the limit is {FILE_BYTES_MAX}")
     return memoryview(mmap.mmap(descriptor, size, prot=mmap.PROT_READ))
 
 
