@@ -8,6 +8,8 @@ be an older commit, so it uses only what both have.
 
 import json
 import sys
+from contextlib import closing
+from http.client import HTTPConnection
 from typing import Any
 
 from agent.cli.demo.cluster import Cluster, until
@@ -17,9 +19,11 @@ def _is_up(site: Any) -> bool | None:
     return None if site.admin.get("/1/status")["state"] == "starting" else True
 
 
-def _knows(site: Any) -> bool | None:
-    rows = site.admin.get("/1/models")["models"]
-    return True if any(s["state"] == "ready" for row in rows for s in row["sites"]) else None
+def _knows(site: Any, name: str) -> bool | None:
+    """Ask the gateway, which learns of a model a moment after the control process."""
+    with closing(HTTPConnection(site.host, 8000, timeout=10)) as connection:
+        connection.request("GET", f"/v2/models/{name}/ready")
+        return True if connection.getresponse().status == 200 else None
 
 
 def main() -> None:
@@ -35,7 +39,7 @@ def main() -> None:
         forwarding.start()
         until("the second site is up", 60, lambda: _is_up(forwarding))
         serving.atoll("model", "push", model, "--name", name, "--version", "1")
-        until("the other site knows", 20, lambda: _knows(forwarding))
+        until("the other site knows", 20, lambda: _knows(forwarding, name))
         print(json.dumps([serving.host, forwarding.host]), flush=True)
         sys.stdin.read()
     finally:
