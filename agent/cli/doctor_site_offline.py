@@ -22,7 +22,7 @@ from agent.drivers.clock import monotonic_s, wall
 from agent.drivers.gateway_certificate import SERVED_DAYS_MIN, ServedCertificate
 from agent.drivers.installed_packages import version_of
 from agent.foundation.disk_space import FREE_BYTES_MIN, fills_up
-from agent.foundation.file_signatures import SQLITE
+from agent.foundation.magic_numbers import SQLITE
 from agent.foundation.text_file_encoding import plain_pem
 
 MEMORY_BYTES_MIN = 128 << 20

@@ -31,7 +31,7 @@ from agent.drivers.store import Store
 from agent.drivers.store_downgrade import copy_for, replace_newer
 from agent.drivers.store_schema import SCHEMA_VERSION
 from agent.foundation.errors import ConfigError, Refused, Unreachable, UsageError
-from agent.foundation.file_signatures import SQLITE
+from agent.foundation.magic_numbers import SQLITE
 from agent.identity.passphrase_normalization import normalized
 
 REPLACED_MAX = 1000

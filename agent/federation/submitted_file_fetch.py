@@ -16,8 +16,8 @@ from typing import ClassVar
 from agent.federation.effect_queue import JobEnv
 from agent.federation.events import FetchBlob, Label, ReadBlob
 from agent.foundation.errors import Malformed
-from agent.foundation.file_signatures import ZIP
 from agent.foundation.ids import Digest, SiteId
+from agent.foundation.magic_numbers import ZIP
 from agent.foundation.state_machine_interface import NEVER
 from agent.training import safetensors_header
 from agent.training.code_bundle import BUNDLE_BYTES_MAX, parse_bundle

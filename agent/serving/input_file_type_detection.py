@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from agent.foundation.file_signatures import ZIP
+from agent.foundation.magic_numbers import ZIP
 
 IMAGE: Final = "image"
 WAV: Final = "WAV file"

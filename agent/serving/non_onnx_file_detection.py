@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from agent.foundation.file_signatures import ZIP
+from agent.foundation.magic_numbers import ZIP
 
 HEAD_BYTES: Final = 4096
 """Enough bytes to recognize every known type."""

@@ -9,7 +9,7 @@ from enum import StrEnum
 from pathlib import Path
 
 from agent.foundation.errors import ConfigError
-from agent.foundation.file_signatures import SQLITE, ZIP
+from agent.foundation.magic_numbers import SQLITE, ZIP
 from agent.foundation.text_file_encoding import HEAD_BYTES as TEXT_HEAD_BYTES
 from agent.foundation.text_file_encoding import encoding_of
 from agent.training.idx_file_names import TRAINED_ON, find
