@@ -249,7 +249,7 @@ class Atoll(Agent):
         elif b"is ready" in line:
             self.is_up = True
             self.alive.add(self.name)
-        elif b"isolated: nobody" in line:
+        elif b"isolated: no other site" in line:
             self.isolated_at = at
         else:
             return False
