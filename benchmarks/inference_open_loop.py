@@ -6,10 +6,11 @@ Each request under way has a connection of its own; connections are reused.
 import asyncio
 import time
 from collections import deque
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 import uvloop
-from inference_servers import Body, Server
+from inference_servers import Server
 
 CONNECTIONS_MAX = 900
 """Below the gateway's limit."""
@@ -26,6 +27,8 @@ class Seen:
     """Answers 503 without a Retry-After header."""
     not_sent: int = 0
     """Requests that were dropped because all connections were in use."""
+    sent: int = 0
+    """Requests that were sent, whether or not they were answered in time."""
 
     def times(self, status: int) -> list[float]:
         """Seconds of all answers with this status, sorted."""
@@ -71,9 +74,12 @@ class _Run:
         self.open = 0
 
     async def go(
-        self, server: Server, model: str, body: Body, rate_per_s: float, seconds: float
+        self, server: Server, model: str, rate_per_s: float, seconds: float, more: Mapping[str, str]
     ) -> Seen:
-        headers = "".join(f"{name}: {value}\r\n" for name, value in body.headers.items())
+        body = server.bodies[model]
+        headers = "".join(
+            f"{name}: {value}\r\n" for name, value in {**body.headers, **more}.items()
+        )
         request = (
             f"POST {server.path % model} HTTP/1.1\r\nHost: {server.host}\r\n{headers}"
             f"Content-Length: {len(body.content)}\r\n\r\n"
@@ -95,11 +101,18 @@ class _Run:
                 self.seen.not_sent += 1
                 continue
             caller.send(request)
+            self.seen.sent += 1
         await asyncio.sleep(LAST_S)
         return self.seen
 
 
-def drive(server: Server, model: str, rate_per_s: float, seconds: float) -> Seen:
+def drive(
+    server: Server,
+    model: str,
+    rate_per_s: float,
+    seconds: float,
+    headers: Mapping[str, str] | None = None,
+) -> Seen:
     """Send ``rate_per_s`` requests a second for so long; wait for the answers."""
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(_Run().go(server, model, server.bodies[model], rate_per_s, seconds))
+        return runner.run(_Run().go(server, model, rate_per_s, seconds, headers or {}))

@@ -353,24 +353,27 @@ def idling() -> list[Row]:
 
 
 def overload() -> list[Row]:
-    """Twice what the site can bear, at a fixed rate; it keeps the wait to 30 ms.
+    """Twice what the site can bear, at a fixed rate.
 
     What it bears is measured at concurrency 4: two run, two wait, nobody is refused.
+    A site without peers refuses only requests that would miss their deadline, so each has one: twice the p99 at
+    concurrency 4.
     """
-    with site("queue_max_s = 0.03\nbatch_rows_max = 1") as one:
+    with site("batch_rows_max = 1") as one:
         one.load("det", 4, 2)
         bears = one.load("det", 4, 4)
         assert not bears["refused"], "the base is to be measured without refusals"
-        seen = drive(one, "det", 2 * bears["rps"], 8)
+        base_s = bears["p99_us"] / 1e6
+        deadline = {"Atoll-Deadline-Ms": str(round(2 * base_s * 1000))}
+        seen = drive(one, "det", 2 * bears["rps"], 8, deadline)
     accepted, refused = seen.times(200), seen.times(503)
-    other = len(seen.status_and_s) - len(accepted) - len(refused)
-    base_s = bears["p99_us"] / 1e6
+    other = seen.sent - len(accepted) - len(refused)
 
     def at(times: list[float], part: float) -> float:
         return harness.quantile(times, part) if times else 0.0
 
     print(
-        f"  bears {bears['rps']:.0f}/s; of {len(seen.status_and_s)}: {len(accepted)} answered, "
+        f"  bears {bears['rps']:.0f}/s; of {seen.sent}: {len(accepted)} answered, "
         f"{len(refused)} refused p50 {at(refused, 0.5) * 1000:.1f} ms, {other} other, {seen.not_sent} not sent"
     )
     return [
