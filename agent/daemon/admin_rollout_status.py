@@ -7,7 +7,7 @@ from aiohttp import web
 from agent.admin_api.json_bodies import Json, answer
 from agent.catalog.rollout import GONE_BACK, RolloutPeer, SiteRollout
 from agent.catalog.toml_format import RolloutTable
-from agent.daemon.site_metrics import metric
+from agent.drivers.prometheus_format import metric_family
 from agent.site.site import Site
 from agent.wire.catalog_documents import Deployment
 from agent.wire.membership_records import Gate, RolloutProgress, Stage
@@ -39,7 +39,9 @@ class AdminRollouts:
         for model, part in sorted(self._site.site_blobs.rollouts.parts.items())[:METRICS_MAX]:
             version, stage = part.version.partition(":")[2], part.state.stage.name.lower()
             samples[f'model="{model}",version="{version}",stage="{stage}"'] = 1
-        return metric("atoll_rollout_stage", "gauge", "This site's part in a rollout", samples)
+        return metric_family(
+            "atoll_rollout_stage", "gauge", "This site's part in a rollout", samples
+        )
 
     def _row(self, deployment: Deployment) -> Json:
         rollouts, terms = self._site.site_blobs.rollouts, deployment.rollout

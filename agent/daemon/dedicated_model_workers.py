@@ -27,13 +27,13 @@ from agent.config.settings import ServingPart, UpstreamPart
 from agent.daemon.child_process import ChildProcess
 from agent.daemon.delayed_unloads import UNLOAD_AFTER_S, DelayedUnloads
 from agent.daemon.model_trial import ModelTrial
-from agent.daemon.site_metrics import metric
 from agent.daemon.worker_gateway_links import CODE_INDEX_MIN, CodeAttachment, ToGateway
 from agent.daemon.worker_processes import OpenModelFiles, was_ended_by_others, worker_callbacks
 from agent.drivers import oom_kills
 from agent.drivers.blobs import BlobStore
 from agent.drivers.clock import monotonic_s
 from agent.drivers.model_logs import ModelLogs
+from agent.drivers.prometheus_format import metric_family
 from agent.drivers.shared_memory import slot_bytes
 from agent.drivers.trainer_client import check_confined
 from agent.drivers.unpacked_wheels import UnpackedWheels
@@ -303,7 +303,7 @@ class CodeWorkers:
              {"": self._plan.text_bytes_max}),
             ("atoll_text_memory_bytes", "gauge", "Memory of a model's texts", texts),
         )  # fmt: skip
-        return "".join(itertools.starmap(metric, metrics))
+        return "".join(itertools.starmap(metric_family, metrics))
 
     def _processes(self) -> Iterator[_Process]:
         return (one for model in self._models.values() for one in model.processes)

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 from agent.admin_api.json_bodies import Json
-from agent.daemon.site_metrics import metric
 from agent.drivers.clock import monotonic_s
 from agent.drivers.gpu_sensors import GpuSensors
+from agent.drivers.prometheus_format import metric_family
 from agent.hardware.load_shedding import SHED, Throttle
 from agent.hardware.machine_type_profiles import ThermalPart
 from agent.hardware.power_meters import PowerReader
@@ -100,7 +100,7 @@ class MachineSensors:
             ("atoll_throttling", "Work given up for heat or power: 1 of other sites, 2 training, 3 all", self.step),
         )  # fmt: skip
         return "".join(
-            metric(name, "gauge", text, {"": f"{value:.6g}"})
+            metric_family(name, "gauge", text, {"": f"{value:.6g}"})
             for name, text, value in families
             if value is not None
         )

@@ -16,13 +16,13 @@ from typing import Any, assert_never
 from agent.config.settings import DatasetPart, ServingPart
 from agent.daemon.child_process import ChildProcess
 from agent.daemon.delayed_unloads import UNLOAD_AFTER_S, DelayedUnloads
-from agent.daemon.site_metrics import metric
 from agent.daemon.worker_gateway_links import ToGateway, attach
 from agent.daemon.worker_processes import OpenModelFiles, was_ended_by_others, worker_callbacks
 from agent.drivers import oom_kills
 from agent.drivers.blobs import BlobStore
 from agent.drivers.holdout_files import Holdout
 from agent.drivers.memory_tuning import resident_bytes
+from agent.drivers.prometheus_format import metric_family
 from agent.drivers.shared_memory import SharedSlots, slot_bytes
 from agent.foundation.errors import AtollError, Corruption, NotFound
 from agent.hardware.runtime_settings import Hardware
@@ -258,7 +258,7 @@ class ModelWorkers:
              lambda one: len(one.passed_over)),
         )  # fmt: skip
         return "".join(
-            metric(name, kind, text, {labels: value(one) for labels, one in workers.items()})
+            metric_family(name, kind, text, {labels: value(one) for labels, one in workers.items()})
             for name, kind, text, value in metrics
         )
 

@@ -8,10 +8,10 @@ from datetime import datetime
 from typing import Self
 
 from agent.admin_api.json_bodies import Json
-from agent.daemon.site_metrics import metric
 from agent.daemon.store_queries import read_meta
 from agent.drivers.clock import wall
 from agent.drivers.mesh_traffic import NOTHING, TrafficBytes
+from agent.drivers.prometheus_format import metric_family
 from agent.drivers.store import Store
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError
@@ -64,7 +64,7 @@ class MonthlyTraffic:
         self._update()
         samples = {'direction="sent"': self._seen.sent, 'direction="received"': self._seen.received}
         text = "Traffic with other sites since the start, with all headers"
-        return metric("atoll_mesh_bytes_total", "counter", text, samples)
+        return metric_family("atoll_mesh_bytes_total", "counter", text, samples)
 
     def _update(self) -> None:
         month, seen = f"{self._now():%Y-%m}", self._read()

@@ -1,4 +1,4 @@
-"""Metrics of the site itself (members, certificate, clock, disk), and the text format of this process's metrics."""
+"""Metrics of the site itself (members, certificate, clock, disk)."""
 
 import os
 from collections import Counter
@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import agent
+from agent.drivers.prometheus_format import metric_family
 from agent.foundation.ids import short
 from agent.site.site import Site
 
@@ -29,14 +30,4 @@ def render_site(site: Site, disk: Path) -> str:
         ("atoll_disk_free_bytes", "Free space on the disk of the site's state",
          {"": status.f_bavail * status.f_frsize}),
     )  # fmt: skip
-    return "".join(metric(name, "gauge", text, samples) for name, text, samples in gauges)
-
-
-def metric(name: str, kind: str, help_text: str, samples: Mapping[str, object]) -> str:
-    """One metric in the Prometheus text format; ``samples``: values by their labels, which may be empty."""
-    lines = [f"# HELP {name} {help_text}", f"# TYPE {name} {kind}"]
-    lines += [
-        f"{name}{{{labels}}} {value}" if labels else f"{name} {value}"
-        for labels, value in samples.items()
-    ]
-    return "\n".join([*lines, ""])
+    return "".join(metric_family(name, "gauge", text, samples) for name, text, samples in gauges)

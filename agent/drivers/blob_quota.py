@@ -11,6 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from agent.drivers.directory_fsync_and_listing import files_in
+from agent.drivers.prometheus_format import metric_family
 from agent.foundation.errors import StoreFault
 
 
@@ -97,8 +98,7 @@ class BlobQuota:
             ("atoll_blobs_bytes_max", "What blobs may take, bytes; 0: any", self.bytes_max),
         )
         return "".join(
-            f"# HELP {name} {text}\n# TYPE {name} gauge\n{name} {count}\n"
-            for name, text, count in metrics
+            metric_family(name, "gauge", text, {"": count}) for name, text, count in metrics
         )
 
     def _counted(self) -> dict[str, int]:

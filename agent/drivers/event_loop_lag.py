@@ -9,6 +9,7 @@ A process that should sleep most of the time has no such timer; it records the d
 import asyncio
 
 from agent.drivers.histogram import Histogram
+from agent.drivers.prometheus_format import metric_family
 
 EVERY_S = 0.1
 """Ten wake-ups a second use a few hundredths of a percent of a core."""
@@ -67,6 +68,4 @@ class EventLoopLag:
 
     def render(self) -> str:
         """Return the histogram in the Prometheus text format."""
-        name = self._name
-        lines = (f"# HELP {name} {self._about}", f"# TYPE {name} histogram")
-        return "\n".join((*lines, *self._delays.lines(name))) + "\n"
+        return metric_family(self._name, "histogram", self._about, {"": self._delays})

@@ -7,6 +7,7 @@ from typing import Any
 
 from agent.catalog.rollout_gates import BOUNDS_S, NO_COUNTS, RequestCounts
 from agent.drivers.histogram import REQUEST_BOUNDS_S, Histogram
+from agent.drivers.prometheus_format import metric_family
 from agent.serving import fair_queue
 from agent.serving.admission import OTHERS
 from agent.serving.error_responses import (
@@ -264,12 +265,16 @@ class GatewayMetrics:
         families = [*self._model_families(), *self._application_families()]
         decisions = {f'decision="{name}"': count for name, count in self.routing.items()}
         families.append(
-            family("atoll_routing_total", "counter", "Decisions about other sites", decisions)
+            metric_family(
+                "atoll_routing_total", "counter", "Decisions about other sites", decisions
+            )
         )
         for name, text in _TOTALS.items():
             total = {"": getattr(self, name)}
-            families.append(family(f"atoll_{name}_total", "counter", text, total))
-        families += (family(name, "gauge", text, {"": f"{now:g}"}) for name, text, now in gauges)
+            families.append(metric_family(f"atoll_{name}_total", "counter", text, total))
+        families += (
+            metric_family(name, "gauge", text, {"": f"{now:g}"}) for name, text, now in gauges
+        )
         return "".join(families)
 
     def _model_families(self) -> Iterator[str]:
@@ -279,24 +284,24 @@ class GatewayMetrics:
         }
         for column, (name, text) in _COUNTERS.items():
             counts = {labels: getattr(one, column) for labels, one in models.items()}
-            yield family(name, "counter", text, counts)
+            yield metric_family(name, "counter", text, counts)
         failures = {
             f'{labels},reason="{reason}"': count
             for labels, one in models.items()
             for reason, count in one.failures.items()
         }
         text = "Requests answered with an error"
-        yield family("nv_inference_request_failure", "counter", text, failures)
+        yield metric_family("nv_inference_request_failure", "counter", text, failures)
         for place, (name, text) in enumerate(_TIMES):
             times = {labels: one.times[place] for labels, one in models.items()}
-            yield family(name, "histogram", text, times)
+            yield metric_family(name, "histogram", text, times)
         runs = {
             f'{labels},requests="{size}"': count
             for labels, one in models.items()
             for size, count in one.sizes.items()
         }
         text = "Runs of the model by how many requests shared them"
-        yield family("atoll_model_runs_total", "counter", text, runs)
+        yield metric_family("atoll_model_runs_total", "counter", text, runs)
 
     def _application_families(self) -> Iterator[str]:
         for column, text in (
@@ -307,9 +312,11 @@ class GatewayMetrics:
                 f'application="{_escape(name)}"': getattr(one, column)
                 for name, one in self._applications.items()
             }
-            yield family(f"atoll_application_{column}_total", "counter", text, counts)
+            yield metric_family(f"atoll_application_{column}_total", "counter", text, counts)
         counts = {f'reason="{reason}"': count for reason, count in self.turned_away.items()}
-        yield family("atoll_turned_away_total", "counter", "Requests without a valid token", counts)
+        yield metric_family(
+            "atoll_turned_away_total", "counter", "Requests without a valid token", counts
+        )
 
 
 class QueueMetrics:
@@ -343,25 +350,14 @@ class QueueMetrics:
         refused = {_flow_labels(*flow): count for flow, count in self._refused.items()}
         about_waits = "Time of a request before its work began here"
         about_refused = "Requests refused because they would have waited too long"
-        text = family("atoll_queue_seconds", "histogram", about_waits, waits)
-        return text + family("atoll_refused_total", "counter", about_refused, refused)
+        text = metric_family("atoll_queue_seconds", "histogram", about_waits, waits)
+        return text + metric_family("atoll_refused_total", "counter", about_refused, refused)
 
     def _label(self, application: str) -> str:
         if application not in self._names and len(self._names) >= fair_queue.APPLICATIONS_MAX:
             application = OTHERS
         self._names.add(application)
         return application
-
-
-def family(name: str, kind: str, help_text: str, samples: Mapping[str, object]) -> str:
-    """Return one metric in the Prometheus text format; ``samples``: numbers or histograms by their labels."""
-    lines = [f"# HELP {name} {help_text}", f"# TYPE {name} {kind}"]
-    for labels, value in samples.items():
-        if isinstance(value, Histogram):
-            lines += value.lines(name, f"{labels},")
-        else:
-            lines.append(f"{name}{{{labels}}} {value}" if labels else f"{name} {value}")
-    return "\n".join(lines) + "\n"
 
 
 def _flow_labels(application: str, priority: Priority) -> str:

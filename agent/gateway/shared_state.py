@@ -11,11 +11,12 @@ from random import Random
 from agent.audit.refusals import Refusals
 from agent.drivers.clock import monotonic_s
 from agent.drivers.event_loop_lag import EventLoopLag
+from agent.drivers.prometheus_format import metric_family
 from agent.foundation.errors import Unreachable
 from agent.foundation.ids import Digest, SiteId
 from agent.gateway.code_worker_pool import CodeModels
 from agent.gateway.dead_peer_cancellation import PeerFailures
-from agent.gateway.metrics import GatewayMetrics, QueueMetrics, VersionCounts, family
+from agent.gateway.metrics import GatewayMetrics, QueueMetrics, VersionCounts
 from agent.gateway.request_spans import RequestSpans
 from agent.gateway.shutdown import Shutdown
 from agent.gateway.worker_link import WorkerLink
@@ -261,7 +262,9 @@ class SiteState:
             f'worker="{index}"': link for index, link in sorted(self.workers.items()) if link.is_up
         }
         return "".join(
-            family(name, "gauge", text, {labels: value(link) for labels, link in links.items()})
+            metric_family(
+                name, "gauge", text, {labels: value(link) for labels, link in links.items()}
+            )
             for name, text, value in gauges
         )
 
