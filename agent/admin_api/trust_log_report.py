@@ -25,7 +25,7 @@ from agent.identity.trust_log_entries import (
     read_entry,
 )
 from agent.wire.catalog_documents import Policy
-from agent.wire.residency_matching import law_digest
+from agent.wire.residency_matching import rules_digest
 
 NAMES_SHOWN_MAX = 200
 
@@ -80,7 +80,7 @@ def report(
             for key in sorted(log.revoked())
         ],
         "jurisdictions": list(log.jurisdictions),
-        "law": law_digest(log.jurisdictions, log.groups, policies).hex(),
+        "law": rules_digest(log.jurisdictions, log.groups, policies).hex(),
         "groups": {group.name: list(group.members) for group in log.groups},
         "entries": [_entry(entry, action, log, names) for entry, action in log.trunk_entries()],
     }

@@ -20,7 +20,7 @@ from agent.foundation.signer_interface import Signer
 from agent.wire.limits import NAME_CHARS_MAX
 from agent.wire.membership_records import Counter, Identifier, Jurisdictions, Site
 from agent.wire.messagepack_codec import AtMost, Length, omitted, pack, unpack
-from agent.wire.residency_matching import LawDigest
+from agent.wire.residency_matching import RulesDigest
 
 ENTRIES_MAX: Final = 500_000
 """About 200 MB, or six days at one forwarded request a second. Export the log to keep more."""
@@ -53,7 +53,7 @@ class Decision:
     """Size of what leaves; for an outcome, size of the response."""
     detail: _Text = ""
     """Model name and version, or job; for an outcome, the HTTP status or the error."""
-    policy: LawDigest = b""
+    policy: RulesDigest = b""
     """Digest of the jurisdictions, groups and policies that were in force."""
     name: _Name = omitted("")
     """The receiver's name in its certificate at that time; empty in entries of older versions."""

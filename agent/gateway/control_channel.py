@@ -238,7 +238,7 @@ class ControlChannel:
         entry = partial(
             AuditForward, request=request_id, model=f"{model.name}:{model.version}",
             receiver=receiver, label=label, bytes=size, trace=trace,
-            policy=self._state.law_digest,
+            policy=self._state.rules_digest,
         )  # fmt: skip
         return self._write(entry, "the request")
 
@@ -253,7 +253,7 @@ class ControlChannel:
         """
         entry = partial(
             AuditBlob, blob=digest, receiver=receiver, label=label, bytes=size,
-            policy=self._state.law_digest,
+            policy=self._state.rules_digest,
         )  # fmt: skip
         await self._write(entry, f"blob {short(digest)}")
 

@@ -35,7 +35,7 @@ from agent.wire.gateway_control_messages import (
     TextAsked,
     View,
 )
-from agent.wire.residency_matching import law_digest
+from agent.wire.residency_matching import rules_digest
 
 WAITING_MAX = 4096
 """Requests admitted at once, over HTTP and gRPC, of applications and members. Each holds a task and a
@@ -96,7 +96,7 @@ class SiteState:
         self.refusals = Refusals()
         self.spans: RequestSpans | None = None
         """None: the operator has named no collector."""
-        self.law_digest = b""
+        self.rules_digest = b""
         """Digest of the view's jurisdictions, groups and policies, for audit entries."""
         self._view: View | None = None
         self._local: dict[bytes, LocalModel] = {}
@@ -137,7 +137,7 @@ class SiteState:
         loading = [model for model in view.local if model.key not in upstream]
         self._has_started |= not loading or any(model.is_ready for model in view.local)
         self.residency_of_blob = {label.manifest: label.residency for label in view.blobs}
-        self.law_digest = law_digest(view.vocabulary, view.groups, view.policies)
+        self.rules_digest = rules_digest(view.vocabulary, view.groups, view.policies)
         self._serving = {}
         self.checks.set_sites(view.sites, monotonic_s())
         self.peer_failures.follow(view.sites)

@@ -21,7 +21,7 @@ from agent.wire.membership_records import (
 )
 from agent.wire.messagepack_codec import AtMost, Length, Range, Tagged
 from agent.wire.model_inventory import find_model
-from agent.wire.residency_matching import GROUPS_MAX, Group, LawDigest
+from agent.wire.residency_matching import GROUPS_MAX, Group, RulesDigest
 from agent.wire.worker_messages import LivenessCheck, Milliseconds, ModelKey, Pong, Text
 
 IdempotencyKey = Annotated[bytes, Length(16)]
@@ -287,7 +287,7 @@ class AuditForward:
     bytes: Counter
     trace: Text = ""
     """Trace id sent by the caller; empty if there is none."""
-    policy: LawDigest = b""
+    policy: RulesDigest = b""
     """Digest of the jurisdictions, groups and policies used for the decision."""
     journaled: Counter = 0
     """Number of the record in the audit journal (``audit.write_ahead_journal_format``): the reply is ``Chained``, as no
@@ -319,7 +319,7 @@ class AuditBlob:
     label: Jurisdictions
     bytes: Counter
     """Size of the whole blob."""
-    policy: LawDigest = b""
+    policy: RulesDigest = b""
     journaled: Counter = 0
 
 

@@ -21,8 +21,8 @@ MEMBERS_MAX = 64
 """Jurisdictions in a group, as many as a label may have; the European Economic Area has thirty."""
 GROUPS_MAX = 64
 
-LawDigest = Annotated[bytes, AtMost(32)]
-"""See ``law_digest``; empty if unknown."""
+RulesDigest = Annotated[bytes, AtMost(32)]
+"""See ``rules_digest``; empty if unknown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,7 @@ class _Law:
     groups: tuple[Group, ...]
 
 
-def law_digest(
+def rules_digest(
     vocabulary: tuple[str, ...], groups: tuple[Group, ...], policies: Sequence[object] = ()
 ) -> bytes:
     """Eight bytes that identify the jurisdictions, groups and policies used for a decision.

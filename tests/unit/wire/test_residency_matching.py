@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.wire.residency_matching import Group, covers, is_within, law_digest, spelled_for
+from agent.wire.residency_matching import Group, covers, is_within, rules_digest, spelled_for
 
 EU = Group("EU", ("DE", "FR"))
 EEA = Group("EEA", ("DE", "NO", "EU"))
@@ -50,7 +50,7 @@ def test_a_group_allows_its_members(
 
 def test_whatever_changes_what_labels_mean_has_another_digest() -> None:
     digests = {
-        law_digest(vocabulary, groups)
+        rules_digest(vocabulary, groups)
         for vocabulary in ((), ("DE",), ("DE", "FR"))
         for groups in ((), (EU,), (EEA, EU), (Group("EU", ("DE",)),))
     }
