@@ -100,15 +100,10 @@ def open_streams() -> None:
     sys.stderr = open(2, "w", buffering=1, closefd=False, errors="backslashreplace")  # noqa: SIM115
 
 
-def _forget_heap_limit() -> None:
-    """The control process maps each large block anew, and a trainer would take page faults for each tensor."""
+def _become(given) -> None:
+    """Take over the descriptors, folder and environment, and forget the control process's loop, signals, heap limit and log."""
     from agent.drivers.memory_tuning import keep_free  # noqa: PLC0415 - loaded by the server
 
-    keep_free(FREE_BYTES_MAX)
-
-
-def _become(given) -> None:
-    """Take over the descriptors, folder and environment, and forget the control process's loop, signals and log."""
     kept, folder, environment = given[3], given[4], given[5]
     os.setpgid(0, 0)
     for place, number in STREAMS:
@@ -132,7 +127,8 @@ def _become(given) -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)
     asyncio.set_event_loop(None)
     asyncio._set_running_loop(None)
-    _forget_heap_limit()
+    # With the control process's heap limit, a trainer would take page faults for each tensor.
+    keep_free(FREE_BYTES_MAX)
     logging.root.handlers.clear()
     logging.root.setLevel(logging.WARNING)
     gc.enable()

@@ -37,7 +37,7 @@ CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
 IMPORTED_LATE = ("cryptography.hazmat.backends.openssl", "encodings.idna")
 """What libraries import at their first use."""
 CHEAP_SCRYPT_N = 2
-"""Protects the root keys of tests. Installed systems and the release's state use the real cost, a tenth of a second."""
+"""Cost of scrypt for the root keys of tests. The real one takes a tenth of a second; booted systems use it."""
 MS_REC, MS_SLAVE, MNT_DETACH = 0x4000, 0x80000, 2
 
 
