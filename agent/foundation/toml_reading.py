@@ -211,6 +211,7 @@ def parse_toml(text: str, source: object) -> dict[str, Any]:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         mend = _typography_hint(text, str(error)) or _duplicate_table_hint(str(error))
+        mend = mend or "correct the syntax there, or check that this is the right file"
         raise ConfigError(f"{source} is not valid TOML", why=str(error), mend=mend) from None
     except RecursionError:
         raise ConfigError(f"{source} is not valid TOML", why="it is nested too deep") from None

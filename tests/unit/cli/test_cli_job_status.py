@@ -92,7 +92,9 @@ def test_a_file_that_is_no_text_or_no_toml_is_told(
         in atoll("job", "submit", path, "--config", founded).err
     )
     path.write_text("= 1")
-    assert "is not valid TOML" in atoll("job", "submit", path, "--config", founded).err
+    said = atoll("job", "submit", path, "--config", founded).err
+    assert "is not valid TOML" in said
+    assert "try: correct the syntax" in said
     assert "cannot be read" in atoll("job", "submit", tmp_path, "--config", founded).err
 
 
