@@ -254,5 +254,5 @@ def test_a_wall_clock_that_jumps_a_year_moves_no_member(
             assert " is dead" not in log, log
             assert "Traceback" not in log, log
         anna.process.send_signal(signal.SIGTERM)
-        assert anna.process.wait(patient(10)) == 0
+        assert anna.process.wait(patient(10)) == 0, anna.log()
         anna.process = None
