@@ -249,8 +249,8 @@ class InferenceHandler:
         if request.text_until:
             # Only the first piece of text must arrive by the deadline, but the requests ahead may take longer than
             # expected.
-            run_us = service_us or admission.service_us(request.model.key)
-            left_s = left_s * WAIT_SHARE_MAX + run_us / 1e6
+            service_us = service_us or admission.service_us(request.model.key)
+            left_s = left_s * WAIT_SHARE_MAX + service_us / 1e6
         try:
             ticket = admission.admit(
                 request.model.key,

@@ -5,12 +5,17 @@ is answered, and ``serving.fair_queue`` decides the order. A request that could 
 is refused at once, with the time after which to retry. One that would only wait longer than ``queue_max_s`` is
 tried at another site first, and waits here if no site takes it.
 
+Under overload the queue is always as long as it may be. If it were filled up to the deadline by typical run times,
+every slower run would make requests time out after they have used the runners. So the deadline must also leave
+a margin, which grows with the variation of the run times.
+
 The work of one application counts against another only as far as it runs earlier. So an application that sends
 more than its share is refused first, and one with no waiting requests is always admitted.
 """
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from math import sqrt
 from types import MappingProxyType
 from typing import NamedTuple
 
@@ -27,6 +32,8 @@ SERVICE_US_UNKNOWN = 10_000
 """Run time assumed for a model that has not run yet, microseconds."""
 SMOOTHING = 0.1
 """Weight of a new measurement in the moving average of a model's run time."""
+MARGIN_DEVIATIONS = 4
+"""Margin for one run, in mean deviations of its time, as in TCP's retransmission timer (RFC 6298)."""
 RETRY_AFTER_S_MIN = 0.05
 OTHERS = "others"
 """Common name of all applications beyond ``APPLICATIONS_MAX``."""
@@ -96,6 +103,8 @@ class Admission:
         }
         self._others = _Share(APPLICATIONS_MAX, DEFAULT_WEIGHT)
         self._service_us: dict[bytes, float] = {}
+        self._deviation_us: dict[bytes, float] = {}
+        """Mean deviation of the run times from the typical one."""
         self._alone_us: dict[bytes, float] = {}
         """Run times of requests that ran alone."""
         self._only_warmed_up: set[bytes] = set()
@@ -135,6 +144,7 @@ class Admission:
     def forget(self, keys: set[bytes]) -> None:
         """Drop run times of all models except ``keys``."""
         self._service_us = {k: v for k, v in self._service_us.items() if k in keys}
+        self._deviation_us = {k: v for k, v in self._deviation_us.items() if k in keys}
         self._alone_us = {k: v for k, v in self._alone_us.items() if k in keys}
         self._only_warmed_up &= keys
 
@@ -151,7 +161,7 @@ class Admission:
     ) -> Ticket:
         """Admit a request that has ``left_s`` seconds until its deadline.
 
-        ``service_us``: its expected run time, if that is not the model's typical one.
+        ``service_us``: its expected run time, if the caller estimates it. ``left_s`` must then allow for errors.
 
         With ``is_patient`` it may wait until the deadline, otherwise for ``queue_max_s`` at most.
 
@@ -163,13 +173,14 @@ class Admission:
             Busy: the wait is too long; ``retry_after_s`` says when to try again.
         """
         name, share = self._share(application)
+        deviation_us = 0.0
         if service_us is None:
-            service_us = self.service_us(key)
+            service_us, deviation_us = self.service_us(key), self._deviation_us.get(key, 0.0)
         wait_s = rest_s = 0.0
         if self._in_flight >= max(runners, 1):  # else a runner is free
             wait_s = self._ahead_us(share, priority) / max(runners, 1) / 1e6
             rest_s = self._work_us / self._in_flight / (runners + 1) / 1e6
-        spare_s = left_s - service_us / 1e6
+        spare_s = left_s - service_us / 1e6 - _margin_s(wait_s, service_us, deviation_us)
         is_full = self._in_flight >= self._waiting_max or share.requests[priority] >= self._flow_max
         is_late = self._in_flight > 0 and max(wait_s, rest_s) > spare_s
         is_long = self._in_flight > 0 and wait_s > self._queue_max_s
@@ -200,6 +211,9 @@ class Admission:
                 known = float(run_us)
                 self._only_warmed_up.discard(ticket.key)
             self._service_us[ticket.key] = known + SMOOTHING * (run_us - known)
+            deviation = self._deviation_us.get(ticket.key, 0.0)
+            deviation += SMOOTHING * (abs(run_us - known) - deviation)
+            self._deviation_us[ticket.key] = deviation
             if ticket.is_alone:
                 alone = self._alone_us.get(ticket.key, float(run_us))
                 self._alone_us[ticket.key] = alone + SMOOTHING * (run_us - alone)
@@ -245,6 +259,18 @@ class Admission:
         share.total_us += work_us
         self._in_flight += requests
         self._work_us += work_us
+
+
+def _margin_s(wait_s: float, service_us: int, deviation_us: float) -> float:
+    """Return how much later than expected a request may end.
+
+    The deviations of successive runs add up by the square root of their number. The margin is at most the wait itself,
+    so that a model whose inputs vary widely in size still has a queue.
+    """
+    if not deviation_us:
+        return 0.0
+    runs = 1 + wait_s * 1e6 / service_us
+    return min(MARGIN_DEVIATIONS * deviation_us * sqrt(runs) / 1e6, wait_s)
 
 
 def flow_requests_max(places: int) -> int:

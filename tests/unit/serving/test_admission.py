@@ -1,5 +1,9 @@
 """The predicted waiting time limits the queue, for each application by its own share."""
 
+from collections import deque
+from contextlib import suppress
+from random import Random
+
 import pytest
 
 from agent.foundation.errors import Busy
@@ -234,3 +238,41 @@ def test_some_places_are_kept_from_each_flow() -> None:
         224,
         896,
     ]
+
+
+def overloaded(spread: float, seed: int) -> tuple[int, int]:
+    """Requests in time and late ones, of twice what one runner bears; runs take 10 ms, deadlines are 100 ms."""
+    admission, random = busy(), Random(seed)
+    running: deque[tuple[float, int, Ticket]] = deque()
+    in_time = late = 0
+    for now_us in range(0, 20_000_000, 5000):
+        while running and running[0][0] <= now_us:
+            _, run_us, ticket = running.popleft()
+            admission.release(ticket, run_us)
+        with suppress(Busy):
+            ticket = admit(admission, left_s=0.1, is_patient=True)
+            run_us = round(10_000 * random.uniform(1 - spread, 1 + spread))
+            end_us = (running[-1][0] if running else now_us) + run_us
+            running.append((end_us, run_us, ticket))
+            is_late = end_us > now_us + 100_000
+            in_time, late = in_time + (not is_late), late + is_late
+    return in_time, late
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("spread", [0.0, 0.3, 0.8])
+def test_an_overloaded_site_refuses_requests_instead_of_letting_them_time_out(spread, seed):
+    in_time, late = overloaded(spread, seed)
+    assert late <= 5
+    assert in_time > 1900  # of 2,000: the runner is not left idle
+
+
+def test_varying_run_times_at_most_halve_the_wait_that_a_deadline_allows():
+    admission = busy()
+    for run_us in (1_000, 2_000_000) * 20:
+        admission.release(admit(admission), run_us)
+    run_s = admission.service_us(KEY) / 1e6
+    admit(admission)
+    with pytest.raises(Busy):
+        admit(admission, left_s=2.9 * run_s, is_patient=True)
+    admit(admission, left_s=3.1 * run_s, is_patient=True)
