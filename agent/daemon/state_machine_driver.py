@@ -53,6 +53,7 @@ class Driver:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._write_backlog = WriteBacklog()
         self._retrying: asyncio.TimerHandle | None = None
+        self._is_stopped = False
         self.lag = EventLoopLag(
             "atoll_control_loop_lag_seconds", "Delay of the control process's timers"
         )
@@ -67,6 +68,8 @@ class Driver:
 
     def feed(self, event: SiteEvent) -> None:
         """Give the machine an event, and carry out the effects."""
+        if self._is_stopped:
+            return
         now = monotonic_s()
         self._report_lag(now)
         self._take(self.site.step(event, now))
@@ -199,6 +202,8 @@ class Driver:
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._ended)
+        if self._is_stopped:
+            task.cancel()
         return task
 
     def _ended(self, task: asyncio.Task[Any]) -> None:
@@ -211,12 +216,16 @@ class Driver:
         return self._effect_runner.watch_jobs(changed)
 
     async def stop(self) -> None:
-        """Finish waiting writes, then cancel all tasks."""
+        """Finish waiting writes, then cancel all tasks.
+
+        Later events and tasks are dropped: the connections and the database that they need are closed next.
+        """
+        if self._writing is not None:
+            await asyncio.wait([self._writing], timeout=1.0)
+        self._is_stopped = True
         for timer in (self._timer, self._retrying):
             if timer is not None:
                 timer.cancel()
-        if self._writing is not None:
-            await asyncio.wait([self._writing], timeout=1.0)
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)

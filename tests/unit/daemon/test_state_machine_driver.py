@@ -264,3 +264,32 @@ async def test_an_exception_beside_the_loop_is_a_defect(rig: Rig) -> None:
         await asyncio.sleep(0)
     loop.set_exception_handler(None)
     assert isinstance(ended[0], ZeroDivisionError)
+
+
+async def test_events_after_the_stop_cause_nothing(rig):
+    """The database and the connections are closed next, and using them then would end the site with an error."""
+    await rig.driver.stop()
+    rig.machine.due = 0.0
+    rig.give(ROW, asking())
+    await asyncio.sleep(0.02)
+    assert (rig.world.done, rig.machine.heard) == ([], [])
+
+
+async def test_a_timer_set_by_the_last_write_does_not_outlive_the_stop(rig):
+    rig.world.gate.clear()
+    rig.give(ROW)
+    stopping = asyncio.create_task(rig.driver.stop())
+    await asyncio.sleep(0)
+    rig.machine.due = asyncio.get_running_loop().time() + 0.05
+    rig.world.gate.set()
+    await stopping
+    heard = list(rig.machine.heard)
+    assert rig.world.done == [("committed", 1)]
+    await asyncio.sleep(0.1)
+    assert rig.machine.heard == heard
+
+
+async def test_work_that_is_spawned_after_the_stop_does_not_begin(rig):
+    await rig.driver.stop()
+    await asyncio.wait([rig.driver.spawn(rig.world.commit(()))])
+    assert rig.world.done == []
