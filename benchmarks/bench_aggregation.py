@@ -17,7 +17,8 @@ import numpy as np
 import psutil
 from report import Row, publish, row
 
-from agent.drivers.training_processes import Trainers, WeightedUpdate
+from agent.drivers.aggregation_process import WeightedUpdate
+from agent.drivers.training_processes import Trainers
 from agent.foundation.ids import JobId, SiteId
 from agent.wire.catalog_documents import Job
 from agent.workers.parameter_files import Parameters, write
@@ -51,7 +52,7 @@ async def _measure(folder: Path, count: int, elements: int) -> list[Row]:
         wanted = replace(job, is_float_mean=is_float)
         speeds, cpu, memory = [], [], []
         try:
-            await trainers.aggregate(
+            await trainers.aggregation.aggregate(
                 wanted, 0, updates[:1], updates[0].update
             )  # starts the process
             process = psutil.Process(next(one.pid for one in trainers.processes()))
@@ -59,7 +60,7 @@ async def _measure(folder: Path, count: int, elements: int) -> list[Row]:
             for number in range(RUNS):
                 before, began = sum(process.cpu_times()[:2]), time.perf_counter()
                 watching = asyncio.create_task(_peak_mib(process))
-                await trainers.aggregate(wanted, number + 1, updates, updates[0].update)
+                await trainers.aggregation.aggregate(wanted, number + 1, updates, updates[0].update)
                 took_s = time.perf_counter() - began
                 watching.cancel()
                 peak = await watching

@@ -35,7 +35,7 @@ from pathlib import Path
 sys.path.insert(0, sys.argv[1])
 from agent.drivers import keystore, tls
 from agent.drivers.blobs import BlobStore
-from agent.drivers.mesh import MeshClient, RemoteBlobs
+from agent.drivers.mesh_client import MeshClient, RemoteBlobs
 from agent.foundation.ids import Digest, SiteId
 from agent.wire.membership_records import Endpoint
 

@@ -13,9 +13,10 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TypeVar
 
+from agent.drivers.aggregation_process import Aggregated, WeightedUpdate
 from agent.drivers.code_resource_monitor import LIMITS
 from agent.drivers.trainer_client import JobFiles
-from agent.drivers.training_processes import Aggregated, Exported, Trainers, WeightedUpdate
+from agent.drivers.training_processes import Exported, Trainers
 from agent.federation.job_register_transitions import Evaluation, better
 from agent.federation.metric_averaging import combine_metrics
 from agent.foundation.ids import Digest, JobId
@@ -112,7 +113,9 @@ class JobTrial:
             lambda job, data: trainers.train(job, data, number, base, data.part, state, code=code)
         )
         weighted = [WeightedUpdate(one.update, one.samples) for one in updates]
-        averaging = trainers.aggregate(self._jobs[0], number, weighted, base, start.carried)
+        averaging = trainers.aggregation.aggregate(
+            self._jobs[0], number, weighted, base, start.carried
+        )
         made = await self._at(0, averaging)
         found = await self._everywhere(
             lambda job, data: trainers.evaluate(job, data, made.parameters, code)

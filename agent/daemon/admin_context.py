@@ -20,7 +20,7 @@ from agent.drivers.audit_log import AuditLog
 from agent.drivers.blobs import BlobStore
 from agent.drivers.clock import monotonic_s
 from agent.drivers.mdns import Mdns
-from agent.drivers.mesh import MeshClient
+from agent.drivers.mesh_client import MeshClient
 from agent.drivers.store import Store
 from agent.drivers.training_processes import Trainers
 from agent.foundation.ids import SiteId

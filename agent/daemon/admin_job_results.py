@@ -9,7 +9,7 @@ from agent.admin_api.job_results import Part
 from agent.config.settings import DatasetPart
 from agent.daemon.state_machine_driver import Driver
 from agent.drivers.blobs import BlobStore
-from agent.drivers.mesh import MeshClient, RemoteBlobs
+from agent.drivers.mesh_client import MeshClient, RemoteBlobs
 from agent.drivers.trainer_client import JobFiles
 from agent.drivers.training_processes import Trainers
 from agent.federation.effect_queue import sources

@@ -16,7 +16,7 @@ from agent.daemon.model_trial import UNCHECKED, ModelTrial
 from agent.daemon.model_workers import WorkerPlan
 from agent.daemon.worker_processes import OpenModelFiles
 from agent.drivers.blobs import BlobStore
-from agent.drivers.mesh import MeshClient
+from agent.drivers.mesh_client import MeshClient
 from agent.foundation.errors import Busy, NotFound, Unreachable, UsageError
 from agent.foundation.valid_name_patterns import MODEL
 from agent.site.site import Site

@@ -14,7 +14,7 @@ from agent.daemon.effect_runner import EffectRunner
 from agent.daemon.issuer_promotion import IssuerSetup
 from agent.daemon.state_machine_driver import Driver
 from agent.drivers.clock import wall_s
-from agent.drivers.mesh import MeshClient
+from agent.drivers.mesh_client import MeshClient
 from agent.foundation.errors import NotFound, Refused, UsageError
 from agent.foundation.ids import ID_BYTES, SiteId, short
 from agent.identity.trust_log import TrustLog

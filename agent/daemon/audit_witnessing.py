@@ -19,7 +19,8 @@ from agent.audit.witnesses import (
 from agent.daemon.site_names import name_of
 from agent.drivers.audit_log import AuditLog
 from agent.drivers.clock import wall_s
-from agent.drivers.mesh import Handle, MeshClient
+from agent.drivers.mesh_client import MeshClient
+from agent.drivers.mesh_server import Handle
 from agent.drivers.sqlite_utils_light_import import Database
 from agent.drivers.store import Store
 from agent.foundation.database_write_requests import Put, Scalar

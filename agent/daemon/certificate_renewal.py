@@ -20,7 +20,9 @@ from agent.drivers import keystore
 from agent.drivers.certificate_renewal_client import RenewalCalls
 from agent.drivers.clock import monotonic_s, wall, wall_s
 from agent.drivers.keystore import SiteKeys
-from agent.drivers.mesh import JOIN_BODY_BYTES_MAX, MeshClient, MeshServer
+from agent.drivers.mesh_client import MeshClient
+from agent.drivers.mesh_routes import JOIN_BODY_BYTES_MAX
+from agent.drivers.mesh_server import MeshServer
 from agent.foundation.errors import AtollError, Refused, Unreachable
 from agent.foundation.ids import SiteId, short
 from agent.foundation.state_machine_interface import NEVER, Woke

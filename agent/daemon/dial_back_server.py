@@ -2,7 +2,9 @@
 
 import asyncio
 
-from agent.drivers.mesh import CHAIN_PATH, Handle, MeshClient
+from agent.drivers.mesh_client import MeshClient
+from agent.drivers.mesh_routes import CHAIN_PATH
+from agent.drivers.mesh_server import Handle
 from agent.foundation.ids import SiteId
 from agent.site.site import Site
 from agent.wire.membership_records import Closed

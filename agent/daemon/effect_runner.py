@@ -9,11 +9,12 @@ from typing import Any, TypeVar, assert_never
 
 from agent.config.settings import DatasetPart
 from agent.daemon.serving_supervisor import GatewayProcess
+from agent.drivers.aggregation_process import WeightedUpdate
 from agent.drivers.blobs import BlobStore
 from agent.drivers.gossip_transport import GossipSocket
-from agent.drivers.mesh import MeshClient, RemoteBlobs
+from agent.drivers.mesh_client import MeshClient, RemoteBlobs
 from agent.drivers.trainer_client import JobFiles
-from agent.drivers.training_processes import Trainers, WeightedUpdate
+from agent.drivers.training_processes import Trainers
 from agent.federation import events as job
 from agent.foundation.errors import AtollError, Corruption, OutcomeUnknown, Unreachable
 from agent.foundation.ids import Digest, SiteId
@@ -307,21 +308,21 @@ class EffectRunner:
         return _Output(await self._trainers.initialise(effect.job, data, code), is_temporary=False)
 
     async def _aggregate(self, effect: job.Aggregate) -> _Output:
-        mean = await self._trainers.aggregate(
+        mean = await self._trainers.aggregation.aggregate(
             effect.job, effect.round, [await self._weighted(one) for one in effect.updates],
             await self._verified(effect.base), await self._path(effect.carried),
         )  # fmt: skip
         return _Output(mean.parameters, mean.carried)
 
     async def _aggregate_range(self, effect: job.AggregateRange) -> _Output:
-        path = await self._trainers.aggregate_range(
+        path = await self._trainers.aggregation.aggregate_range(
             effect.job, effect.round, [await self._weighted(one) for one in effect.updates],
             await self._verified(effect.base), effect.part,
         )  # fmt: skip
         return _Output(path)
 
     async def _join(self, effect: job.Join) -> _Output:
-        mean = await self._trainers.join(
+        mean = await self._trainers.aggregation.join(
             effect.job, effect.round, [await self._verified(one) for one in effect.ranges],
             await self._verified(effect.base), await self._path(effect.carried),
         )  # fmt: skip

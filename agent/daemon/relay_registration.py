@@ -7,7 +7,7 @@ from typing import Final
 
 import aiohttp
 
-from agent.drivers.mesh import MeshClient
+from agent.drivers.mesh_client import MeshClient
 from agent.drivers.relay_server import COME_PATH, PORTS, WAIT_PATH
 from agent.drivers.splice import SocketLink, StreamLink, splice
 from agent.foundation.errors import AtollError

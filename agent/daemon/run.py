@@ -91,7 +91,8 @@ from agent.drivers.installed_packages import version_of, wheel_tags
 from agent.drivers.keystore import SiteKeys
 from agent.drivers.landlock_version import landlock_abi
 from agent.drivers.mdns import Mdns
-from agent.drivers.mesh import MeshClient, MeshServer
+from agent.drivers.mesh_client import MeshClient
+from agent.drivers.mesh_server import MeshServer
 from agent.drivers.mesh_traffic import MeshTraffic, TrafficBytes
 from agent.drivers.recent_log import keep_recent
 from agent.drivers.store import Store

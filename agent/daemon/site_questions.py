@@ -15,7 +15,8 @@ import orjson
 
 from agent.admin_api.json_bodies import Json
 from agent.drivers.clock import monotonic_s
-from agent.drivers.mesh import Handle, MeshClient
+from agent.drivers.mesh_client import MeshClient
+from agent.drivers.mesh_server import Handle
 from agent.foundation.errors import AtollError, NotFound, Refused, Unreachable, UsageError
 from agent.foundation.ids import SiteId, short
 from agent.identity.admin_challenges import CHALLENGE_BYTES, Challenges

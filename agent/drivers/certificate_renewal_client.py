@@ -14,7 +14,8 @@ from agent.drivers import tls
 from agent.drivers.clock import wall
 from agent.drivers.http_client import url_host
 from agent.drivers.keystore import SiteKeys
-from agent.drivers.mesh import CHAIN_PATH, RENEWAL_PATH, read_body
+from agent.drivers.mesh_client import read_body
+from agent.drivers.mesh_routes import CHAIN_PATH, RENEWAL_PATH
 from agent.foundation.errors import Malformed, Refused, Unreachable
 from agent.identity.certificates import read_passport
 from agent.identity.join_tokens import IssuerProof

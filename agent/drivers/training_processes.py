@@ -15,13 +15,14 @@ import os
 import shutil
 import stat
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
+from agent.drivers.aggregation_process import AggregationProcess
 from agent.drivers.code_resource_monitor import LIMITS, CodeLimits
-from agent.drivers.files_passed_to_workers import created, opened
+from agent.drivers.files_passed_to_workers import opened
 from agent.drivers.fork_server_client import ForkServerClient
 from agent.drivers.job_logs import JobLogs
 from agent.drivers.trainer_client import PREPARE_S_MAX, JobFiles, JobTrainer, OwnCode, read_code
@@ -33,28 +34,18 @@ from agent.foundation.valid_name_patterns import JOB_ID
 from agent.training.trainer_messages import (
     SILENCE_S_MIN,
     AttemptFailed,
-    Averaged,
-    BeginMean,
     EvaluateReply,
     EvaluateRequest,
     ExportRequest,
-    FinishMean,
-    FinishRange,
-    Included,
-    IncludeRange,
-    IncludeUpdate,
     InitialiseRequest,
-    JoinRanges,
     LocalData,
     Metrics,
-    OuterOptimizerSettings,
     OutOfMemory,
     Rank,
     TrainingTooLong,
     TrainProgress,
     TrainReply,
     TrainRequest,
-    UpdatesRejected,
     Written,
 )
 from agent.wire.catalog_documents import Job
@@ -62,18 +53,11 @@ from agent.wire.catalog_documents import Job
 TRAINERS_MAX = 8
 """Warm trainers: some 100 MiB each, besides PyTorch's memory, which they share. The least recently used is
 ended first."""
-SAMPLES_MAX = 2**40
-ROUND_SAMPLES_MAX = 2**36
-"""As ``agent.workers.mean``."""
 OPTIMIZERS_BYTES_LEAST = 400 << 20
 """With a lower limit of memory, the fork server does not load PyTorch's compiler for own code, because trainers with
 recipes would have it too."""
 EXPORT_S_MAX = 300.0
 """Typically 6 s on a desktop, forty times that on a busy small board."""
-STEP_S_MAX = 30.0
-"""Time-out for mapping one update and reading its header."""
-AVERAGE_S_MAX = 3600.0
-"""Enough to read a thousand updates of 1 GiB from a slow disk."""
 FILE_BYTES_MAX = 9 << 30
 
 
@@ -86,26 +70,6 @@ class TrainingResult:
     samples: int
     metrics: tuple[tuple[str, float], ...]
     """Metrics of the base parameters; then holdout (samples) and train_s."""
-
-
-@dataclass(frozen=True, slots=True)
-class WeightedUpdate:
-    """An update with its weight in the mean."""
-
-    update: Path
-    weight: int
-    """Number of samples; reduced for a late update."""
-    started_from: Path | None = None
-    """The parameters from which it was trained, if not the round's. Then its change is counted."""
-
-
-@dataclass(frozen=True, slots=True)
-class Aggregated:
-    """The result of aggregating a round."""
-
-    parameters: Path
-    carried: Path | None
-    """State for the next round; None without outer optimizer and control variates."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,8 +137,7 @@ class Trainers:
             gpu=gpu,
         )
         self._slots: dict[str, _Slot] = {}
-        self._averaging = asyncio.Lock()
-        self._average: WorkerProcess | None = None
+        self.aggregation = AggregationProcess(self._start_aggregation, self._folder)
         self._single_use: dict[WorkerProcess, str] = {}
         """Trainers for a single request, with their job."""
         self._uses = 0
@@ -301,125 +264,6 @@ class Trainers:
                     raise OutOfMemory(what, why=error.what, summary=what) from None
         return Exported(self._result(job, request.file), reply.error_max)
 
-    async def aggregate(
-        self,
-        job: Job,
-        round: int,  # noqa: A002 - the domain's word
-        updates: Sequence[WeightedUpdate],
-        base: Path | None = None,
-        carried: Path | None = None,
-    ) -> Aggregated:
-        """Compute the weighted mean of updates and apply the job's outer optimizer.
-
-        The result does not depend on the order of the updates.
-
-        With float32 sums they are added in the order of their file names, which are digests.
-
-        Args:
-            job: the result is written to its folder.
-            round: part of the result's file name.
-            updates: at least one.
-            base: the round's parameters, whose layout all updates must have; None = the first update's layout;
-                then neither late updates nor an outer optimizer are possible.
-            carried: the state after the previous round; None in the first.
-
-        Raises:
-            UpdatesRejected: lists invalid updates; call again without them.
-            AttemptFailed: there are no updates, or the process failed.
-        """
-        name = self._result_name(round)
-        async with self._new_mean(job, base) as worker:
-            order = sorted(range(len(updates)), key=lambda index: updates[index].update.name)
-            included = await _include_all(worker, updates, order)
-            with self._result_files(job, name, carried) as results:
-                await _finish_mean(worker, FinishMean(_outer(job)), results, included)
-            return self._aggregated(job, name)
-
-    async def aggregate_range(
-        self,
-        job: Job,
-        round: int,  # noqa: A002 - the domain's word
-        updates: Sequence[WeightedUpdate],
-        base: Path,
-        part: tuple[int, int],
-    ) -> Path:
-        """Compute one part of the weighted mean's file.
-
-        Args:
-            job: the result is written to its folder.
-            round: part of the result's file name.
-            updates: the same part of each update; added in this order.
-            base: the round's parameters.
-            part: index, and number of parts (``agent.training.update_ranges``).
-
-        Raises:
-            UpdatesRejected, AttemptFailed: as ``aggregate``.
-        """
-        unfinished = self._folder(job.id) / f"{self._result_name(round)}.part"
-        async with self._new_mean(job, base, part) as worker:
-            included = await _include_all(worker, updates, range(len(updates)))
-            with created(unfinished) as out:
-                await _finish_mean(worker, FinishRange(), [out], included)
-            return unfinished.rename(unfinished.with_suffix(".range"))
-
-    async def join(
-        self,
-        job: Job,
-        round: int,  # noqa: A002 - the domain's word
-        ranges: Sequence[Path],
-        base: Path,
-        carried: Path | None = None,
-    ) -> Aggregated:
-        """Produce the result of ``aggregate`` from the mean's ``ranges`` in order.
-
-        Raises:
-            AttemptFailed: they do not fit together, or the process failed.
-        """
-        name = self._result_name(round)
-        async with self._new_mean(job, base) as worker:
-            for path in ranges:
-                with opened(path) as one:
-                    await worker.ask(IncludeRange(), [one], expect=Included, timeout_s=STEP_S_MAX)
-            with self._result_files(job, name, carried) as results:
-                await _finish_mean(worker, JoinRanges(_outer(job)), results, [])
-            return self._aggregated(job, name)
-
-    def _result_name(self, round_: int) -> str:
-        """Return a unique name for a result's files, which the caller deletes."""
-        self._uses += 1
-        return f"mean-{round_}-{self._uses}"
-
-    @contextlib.asynccontextmanager
-    async def _new_mean(
-        self, job: Job, base: Path | None, part: tuple[int, int] = (0, 0)
-    ) -> AsyncIterator[WorkerProcess]:
-        """Lock the aggregation process and begin a new mean."""
-        self._folder(job.id)
-        async with self._averaging:
-            worker = await self._aggregation_process()
-            with contextlib.ExitStack() as files:
-                like = [] if base is None else [files.enter_context(opened(base))]
-                begin = BeginMean(job.is_float_mean, *part, job.correction != "none")
-                await worker.ask(begin, like, expect=Included, timeout_s=STEP_S_MAX)
-            yield worker
-
-    @contextlib.contextmanager
-    def _result_files(self, job: Job, name: str, carried: Path | None) -> Iterator[list[int]]:
-        """Create the files for a round's parameters and state; yield their descriptors."""
-        folder = self._folder(job.id)
-        with contextlib.ExitStack() as files:
-            given = [files.enter_context(created(folder / f"{name}.part"))]
-            if _has_carried_state(job):
-                given.append(files.enter_context(created(folder / f"{name}.carried")))
-                if carried is not None:
-                    given.append(files.enter_context(opened(carried)))
-            yield given
-
-    def _aggregated(self, job: Job, name: str) -> Aggregated:
-        folder = self._folder(job.id)
-        made = (folder / f"{name}.part").rename(folder / f"{name}.safetensors")
-        return Aggregated(made, folder / f"{name}.carried" if _has_carried_state(job) else None)
-
     async def release(self, job_id: str, *, is_paused: bool = False) -> None:
         """End the job's trainers; delete its folder unless the job is paused."""
         folder = self._path(job_id)
@@ -433,10 +277,7 @@ class Trainers:
             self.memory.ended(job_id)
             await asyncio.to_thread(self.logs.keep, job_id)
             await asyncio.to_thread(shutil.rmtree, folder, ignore_errors=True)
-        async with self._averaging:
-            if not self._slots and self._average is not None:
-                average, self._average = self._average, None
-                await average.end()
+        await self.aggregation.end_if(lambda: not self._slots)
 
     async def tidy(self, keep: Collection[str]) -> None:
         """Delete folders of other jobs, which a previous run may have left."""
@@ -451,9 +292,9 @@ class Trainers:
         await self._fork_server.close()
         trainers = [slot.trainer for slot in self._slots.values() if slot.trainer]
         workers = [worker for one in trainers for worker in one.workers]
-        workers += [*self._single_use, *filter(None, (self._average,))]
+        workers += self._single_use
         self._slots.clear()
-        self._average = None
+        await self.aggregation.end()
         for worker in workers:
             await worker.end()
 
@@ -461,7 +302,7 @@ class Trainers:
         """Return the running processes."""
         running = [(job, slot.trainer) for job, slot in self._slots.items() if slot.trainer]
         named = [(job, worker) for job, trainer in running for worker in trainer.workers]
-        others = (self._average, self._fork_server.process)
+        others = (self.aggregation.process, self._fork_server.process)
         named += [("", worker) for worker in others if worker is not None]
         return tuple(
             TrainerProcess(
@@ -585,19 +426,14 @@ class Trainers:
             return JobTrainer([await start()], data, code, folder)
         return JobTrainer(await _start_together(start, processes), data, code, folder)
 
-    async def _aggregation_process(self) -> WorkerProcess:
+    async def _start_aggregation(self) -> WorkerProcess:
         self._check_open()
-        if self._average is not None and not self._average.is_alive:
-            await self._average.end()
-            self._average = None
-        if self._average is None:
-            self._average = await self._fork_server.fork(
-                "aggregation",
-                folder=self._jobs_dir / "aggregation",
-                dataset=None,
-                memory_bytes=self._memory_bytes,
-            )
-        return self._average
+        return await self._fork_server.fork(
+            "aggregation",
+            folder=self._jobs_dir / "aggregation",
+            dataset=None,
+            memory_bytes=self._memory_bytes,
+        )
 
     async def _make_room(self) -> None:
         """If the limit is reached, end the least recently used idle trainer, or wait for one."""
@@ -672,14 +508,6 @@ async def _time_for_round(job: Job) -> AsyncIterator[None]:
         ) from None  # fmt: skip
 
 
-def _outer(job: Job) -> OuterOptimizerSettings | None:
-    if job.outer == "none":
-        return None
-    return OuterOptimizerSettings(
-        job.outer, job.outer_rate, job.outer_momentum, job.outer_second, job.outer_floor
-    )
-
-
 async def _start_together(
     start: Callable[..., Awaitable[WorkerProcess]], processes: int
 ) -> Sequence[WorkerProcess]:
@@ -701,69 +529,5 @@ async def _start_together(
     return workers
 
 
-def _has_carried_state(job: Job) -> bool:
-    """Whether the job has state between rounds besides the parameters."""
-    return job.outer != "none" or job.correction != "none"
-
-
-def _files(one: WeightedUpdate) -> list[Path]:
-    return [one.update] if one.started_from is None else [one.update, one.started_from]
-
-
 def _folders(parent: Path) -> list[str]:
     return [path.name for path in parent.iterdir()] if parent.is_dir() else []
-
-
-async def _include_all(
-    worker: WorkerProcess, updates: Sequence[WeightedUpdate], order: Sequence[int]
-) -> Sequence[int]:
-    """Include all updates in the given order, and return it."""
-    if not updates:
-        raise AttemptFailed("a round without updates has no mean")
-    rejected = _invalid_weights(updates)
-    for index in order:
-        one = updates[index]
-        if any(index == number for number, _ in rejected):
-            continue
-        try:
-            with contextlib.ExitStack() as files:
-                given = [files.enter_context(opened(path)) for path in _files(one)]
-                await worker.ask(
-                    IncludeUpdate(one.weight), given, expect=Included, timeout_s=STEP_S_MAX
-                )
-        except AttemptFailed as error:
-            if not worker.is_alive and not worker.ended_by_itself:
-                raise
-            rejected.append((index, str(error)))
-            if not worker.is_alive:
-                break
-    if rejected:
-        raise UpdatesRejected(tuple(sorted(rejected)))
-    return order
-
-
-def _invalid_weights(updates: Sequence[WeightedUpdate]) -> list[tuple[int, str]]:
-    """Return updates with an invalid weight, and the heaviest ones if the round's total is too large."""
-    rejected = [
-        (index, f"{one.weight} samples are not a valid weight")
-        for index, one in enumerate(updates)
-        if not 0 < one.weight < SAMPLES_MAX
-    ]
-    bad = {index for index, _ in rejected}
-    left = sorted((one.weight, index) for index, one in enumerate(updates) if index not in bad)
-    while left and sum(weight for weight, _ in left) >= ROUND_SAMPLES_MAX:
-        weight, index = left.pop()
-        rejected.append((index, f"{weight} samples: more than 2^36 samples in one round"))
-    return rejected
-
-
-async def _finish_mean(
-    worker: WorkerProcess,
-    request: FinishMean | FinishRange | JoinRanges,
-    results: Sequence[int],
-    included: Sequence[int],
-) -> None:
-    reply = await worker.ask(request, results, expect=Averaged, timeout_s=AVERAGE_S_MAX)
-    if reply.spoiled:
-        rejected = [included[index] for index in reply.spoiled if index < len(included)]
-        raise UpdatesRejected(tuple((index, reply.reason) for index in sorted(rejected)))

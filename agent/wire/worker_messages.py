@@ -9,11 +9,10 @@ from typing import Annotated
 
 from agent.wire.limits import GOLDEN_CHARS_MAX
 from agent.wire.membership_records import Counter, Identifier, Name
-from agent.wire.messagepack_codec import AtMost, Length, Range, Tagged
+from agent.wire.messagepack_codec import AtMost, Length, Tagged
 
 Text = Annotated[str, AtMost(1000)]
 ModelKey = Annotated[bytes, Length(8)]
-Milliseconds = Annotated[float, Range(0.0, 1e9)]
 
 
 # --- both ways; also between control process and gateway -----------------------------------------
@@ -77,7 +76,6 @@ class UnloadModel:
 class WorkerReady:
     """The sandbox is active and the worker waits for models."""
 
-    pid: int
     runtime: Text
     """For display, such as ``onnxruntime 1.31.1``."""
     sandbox: Text
@@ -91,7 +89,6 @@ class ModelLoaded:
     key: ModelKey
     providers: tuple[Name, ...]
     metadata: Annotated[str, AtMost(65_536)]
-    load_ms: Milliseconds
     service_us: Counter
     passed_over: Annotated[tuple[Text, ...], AtMost(8)] = ()
     """Why preferred providers are not used, one reason each."""

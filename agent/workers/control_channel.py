@@ -41,7 +41,7 @@ class ControlChannel:
 
     def send_ready(self, runtime: str, sandbox: str) -> None:
         """Report that this process is confined and waits for models."""
-        self.send(WorkerReady(os.getpid(), runtime, sandbox[:TEXT_CHARS_MAX]))
+        self.send(WorkerReady(runtime, sandbox[:TEXT_CHARS_MAX]))
 
     def messages(self) -> Iterator[tuple[object, list[int]]]:
         """Yield each message other than a liveness check, with its descriptors, until the channel closes."""

@@ -98,7 +98,6 @@ class LanguageWorker:
                 requests.run()
 
     def _load(self, message: LoadModel, descriptors: list[int]) -> tuple[Requests, ModelLoaded]:
-        begun = time.perf_counter()
         source = Source.from_message(message, descriptors)
         try:
             model = source.read()
@@ -111,14 +110,12 @@ class LanguageWorker:
         check_golden(requests, message.golden)
         trial, cpu = time.perf_counter(), time.process_time()
         requests.run_plain({REQUEST: np.array([requests.trial], object)})
-        now = time.perf_counter()
-        trial_s = now - trial
+        trial_s = time.perf_counter() - trial
         if self._provider == CPU_PROVIDER:
             # On a busy machine the model would look slow until somebody asks it, which nobody would do.
             trial_s = min(trial_s, (time.process_time() - cpu) / self._threads)
         loaded = ModelLoaded(
             key=message.key, providers=(self._provider,), metadata=requests.signature.metadata().decode(),
-            load_ms=(now - begun) * 1000,
             service_us=max(1, round(trial_s * 1e6 * STANDARD_COST / requests.trial_cost)),
             passed_over=self._passed_over, requests=self._rows,
         )  # fmt: skip

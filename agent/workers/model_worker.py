@@ -9,7 +9,6 @@ import argparse
 import os
 import sys
 import threading
-import time
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -87,7 +86,6 @@ class ModelWorker:
     def _add(
         self, message: LoadModel, source: Source, holdout: Sequence[int]
     ) -> ModelLoaded | ModelRefused:
-        begun = time.perf_counter()
         opened = self._models.add(message.key, source)
         session = opened.session
         if holdout:
@@ -105,7 +103,6 @@ class ModelWorker:
             key=message.key,
             providers=session.providers,
             metadata=metadata,
-            load_ms=(time.perf_counter() - begun) * 1000,
             service_us=session.service_us,
             passed_over=tuple(reason[:TEXT_CHARS_MAX] for reason in opened.skipped),
             alone=opened.alone

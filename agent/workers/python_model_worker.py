@@ -15,7 +15,6 @@ import os
 import shutil
 import sys
 import tempfile
-import time
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
@@ -114,7 +113,6 @@ class CodeWorker:
         from agent.workers.model_to_model_calls import ModelCallClient  # noqa: PLC0415
         from agent.workers.python_model_request_loop import CodeRequests  # noqa: PLC0415
 
-        begun = time.perf_counter()
         interruption = Interruption()
         calls = ModelCallClient(interruption.check)
         for descriptors in waiting:
@@ -127,7 +125,7 @@ class CodeWorker:
         gc.freeze()  # the garbage collector need not search the libraries during requests
         loaded = ModelLoaded(
             key=message.key, providers=(PROVIDER,), metadata=model.signature.metadata().decode(),
-            load_ms=(time.perf_counter() - begun) * 1000, service_us=model.service_us,
+            service_us=model.service_us,
         )  # fmt: skip
         self._control.send(loaded)
         return requests

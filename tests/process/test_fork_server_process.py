@@ -14,7 +14,8 @@ import pytest_asyncio
 from daemon_cluster import LATE_S
 from test_training_process import JOB, bars, local
 
-from agent.drivers.training_processes import TrainerProcess, Trainers, WeightedUpdate
+from agent.drivers.aggregation_process import WeightedUpdate
+from agent.drivers.training_processes import TrainerProcess, Trainers
 from agent.foundation.ids import JobId
 from agent.training.trainer_messages import AttemptFailed
 
@@ -88,7 +89,7 @@ async def test_a_site_that_only_makes_means_never_loads_pytorch(tmp_path: Path) 
     trainers, other = (Trainers(jobs_dir=tmp_path / name) for name in ("jobs", "other"))
     base = await other.initialise(JOB, local(bars(tmp_path / "data", 600, 1)))
     assert has_pytorch(the(other, "fork-server").pid)
-    await trainers.aggregate(JOB, 1, [WeightedUpdate(base, 1)], base=base)
+    await trainers.aggregation.aggregate(JOB, 1, [WeightedUpdate(base, 1)], base=base)
     for name in ("fork-server", "aggregation"):
         assert not has_pytorch(the(trainers, name).pid)
     await trainers.close()

@@ -15,8 +15,9 @@ import pytest_asyncio
 from preloaded import preloaded
 
 from agent.drivers import training_processes as trainers_module
+from agent.drivers.aggregation_process import WeightedUpdate
 from agent.drivers.clock import monotonic_s
-from agent.drivers.training_processes import TrainerProcess, Trainers, WeightedUpdate
+from agent.drivers.training_processes import TrainerProcess, Trainers
 from agent.foundation.ids import JobId
 from agent.training.trainer_messages import AttemptFailed, LocalData, TrainingTooLong
 from agent.wire.catalog_documents import Job
@@ -91,7 +92,7 @@ async def test_rounds_learn_and_the_result_is_served_as_pytorch_computes_it(tmp_
         assert dict(attempts[0].metrics)["holdout"] == 60
         updates = [WeightedUpdate(attempt.update, attempt.samples) for attempt in attempts]
         assert [one.weight for one in updates] == [540, 540]
-        base = (await trainers.aggregate(JOB, round_, updates, base=base)).parameters
+        base = (await trainers.aggregation.aggregate(JOB, round_, updates, base=base)).parameters
     assert accuracies[0] < 0.5
     assert accuracies[-1] > 0.9
 

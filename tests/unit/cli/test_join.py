@@ -17,7 +17,7 @@ from agent.cli import join as joining
 from agent.config.read import load
 from agent.drivers import keystore, mdns, tls
 from agent.drivers.keystore import SiteKeys
-from agent.drivers.mesh import MeshServer
+from agent.drivers.mesh_server import MeshServer
 from agent.drivers.store import Store
 from agent.foundation.errors import Refused, Unreachable
 from agent.identity.join_tokens import (

@@ -13,7 +13,7 @@ from agent.admin_api.job_results import Part
 from agent.daemon.admin_job_results import AdminJobResults
 from agent.daemon.state_machine_driver import Driver
 from agent.drivers.blobs import BlobStore
-from agent.drivers.mesh import MeshClient
+from agent.drivers.mesh_client import MeshClient
 from agent.drivers.training_processes import Exported, Trainers
 from agent.federation.evaluation import SiteEvaluation, SiteEvaluations
 from agent.federation.job_register_transitions import Evaluation, JobValue

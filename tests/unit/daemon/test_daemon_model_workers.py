@@ -28,7 +28,7 @@ from agent.site.site_events_and_effects import (
 from agent.wire import gateway_control_messages, worker_messages
 from agent.wire.catalog_documents import ModelVersion
 
-READY = worker_messages.WorkerReady(1, "onnxruntime", "landlock")
+READY = worker_messages.WorkerReady("onnxruntime", "landlock")
 KEY = gateway_control_messages.model_key("m", "1")
 
 
@@ -89,7 +89,7 @@ class Rig:
 
 
 def loaded(key: bytes) -> worker_messages.ModelLoaded:
-    return worker_messages.ModelLoaded(key, ("CPU",), "{}", 5, 100)
+    return worker_messages.ModelLoaded(key, ("CPU",), "{}", 100)
 
 
 @pytest.fixture

@@ -19,8 +19,8 @@ from agent.wire import worker_messages
 from agent.wire.catalog_documents import ModelVersion
 
 KEY = local.model_key("reader", "1")
-UP = worker_messages.WorkerReady(1, "Python 3.11", "landlock 7, seccomp")
-LOADED = worker_messages.ModelLoaded(KEY, ("python",), '{"name": "reader"}', 5, 100)
+UP = worker_messages.WorkerReady("Python 3.11", "landlock 7, seccomp")
+LOADED = worker_messages.ModelLoaded(KEY, ("python",), '{"name": "reader"}', 100)
 
 
 class Child:
@@ -179,7 +179,7 @@ async def test_a_refused_model_ends_and_an_unconfined_process_gets_none(rig):
     await rig.settled()
     assert first.is_stopped
     await rig.load()
-    rig.children[-1].says(worker_messages.WorkerReady(1, "Python 3.11", "none: no Landlock"))
+    rig.children[-1].says(worker_messages.WorkerReady("Python 3.11", "none: no Landlock"))
     assert "cannot confine" in rig.events[-1].reason
     assert len(rig.children[-1].sent) == 1
     await rig.settled()

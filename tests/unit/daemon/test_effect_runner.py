@@ -51,6 +51,7 @@ class Trainers:
         self.file = folder / "result"
         self.file.write_bytes(b"parameters")
         self.error: Exception | None = None
+        self.aggregation = self
 
     async def initialise(self, *_: object) -> Path:
         return self._done()

@@ -84,7 +84,7 @@ async def test_a_mean_that_is_stored_leaves_no_file_behind(rig: Rig, tmp_path: P
         path.write_bytes(b"mean")
         return path
 
-    rig.trainers.aggregate_range = aggregate_range  # type: ignore[attr-defined]
+    rig.trainers.aggregation.aggregate_range = aggregate_range  # type: ignore[attr-defined]
     base, part = await base_of(rig), await rig.blobs.put_bytes(b"a")
     rig.effect_runner.perform(
         job.AggregateRange(1, CUT, 1, base, (Summand(part, SiteId(bytes(32)), 1, None),), (0, 2))

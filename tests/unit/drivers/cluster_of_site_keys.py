@@ -8,7 +8,7 @@ from typing import Any
 
 from agent.drivers import tls
 from agent.drivers.keystore import SiteKeys, complete_join, found_cluster, prepare_join
-from agent.drivers.mesh import MeshServer
+from agent.drivers.mesh_server import MeshServer
 from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId
 from agent.identity.certificates import issue_site

@@ -10,7 +10,8 @@ from cluster_of_site_keys import founded, joined
 
 from agent.drivers import tls
 from agent.drivers.keystore import SiteKeys
-from agent.drivers.mesh import MeshClient, MeshServer
+from agent.drivers.mesh_client import MeshClient
+from agent.drivers.mesh_server import MeshServer
 from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId
 from agent.wire.membership_records import Endpoint

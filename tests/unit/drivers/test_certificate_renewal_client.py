@@ -12,7 +12,7 @@ from agent.drivers import tls
 from agent.drivers.certificate_renewal_client import ANSWER_BYTES_MAX, RenewalCalls
 from agent.drivers.clock import wall
 from agent.drivers.keystore import SiteKeys
-from agent.drivers.mesh import MeshServer
+from agent.drivers.mesh_server import MeshServer
 from agent.foundation.errors import Malformed, Refused, Unreachable
 from agent.identity.certificates import read_passport
 from agent.identity.join_tokens import IssuerProof

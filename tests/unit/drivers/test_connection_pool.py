@@ -12,7 +12,7 @@ from cluster_of_site_keys import Listener, founded, joined
 from agent.drivers import tls
 from agent.drivers.connection_pool import close_refused
 from agent.drivers.keystore import SiteKeys
-from agent.drivers.mesh import MeshClient
+from agent.drivers.mesh_client import MeshClient
 from agent.foundation.errors import Unreachable
 from agent.wire.membership_records import Endpoint
 from agent.wire.mesh_calls import Done, Have

@@ -11,9 +11,11 @@ import aiohttp
 import pytest
 from cluster_of_site_keys import founded, joined
 
-from agent.drivers import mesh, tls, tls_handshake_limits
+from agent.drivers import mesh_server, tls, tls_handshake_limits
 from agent.drivers.keystore import SiteKeys
-from agent.drivers.mesh import CALL_PATH, CHAIN_PATH, JOIN_PATH, MeshClient, MeshServer, RemoteBlobs
+from agent.drivers.mesh_client import MeshClient, RemoteBlobs
+from agent.drivers.mesh_routes import CALL_PATH, CHAIN_PATH, JOIN_PATH
+from agent.drivers.mesh_server import MeshServer
 from agent.drivers.tls_pinning import server_name
 from agent.foundation.errors import (
     ConfigError,
@@ -200,7 +202,7 @@ async def test_a_stranger_asks_little_on_one_connection(two: Two) -> None:
     writer.write(request * 10)
     async with asyncio.timeout(5):
         answers = await reader.read()
-    assert answers.count(b"HTTP/1.1 200") == mesh.STRANGER_REQUESTS_MAX
+    assert answers.count(b"HTTP/1.1 200") == mesh_server.STRANGER_REQUESTS_MAX
     assert answers.endswith(b"chain")
     writer.close()
 
@@ -220,7 +222,7 @@ async def test_noise_from_a_member_is_refused_and_counted(two: Two) -> None:
 async def test_a_connection_too_many_is_turned_away(
     two: Two, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(mesh, "CONNECTIONS_MAX", 2)
+    monkeypatch.setattr(mesh_server, "CONNECTIONS_MAX", 2)
     held = [await open_tls(two) for _ in range(2)]
     third, _ = await open_tls(two)
     async with asyncio.timeout(5):

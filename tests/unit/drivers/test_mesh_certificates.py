@@ -11,7 +11,9 @@ from cluster_of_site_keys import founded, joined, recertified
 
 from agent.drivers import tls
 from agent.drivers.keystore import SiteKeys, store_chain
-from agent.drivers.mesh import CHAIN_PATH, REFUSALS_MAX, RENEWAL_PATH, MeshClient, MeshServer
+from agent.drivers.mesh_client import REFUSALS_MAX, MeshClient
+from agent.drivers.mesh_routes import CHAIN_PATH, RENEWAL_PATH
+from agent.drivers.mesh_server import MeshServer
 from agent.foundation.errors import Refused, Unreachable
 from agent.foundation.ids import SiteId
 from agent.identity.certificates import Identity

@@ -11,8 +11,9 @@ import numpy as np
 import pytest
 import pytest_asyncio
 
+from agent.drivers.aggregation_process import WeightedUpdate
 from agent.drivers.trainer_client import JobFiles
-from agent.drivers.training_processes import TrainerProcess, Trainers, WeightedUpdate
+from agent.drivers.training_processes import TrainerProcess, Trainers
 from agent.foundation.ids import JobId
 from agent.training.code_bundle import CodeBundle, SourceFile
 from agent.training.trainer_messages import AttemptFailed, LocalData, UpdatesRejected
@@ -74,8 +75,10 @@ async def test_a_mean_is_weighted_and_has_no_order(
         WeightedUpdate(update(tmp_path, f"u{k}", 0.1 * k, -7.0 / (k + 1)), 100 + k)
         for k in range(7)
     ]
-    one = (await trainers.aggregate(job, 1, updates)).parameters.read_bytes()
-    other = (await trainers.aggregate(job, 1, list(reversed(updates)))).parameters.read_bytes()
+    one = (await trainers.aggregation.aggregate(job, 1, updates)).parameters.read_bytes()
+    other = (
+        await trainers.aggregation.aggregate(job, 1, list(reversed(updates)))
+    ).parameters.read_bytes()
     assert one == other
     (average,) = workers(trainers)
     assert average.sandbox == f"landlock {landlock_abi()}, seccomp"
@@ -99,7 +102,7 @@ async def test_bad_updates_are_all_named_and_the_rest_still_counts(
         WeightedUpdate(good, 2**39),
     ]
     with pytest.raises(UpdatesRejected) as raised:
-        await trainers.aggregate(JOB, 1, updates, base=good)
+        await trainers.aggregation.aggregate(JOB, 1, updates, base=good)
     told = dict(raised.value.rejected)
     assert sorted(told) == [2, 3, 4, 5, 6]
     assert "has shape (1,)" in told[2]
@@ -108,11 +111,13 @@ async def test_bad_updates_are_all_named_and_the_rest_still_counts(
     assert "not a valid weight" in told[5]
     assert "samples in one round" in told[6]
     with pytest.raises(UpdatesRejected) as raised:
-        await trainers.aggregate(JOB, 1, updates[:2], base=good)
+        await trainers.aggregation.aggregate(JOB, 1, updates[:2], base=good)
     ((guilty, reason),) = raised.value.rejected
     assert guilty == 0
     assert "not finite" in reason
-    assert values_of((await trainers.aggregate(JOB, 1, [updates[1]], base=good)).parameters) == [
+    assert values_of(
+        (await trainers.aggregation.aggregate(JOB, 1, [updates[1]], base=good)).parameters
+    ) == [
         1.0,
         3.0,
     ]
@@ -123,32 +128,32 @@ async def test_an_outer_optimizer_leaves_what_the_next_round_goes_on_from(
 ) -> None:
     job = replace(JOB, outer="momentum", outer_rate=0.5)
     base, one = update(tmp_path, "base", 10.0), WeightedUpdate(update(tmp_path, "one", 14.0), 3)
-    first = await trainers.aggregate(job, 1, [one], base)
+    first = await trainers.aggregation.aggregate(job, 1, [one], base)
     assert first.carried is not None
     assert values_of(first.parameters) == [12.0]
     late = WeightedUpdate(update(tmp_path, "late", 5.0), 1, update(tmp_path, "older", 5.0))
-    second = await trainers.aggregate(job, 2, [late], first.parameters, first.carried)
+    second = await trainers.aggregation.aggregate(job, 2, [late], first.parameters, first.carried)
     assert values_of(second.parameters) == pytest.approx([12.0 + 0.5 * 0.9 * 4.0])
-    assert (await trainers.aggregate(JOB, 3, [one], base)).carried is None
+    assert (await trainers.aggregation.aggregate(JOB, 3, [one], base)).carried is None
 
 
 async def test_an_empty_round_has_no_mean(trainers: Trainers) -> None:
     with pytest.raises(AttemptFailed, match="without updates"):
-        await trainers.aggregate(JOB, 1, [])
+        await trainers.aggregation.aggregate(JOB, 1, [])
 
 
 async def test_a_killed_child_fails_one_call_and_the_next_starts_another(
     trainers: Trainers, tmp_path: Path
 ) -> None:
     updates = [WeightedUpdate(update(tmp_path, "u", 1.0), 1)]
-    await trainers.aggregate(JOB, 1, updates)
+    await trainers.aggregation.aggregate(JOB, 1, updates)
     os.kill(workers(trainers)[0].pid, signal.SIGSTOP)
-    call = asyncio.create_task(trainers.aggregate(JOB, 2, updates))
+    call = asyncio.create_task(trainers.aggregation.aggregate(JOB, 2, updates))
     await asyncio.sleep(0)  # the request is sent
     os.kill(workers(trainers)[0].pid, signal.SIGKILL)
     with pytest.raises(AttemptFailed, match="killed by SIGKILL"):
         await call
-    assert values_of((await trainers.aggregate(JOB, 2, updates)).parameters) == [1.0]
+    assert values_of((await trainers.aggregation.aggregate(JOB, 2, updates)).parameters) == [1.0]
     assert [p.name for p in (tmp_path / "jobs" / JOB.id).glob("*.part")] == []
 
 
@@ -156,34 +161,34 @@ async def test_a_cancelled_call_leaves_no_half_done_work_behind(
     trainers: Trainers, tmp_path: Path
 ) -> None:
     updates = [WeightedUpdate(update(tmp_path, "u", 1.0), 1)]
-    await trainers.aggregate(JOB, 1, updates)
+    await trainers.aggregation.aggregate(JOB, 1, updates)
     os.kill(workers(trainers)[0].pid, signal.SIGSTOP)
-    call = asyncio.create_task(trainers.aggregate(JOB, 2, updates))
+    call = asyncio.create_task(trainers.aggregation.aggregate(JOB, 2, updates))
     await asyncio.sleep(0)  # the request is sent
     call.cancel()
     with pytest.raises(asyncio.CancelledError):
         await call
     assert workers(trainers) == []
-    assert values_of((await trainers.aggregate(JOB, 2, updates)).parameters) == [1.0]
+    assert values_of((await trainers.aggregation.aggregate(JOB, 2, updates)).parameters) == [1.0]
 
 
 async def test_a_full_or_forbidden_folder_is_told(trainers: Trainers, tmp_path: Path) -> None:
     updates = [WeightedUpdate(update(tmp_path, "u", 1.0), 1)]
     (tmp_path / "jobs").write_text("in the way")
     with pytest.raises(AttemptFailed, match="cannot make"):
-        await trainers.aggregate(JOB, 1, updates)
+        await trainers.aggregation.aggregate(JOB, 1, updates)
     (tmp_path / "jobs").unlink()
     for number in range(9):
         (tmp_path / "jobs" / JOB.id / f"mean-1-{number}.part").mkdir(parents=True)
     with pytest.raises(AttemptFailed, match="cannot write"):
-        await trainers.aggregate(JOB, 1, updates)
+        await trainers.aggregation.aggregate(JOB, 1, updates)
 
 
 @pytest.mark.parametrize("name", ["..", "a/b", "", "/etc", "A", "x" * 81, "a\n"])
 async def test_a_job_id_that_would_be_a_path_is_refused(trainers: Trainers, name: str) -> None:
     job = replace(JOB, id=JobId(name))
     with pytest.raises(AttemptFailed, match="not a job id"):
-        await trainers.aggregate(job, 1, [WeightedUpdate(Path("x"), 1)])
+        await trainers.aggregation.aggregate(job, 1, [WeightedUpdate(Path("x"), 1)])
     with pytest.raises(AttemptFailed, match="not a job id"):
         await trainers.release(name)
 
@@ -207,7 +212,7 @@ async def test_a_base_that_is_not_there_is_told(trainers: Trainers, tmp_path: Pa
 async def test_an_interpreter_that_is_not_there_is_told(tmp_path: Path) -> None:
     made = Trainers(jobs_dir=tmp_path / "jobs", python=str(tmp_path / "python"))
     with pytest.raises(AttemptFailed, match="the fork-server did not start"):
-        await made.aggregate(JOB, 1, [WeightedUpdate(update(tmp_path, "u", 1.0), 1)])
+        await made.aggregation.aggregate(JOB, 1, [WeightedUpdate(update(tmp_path, "u", 1.0), 1)])
 
 
 async def test_a_child_that_cannot_start_leaves_its_last_words(tmp_path: Path) -> None:
@@ -216,7 +221,7 @@ async def test_a_child_that_cannot_start_leaves_its_last_words(tmp_path: Path) -
     python.chmod(0o700)
     made = Trainers(jobs_dir=tmp_path / "jobs", python=str(python))
     with pytest.raises(AttemptFailed, match="fork-server ended with status 3; no module torch"):
-        await made.aggregate(JOB, 1, [WeightedUpdate(update(tmp_path, "u", 1.0), 1)])
+        await made.aggregation.aggregate(JOB, 1, [WeightedUpdate(update(tmp_path, "u", 1.0), 1)])
 
 
 async def test_the_memory_of_a_mean_does_not_grow_with_the_model(tmp_path: Path) -> None:
@@ -225,7 +230,9 @@ async def test_the_memory_of_a_mean_does_not_grow_with_the_model(tmp_path: Path)
     huge = tmp_path / "huge"
     with huge.open("wb") as file:
         write(Parameters("mnist-2nn/8", {"w": np.ones(64 << 20, np.float32)}), file)
-    averaged = await made.aggregate(JOB, 1, [WeightedUpdate(huge, 1), WeightedUpdate(huge, 2)])
+    averaged = await made.aggregation.aggregate(
+        JOB, 1, [WeightedUpdate(huge, 1), WeightedUpdate(huge, 2)]
+    )
     assert averaged.parameters.read_bytes() == huge.read_bytes()
     await made.close()
 
@@ -242,7 +249,7 @@ async def test_ranges_of_a_mean_join_to_the_same_round(trainers: Trainers, tmp_p
         return path
 
     base, updates = big("base"), [WeightedUpdate(big(f"u{n}"), n + 1) for n in range(3)]
-    whole = await trainers.aggregate(job, 1, updates, base)
+    whole = await trainers.aggregation.aggregate(job, 1, updates, base)
     wanted = whole.parameters.read_bytes()
     assert whole.carried is not None
     left = whole.carried.read_bytes()
@@ -256,18 +263,18 @@ async def test_ranges_of_a_mean_join_to_the_same_round(trainers: Trainers, tmp_p
     ranges, parts = [], updates
     for number, chunks in enumerate(cut(base.stat().st_size, 3)):
         parts = [part_of(one, chunks) for one in updates]
-        ranges.append(await trainers.aggregate_range(job, 1, parts, base, (number, 3)))
-    joined = await trainers.join(job, 1, ranges, base)
+        ranges.append(await trainers.aggregation.aggregate_range(job, 1, parts, base, (number, 3)))
+    joined = await trainers.aggregation.join(job, 1, ranges, base)
     assert joined.carried is not None
     assert joined.parameters.read_bytes() == wanted
     assert joined.carried.read_bytes() == left
     with pytest.raises(AttemptFailed, match="ranges of"):
-        await trainers.join(job, 1, ranges[1:], base)
+        await trainers.aggregation.join(job, 1, ranges[1:], base)
     with pytest.raises(UpdatesRejected) as raised:
-        await trainers.aggregate_range(job, 1, [*parts, updates[0]], base, (2, 3))
+        await trainers.aggregation.aggregate_range(job, 1, [*parts, updates[0]], base, (2, 3))
     assert [index for index, _ in raised.value.rejected] == [3]
     with pytest.raises(AttemptFailed, match="part 0 of 5; there are 4"):
-        await trainers.aggregate_range(job, 1, parts, base, (0, 5))
+        await trainers.aggregation.aggregate_range(job, 1, parts, base, (0, 5))
 
 
 async def test_release_removes_the_jobs_folder_and_tidy_those_nobody_keeps(
@@ -277,7 +284,7 @@ async def test_release_removes_the_jobs_folder_and_tidy_those_nobody_keeps(
     updates = [WeightedUpdate(update(tmp_path, "u", 1.0), 1)]
     other = replace(JOB, id=JobId("other-00000002"))
     for job in (JOB, other):
-        await trainers.aggregate(job, 1, updates)
+        await trainers.aggregation.aggregate(job, 1, updates)
     await trainers.tidy({other.id})
     assert sorted(p.name for p in (tmp_path / "jobs").iterdir() if p.is_dir()) == [other.id]
     await trainers.release(other.id)
@@ -289,6 +296,6 @@ async def test_nothing_starts_once_closed(tmp_path: Path) -> None:
     made = Trainers(jobs_dir=tmp_path / "jobs")
     await made.close()
     with pytest.raises(AttemptFailed, match="stopping"):
-        await made.aggregate(JOB, 1, [WeightedUpdate(update(tmp_path, "u", 1.0), 1)])
+        await made.aggregation.aggregate(JOB, 1, [WeightedUpdate(update(tmp_path, "u", 1.0), 1)])
     with pytest.raises(AttemptFailed, match="stopping"):
         await made.warm(JOB, LocalData(str(tmp_path)))

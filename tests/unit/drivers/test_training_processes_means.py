@@ -10,7 +10,8 @@ import pytest
 import pytest_asyncio
 from test_training_processes import JOB
 
-from agent.drivers.training_processes import Trainers, WeightedUpdate
+from agent.drivers.aggregation_process import WeightedUpdate
+from agent.drivers.training_processes import Trainers
 from agent.training.trainer_messages import AttemptFailed, UpdatesRejected
 from agent.training.update_ranges import cut
 from agent.wire.limits import CHUNK_BYTES
@@ -41,9 +42,9 @@ async def test_a_model_of_one_chunk_is_summed_in_its_one_range(
     base = file(tmp_path, "base", [0.0, 0.0])
     updates = [WeightedUpdate(file(tmp_path, f"u{n}", [n, n]), n + 1) for n in range(2)]
     assert len(cut(base.stat().st_size, job.ranges)) == 1
-    made = await trainers.aggregate_range(job, 1, updates, base, (0, 1))
-    joined = await trainers.join(job, 1, [made], base)
-    whole = await trainers.aggregate(job, 2, updates, base)
+    made = await trainers.aggregation.aggregate_range(job, 1, updates, base, (0, 1))
+    joined = await trainers.aggregation.join(job, 1, [made], base)
+    whole = await trainers.aggregation.aggregate(job, 2, updates, base)
     assert joined.parameters.read_bytes() == whole.parameters.read_bytes()
 
 
@@ -61,9 +62,9 @@ async def test_two_lists_of_one_range_do_not_take_each_others_file(
         path = tmp_path / f"{one.name}-1"
         path.write_bytes(one.read_bytes()[chunks.start * CHUNK_BYTES : chunks.stop * CHUNK_BYTES])
         parts.append(WeightedUpdate(path, 1))
-    first = await trainers.aggregate_range(job, 1, parts, base, (1, 3))
+    first = await trainers.aggregation.aggregate_range(job, 1, parts, base, (1, 3))
     content = first.read_bytes()
-    await trainers.aggregate_range(job, 1, parts[:2], base, (1, 3))
+    await trainers.aggregation.aggregate_range(job, 1, parts[:2], base, (1, 3))
     assert first.read_bytes() == content
 
 
@@ -75,7 +76,7 @@ async def test_one_that_claims_too_many_samples_is_blamed_itself(
     honest = [WeightedUpdate(file(tmp_path, f"u{n}", [n, n]), 1000) for n in range(3)]
     liar = WeightedUpdate(file(tmp_path, first, [9.0, 9.0]), 2**36 - 1)
     with pytest.raises(UpdatesRejected) as raised:
-        await trainers.aggregate(JOB, 1, [*honest, liar], base)
+        await trainers.aggregation.aggregate(JOB, 1, [*honest, liar], base)
     assert [index for index, _ in raised.value.rejected] == [3]
 
 
@@ -84,7 +85,7 @@ async def test_float_means_in_ranges_have_the_same_bits(trainers: Trainers, tmp_
     random = np.random.default_rng(5)
     base = file(tmp_path, "base", random.standard_normal(200_000))
     whole = [file(tmp_path, f"u{n}", random.standard_normal(200_000)) for n in range(5)]
-    wanted = await trainers.aggregate(
+    wanted = await trainers.aggregation.aggregate(
         job, 1, [WeightedUpdate(one, n + 1) for n, one in enumerate(whole)], base
     )
     expected = wanted.parameters.read_bytes()
@@ -96,8 +97,8 @@ async def test_float_means_in_ranges_have_the_same_bits(trainers: Trainers, tmp_
             path = tmp_path / sha256(data).hexdigest()  # blobs are named so
             path.write_bytes(data)
             parts.append(WeightedUpdate(path, n + 1))
-        ranges.append(await trainers.aggregate_range(job, 1, parts, base, (number, 3)))
-    joined = await trainers.join(job, 1, ranges, base)
+        ranges.append(await trainers.aggregation.aggregate_range(job, 1, parts, base, (number, 3)))
+    joined = await trainers.aggregation.join(job, 1, ranges, base)
     assert joined.parameters.read_bytes() == expected
 
 
@@ -109,7 +110,7 @@ async def test_an_outer_step_that_one_update_spoils_names_it(
     honest = [WeightedUpdate(file(tmp_path, f"u{n}", [n, n]), 1000) for n in range(3)]
     bad = WeightedUpdate(file(tmp_path, "bad", [1e18, 1e18]), 1000_000)
     with pytest.raises(AttemptFailed) as raised:
-        await trainers.aggregate(job, 1, [*honest, bad], base)
+        await trainers.aggregation.aggregate(job, 1, [*honest, bad], base)
     assert isinstance(raised.value, UpdatesRejected), raised.value
 
 
@@ -125,6 +126,6 @@ async def test_a_hostile_update_is_named_and_ends_no_process(
     evil = tmp_path / "evil"
     evil.write_bytes(len(body).to_bytes(8, "little") + body)
     with pytest.raises(AttemptFailed) as raised:
-        await trainers.aggregate(JOB, 1, [*honest, WeightedUpdate(evil, 5)], base)
+        await trainers.aggregation.aggregate(JOB, 1, [*honest, WeightedUpdate(evil, 5)], base)
     assert isinstance(raised.value, UpdatesRejected), raised.value
     assert [index for index, _ in raised.value.rejected] == [3]

@@ -14,9 +14,10 @@ import aiohttp
 import pytest
 from cluster_of_site_keys import founded, joined
 
-from agent.drivers import mesh, tls
+from agent.drivers import mesh_client, tls
 from agent.drivers.keystore import SiteKeys
-from agent.drivers.mesh import MeshClient, MeshServer
+from agent.drivers.mesh_client import MeshClient
+from agent.drivers.mesh_server import MeshServer
 from agent.drivers.unreachable_reason import cause_of, cause_of_refusal
 from agent.foundation.errors import Malformed, Refused, StoreFault, Unreachable
 from agent.foundation.ids import SiteId
@@ -139,7 +140,7 @@ async def test_nothing_listens_there_or_nobody_is_there(
             UnreachableReason.NO_ROUTE,
             UnreachableReason.NOT_ALLOWED,
         }
-        monkeypatch.setattr(mesh, "CONNECT_TIMEOUT_S", 0.2)
+        monkeypatch.setattr(mesh_client, "CONNECT_TIMEOUT_S", 0.2)
         held.listen(0)
         with socket.create_connection(("127.0.0.1", port)):  # the queue is full: no answer at all
             found = await cause(keys, Endpoint("127.0.0.1", port, port))

@@ -1,0 +1,15 @@
+"""Routes of the calls between sites: HTTP/1.1 over mutual TLS 1.3 on the mesh port, MessagePack bodies.
+
+``/mesh/1/call`` requires a member's certificate, which identifies the caller. The two join routes are for sites
+with a token and no certificate yet, the renewal route for those whose certificate may have expired.
+"""
+
+from agent.wire.limits import PROTOCOL_VERSION
+
+CALL_PATH = f"/mesh/{PROTOCOL_VERSION}/call"
+JOIN_PATH = "/join/1"
+CHAIN_PATH = "/join/1/chain"
+RENEWAL_PATH = "/renew/1"
+JOIN_BODY_BYTES_MAX = 16 << 10
+IDLE_S = 75.0
+"""Keep-alive time, and time limit for a request's headers."""
