@@ -10,7 +10,7 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Any
 
-from agent.catalog.release_rollout import is_newer
+from agent.catalog.release_rollout import is_newer, withdrawn
 from agent.cli.catalog_document_submission import load_signer, submit_bodies
 from agent.cli.client import AdminClient
 from agent.cli.config_lookup import admin_client
@@ -26,8 +26,6 @@ from agent.wire.limits import CHUNK_BYTES
 
 P99_RATIO_MAX = 2.0
 """How much slower requests may be answered than by the version before."""
-BACK_OBSERVE_S = 10.0
-"""The previous version is known to work."""
 
 
 def upgrade(args: argparse.Namespace) -> int:
@@ -200,11 +198,7 @@ def resume(args: argparse.Namespace) -> int:
 
 def back(args: argparse.Namespace) -> int:
     """Return to the version before, at all sites that have the newest one."""
-    release = newest_release(args)
-    terms = Rollout(
-        attempt=secrets.randbits(ATTEMPT_BITS), waves=(100.0,), observe_s=BACK_OBSERVE_S
-    )
-    return _submit(args, replace(release, rollout=terms, is_withdrawn=True), "begins")
+    return _submit(args, withdrawn(newest_release(args), secrets.randbits(ATTEMPT_BITS)), "begins")
 
 
 def _named(release: Release) -> str:

@@ -11,16 +11,13 @@ import base64
 import secrets
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Final
 
 from aiohttp import web
 
 from agent.admin_api.json_bodies import answer, read_object
+from agent.catalog.release_rollout import withdrawn
 from agent.foundation.errors import NotFound, UsageError
-from agent.wire.catalog_documents import ATTEMPT_BITS, BODIES, Release, Rollout
-
-BACK_OBSERVE_S: Final = 10.0
-"""The previous version is known to work."""
+from agent.wire.catalog_documents import ATTEMPT_BITS, BODIES, Release
 
 
 def changed(release: Release, change: str, site: object, attempt: int) -> Release:
@@ -38,8 +35,7 @@ def changed(release: Release, change: str, site: object, attempt: int) -> Releas
         case "again":
             return replace(release, rollout=replace(terms, is_paused=False, attempt=attempt))
         case "back" if not release.is_withdrawn:
-            back = Rollout(attempt=attempt, waves=(100.0,), observe_s=BACK_OBSERVE_S)
-            return replace(release, rollout=back, is_withdrawn=True)
+            return withdrawn(release, attempt)
     raise UsageError(
         f"{change!r:.20} would change nothing in the upgrade to {release.version}",
         why="somebody else may have done it", mend="check the upgrade's current state",
