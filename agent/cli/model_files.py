@@ -1,4 +1,4 @@
-"""Opens the files of a model: the graph, and the weights if they are in a second file beside it.
+"""Opens the files of a model: the graph, and the weights if they are in an external data file beside it.
 
 They may be in a folder or a ZIP archive. Only a file with a plain name beside the graph counts as the second one,
 and no link is followed: a downloaded model must not make the command upload other files of this machine. Only links
@@ -59,7 +59,7 @@ class ModelFile:
 
 @contextlib.contextmanager
 def opened(path: Path) -> Iterator[tuple[ModelFile, ...]]:
-    """Open the graph, and the second file if it has one.
+    """Open the graph, and the external data file if it has one.
 
     Args:
         path: an ONNX file, or a folder or ZIP archive with a single one.
@@ -170,7 +170,7 @@ def _member(
 
 
 def _external_weights(content: bytes | mmap.mmap) -> WeightsFile | None:
-    """The second file that the graph needs; the site's trial says what is wrong with a malformed graph."""
+    """The external data file that the graph needs; the site's trial says what is wrong with a malformed graph."""
     with contextlib.suppress(Malformed):
         return weights_file(content)
     return None
@@ -185,7 +185,7 @@ def _check_type(file: ModelFile) -> None:
 
 
 def _check_size(weights: ModelFile, needed: WeightsFile) -> None:
-    """Check that the second file can hold all tensors; a shorter one is cut off, or belongs to another model."""
+    """Check that the external data file can hold all tensors; a shorter one is cut off, or belongs to another model."""
     if weights.bytes >= needed.bytes_min:
         return
     mistaken = wrong_file_type(weights.content) if weights.bytes else None
@@ -201,7 +201,7 @@ def _check_size(weights: ModelFile, needed: WeightsFile) -> None:
 
 def _missing(graph: ModelFile, needed: WeightsFile) -> UsageError:
     return UsageError(
-        f"{graph.name} has its weights in a second file, and that is missing",
+        f"{graph.name} has its weights in an external data file, and that is missing",
         why=f"there is no {needed.name} beside it",
         mend="put it there under this name; or export the model as one file, which torch.onnx.export does"
         " with external_data=False",

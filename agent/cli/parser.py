@@ -100,11 +100,11 @@ logs  site_logs:logs  Print the latest log records of a site.
   --follow  flag  keep printing new records
   --lines N  count =100  number of records (100)
   --since TIME  seconds =0s  only records newer than this, such as 1h
-ui  ui:ui  Open the cluster's web page, already signed in.
+ui  ui:ui  Open the cluster's web UI, already signed in.
 version  lifecycle:version  Print the version.
 model  -  Models and where they are served.
 model push  model_push:push  Publish a model and serve it.
-  file FILE  Path  an ONNX file (its weights may be in a second file beside it), or a folder or ZIP archive with one; a Python file that defines answer(), or a folder with one; a language model as a Hugging Face folder or GGUF file, which is converted; or, with --upstream, the model's name at that server, such as llama3.2:3b
+  file FILE  Path  an ONNX file (its weights may be in an external data file beside it), or a folder or ZIP archive with one; a Python file that defines answer(), or a folder with one; a language model as a Hugging Face folder or GGUF file, which is converted; or, with --upstream, the model's name at that server, such as llama3.2:3b
   --name  model_name required
   --version  model_name  (default: the next number)
   --upstream NAME  name  sites pass requests on to the server that they have configured as [upstreams.NAME]

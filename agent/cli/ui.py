@@ -1,4 +1,4 @@
-"""``atoll ui``: opens the page of this site."""
+"""``atoll ui``: opens the web UI of this site."""
 
 import argparse
 import html

@@ -105,7 +105,7 @@ def _problems_of_page(settings: SiteSettings) -> Iterator[Problem]:
     if not settings.page.is_local and settings.listen.http_certificate is None:
         yield Problem(
             ("page", "host"),
-            "page.host needs listen.http_certificate: other machines reach the page over TLS only",
+            "page.host needs listen.http_certificate: other machines reach the web UI over TLS only",
         )
 
 

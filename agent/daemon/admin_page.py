@@ -98,7 +98,7 @@ class AdminPage:
             try:
                 kept = unpack(KeptPage, stored)
             except Malformed as error:
-                _log.warning("people must sign in to the page again: %s", error)
+                _log.warning("people must sign in to the web UI again: %s", error)
                 return 0
             return kept.port if access.resume(kept.sessions, _now(), wall_s()) else 0
 
@@ -112,7 +112,9 @@ class AdminPage:
             async with self._opening:
                 await self._serve(await self._loaded(), page.host, page.port, certificate)
         except (ConfigError, OSError) as error:
-            _log.error("admins cannot open the page at %s port %d: %s", page.host, page.port, error)
+            _log.error(
+                "admins cannot open the web UI at %s port %d: %s", page.host, page.port, error
+            )
             return
         spawn(certificate.follow())
 
@@ -178,7 +180,7 @@ class AdminPage:
             context=certificate.context if certificate else None,
         )  # fmt: skip
         self._servers.append(server)
-        _log.info("the page is served at %s port %d", host, server.port)
+        _log.info("the web UI is served at %s port %d", host, server.port)
         return server
 
     def _site_routes(self) -> list[web.RouteDef]:

@@ -1,4 +1,4 @@
-"""Models for the page (implements ``agent.page.models``)."""
+"""Models for the web UI (implements ``agent.page.models``)."""
 
 import base64
 import secrets

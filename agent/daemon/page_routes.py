@@ -1,4 +1,4 @@
-"""The routes of the page's views of models, training and data flows, for ``AdminPage``."""
+"""The routes of the web UI's views of models, training and data flows, for ``AdminPage``."""
 
 from pathlib import Path
 

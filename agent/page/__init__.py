@@ -1,1 +1,1 @@
-"""The page: a site's web page for its operators, served by the control process and loaded when it is first used."""
+"""The web UI for a site's operators, served by the control process and loaded when it is first used."""

@@ -1,4 +1,4 @@
-"""Who may use the page: one-time links, sign-ins with an admin's key, and sessions.
+"""Who may use the web UI: one-time links, sign-ins with an admin's key, and sessions.
 
 A link is for the person who may use the admin socket anyway. Elsewhere an admin proves to have a key: the browser signs
 ``sign_in_text`` with it. The text holds the page's address, so a foreign page cannot pass the signature on.

@@ -1,4 +1,4 @@
-"""Compresses what the page sends more than once; over a slow link that is most of the waiting."""
+"""Compresses what the web UI sends more than once; over a slow link that is most of the waiting."""
 
 import gzip
 from collections.abc import Mapping

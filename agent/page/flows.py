@@ -1,4 +1,4 @@
-"""What the page shows of the audit log.
+"""What the web UI shows of the audit log.
 
 ======  ===================  ==========================================================================
 GET     /1/audit/flows       as over the admin socket

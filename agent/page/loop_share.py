@@ -1,4 +1,4 @@
-"""Limits the share of the control process's event loop that the page may take.
+"""Limits the share of the control process's event loop that the web UI may take.
 
 The loop also detects failures and votes, so a page that asks without pause, or a hundred viewers, must not slow it
 down. Each request waits for its turn, and the time that it takes is followed by a pause ``PAUSE`` times as long.

@@ -1,4 +1,4 @@
-"""Lets an operator try a model on the page: passes requests on to this site's gateway, as an application's.
+"""Lets an operator try a model in the web UI: passes requests on to this site's gateway, as an application's.
 
 ======  =======================  ===================================================================================
 GET     /data/model/inputs       ``?name=M&version=V``: the model's metadata, as of ``/v2/models/M``

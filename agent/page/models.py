@@ -1,4 +1,4 @@
-"""What the page shows of models, and the changes of rollouts that it drafts.
+"""What the web UI shows of models, and the changes of rollouts that it drafts.
 
 ======  =======================  ===============================================================
 GET     /data/models             ``ModelViews.models``; ``?find=TEXT``: only names that contain it

@@ -1,4 +1,4 @@
-"""The page's server: static files, sign-in, and the reads and changes that the page's views use.
+"""The web UI's server: static files, sign-in, and the reads and changes that its views use.
 
 ======  ====================  ==========================================================
 GET     /                     the page, for everyone: it holds nothing of the site
@@ -263,7 +263,7 @@ class PageServer:
         except (ConnectionError, asyncio.CancelledError):
             raise
         except Exception:  # noqa: BLE001 - one defect must not cost the operator the rest of the page
-            _log.exception("the page's request %s %s failed", request.method, request.path)
+            _log.exception("the web UI's request %s %s failed", request.method, request.path)
             return _error(500, f"{request.path} failed", "a defect in the agent", "see its log")
 
     def _check_origin(self, request: web.Request) -> None:
@@ -277,7 +277,7 @@ class PageServer:
         is_ours = origin == f"{self._scheme}://{host}"
         if request.method != METH_GET and not is_ours:
             raise Refused(
-                "only the page itself may make changes",
+                "only the web UI itself may make changes",
                 why=f"the request comes from {origin or 'no page'!r:.80}",
             )
         fetch_site = request.headers.get("Sec-Fetch-Site", "none")

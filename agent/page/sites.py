@@ -1,4 +1,4 @@
-"""What the page shows of sites.
+"""What the web UI shows of sites.
 
 ======  ==================  ==================================================================
 GET     /data/sites         ``{"places", "sites": [...]}``, see ``SiteViews.sites``

@@ -1,4 +1,4 @@
-"""What the page does with training jobs, besides ``/1/jobs``.
+"""What the web UI does with training jobs, besides ``/1/jobs``.
 
 ======  ==========================  =================================================================
 GET     /data/job                   ``?job=ID``: as ``/1/jobs/ID``, with the last rounds only

@@ -1,4 +1,4 @@
-"""Drafts what the page changes of an upgrade of the agent, for an admin to sign.
+"""Drafts what the web UI changes of an upgrade of the agent, for an admin to sign.
 
 ======  =======================  ====================================================================
 POST    /data/upgrade/{change}   ``{"site": name}`` (for ``add``) -> ``{"bodies": [base64]}``

@@ -1,6 +1,6 @@
-"""Finds the second file that holds a model's weights, without a protobuf library.
+"""Finds the external data file that holds a model's weights, without a protobuf library.
 
-``torch.onnx.export`` writes the weights to a second file by default, and every model over 2 GiB needs one. ONNX
+``torch.onnx.export`` writes the weights to an external data file by default, and every model over 2 GiB needs one. ONNX
 allows a tensor to name such a file by any path, and ONNX Runtime opens it relative to the current folder,
 wherever its sandbox allows. So a model is given to ONNX Runtime only if all its external tensors lie in one file
 with a plain name, which the caller maps into memory under that name. They must be initializers of the main graph,
@@ -55,7 +55,7 @@ _MEND: Final = "name the .onnx file itself; if this is it, copy, download or exp
 
 @dataclass(frozen=True, slots=True)
 class WeightsFile:
-    """The second file of a model."""
+    """The external data file of a model."""
 
     name: str
     """As the model's tensors call it; never a path."""
@@ -64,7 +64,7 @@ class WeightsFile:
 
 
 def weights_file(content: bytes | bytearray | memoryview | mmap.mmap) -> WeightsFile | None:
-    """Return the second file that a model needs; None if it needs none.
+    """Return the external data file that a model needs; None if it needs none.
 
     Raises:
         Malformed: not an ONNX file.
@@ -140,7 +140,7 @@ def _external(
         return WeightsFile(path, int(offset) + int(length))
     raise Refused(
         f"tensor {name!r:.80} has its data in another file ({path!r:.80}) that cannot be published",
-        why="only weights of the main graph may be in a second file, which must lie beside the model",
+        why="only weights of the main graph may be in an external data file, which must lie beside the model",
         mend=_ONE_FILE,
     )
 

@@ -51,7 +51,7 @@ class ModelVersion:
     contents, the earlier one stays (``catalog/immutable_versions.py``). 0: signed by an older
     command; then the newer document wins."""
     weights: OptionalDigest = omitted(b"")
-    """Manifest digest of the second file, which holds the weights; empty: they are in the first. Older sites load the
+    """Manifest digest of the external data file, which holds the weights; empty: they are in the graph. Older sites load the
     first alone, and refuse the model because its weights are missing. For a model that is code, it holds the packages
     that the code brings (``training/locked_wheels.py``)."""
     is_code: bool = omitted(False)

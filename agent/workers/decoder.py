@@ -67,7 +67,7 @@ class Decoder:
 
         Args:
             model: the graph's file.
-            weights: the second file, if there is one.
+            weights: the external data file, if there is one.
             context_max: most tokens of prompt and answer together that the model was trained for.
             head_size: width of each key and value, which the graph leaves open.
             rows: most requests that the cache holds; fewer if there is not enough memory for so many short ones.

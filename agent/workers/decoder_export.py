@@ -35,7 +35,7 @@ _CONTRIB: Final = "com.microsoft"
 
 
 class _Graph:
-    """Nodes, and weights that go to a second file."""
+    """Nodes, and weights that go to an external data file."""
 
     def __init__(self, weights: DecoderWeights, data: BinaryIO) -> None:
         self._weights, self._data = weights, data
@@ -60,7 +60,7 @@ class _Graph:
         return name
 
     def tensor(self, name: str, value: Array) -> str:
-        """Write a tensor to the second file."""
+        """Write a tensor to the external data file."""
         made = TensorProto(name=name, dims=value.shape, data_location=TensorProto.EXTERNAL)
         made.data_type = helper.np_dtype_to_tensor_dtype(value.dtype)
         self._data.write(bytes(-self._data.tell() % 64))

@@ -1,7 +1,7 @@
 """Exports an encoder of Hugging Face to ONNX: ``python -m agent.workers.encoder_export TASK FOLDER FILE``.
 
 ``atoll model push`` runs it in a process of its own. It reads safetensors only, and runs no code from the folder. Large models
-get a second file for their parameters.
+get an external data file for their parameters.
 """
 
 import logging

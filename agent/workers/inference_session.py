@@ -89,7 +89,7 @@ class ModelSession:
             providers: execution providers in order of preference.
             gpu_memory_bytes: 0: no limit.
             threads_per_run: CPU threads that compute one run together.
-            weights: the second file, if the model has one; ONNX Runtime copies what it needs.
+            weights: the external data file, if the model has one; ONNX Runtime copies what it needs.
             engine_cache: options of TensorRT's provider (``engine_cache.engine_options``).
             extensions: path of a library with more operators (``onnx_extensions``). A model with them gets
                 no trial runs, because zeros may end the process.
@@ -291,10 +291,10 @@ def run_options(*, is_shrinking: bool = False) -> Any:
 
 
 def add_weights(options: Any, model: bytes, weights: mmap.mmap | None) -> None:
-    """Add the model's second file to the options of its session, if it has one.
+    """Add the model's external data file to the options of its session, if it has one.
 
     Raises:
-        LoadRefused: not an ONNX model, other external data, or the second file is missing.
+        LoadRefused: not an ONNX model, other external data, or the external data file is missing.
     """
     try:
         needed = weights_file(model)
@@ -308,8 +308,8 @@ def add_weights(options: Any, model: bytes, weights: mmap.mmap | None) -> None:
         return
     if weights is None:
         raise LoadRefused(
-            f"the model has its weights in a second file, {needed.name!r:.80}, that was not published",
-            mend="push both with atoll model push, which finds the second file beside the first",
+            f"the model has its weights in an external data file, {needed.name!r:.80}, that was not published",
+            mend="push both with atoll model push, which finds the external data file beside the graph",
         )
     options.add_external_initializers_from_files_in_memory([needed.name], [weights], [len(weights)])
 

@@ -17,7 +17,7 @@ MODEL_BYTES_MAX = 2 << 30
 
 @dataclass(frozen=True, slots=True)
 class Weights:
-    """The second file of a model."""
+    """The external data file of a model."""
 
     descriptor: int
     sha256: bytes
@@ -85,7 +85,7 @@ class Source:
 
     @contextlib.contextmanager
     def mapped_weights(self) -> Iterator[mmap.mmap | None]:
-        """Map the second file into memory, if there is one, and check its digest.
+        """Map the external data file into memory, if there is one, and check its digest.
 
         Raises:
             Malformed: another digest.

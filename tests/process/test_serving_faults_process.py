@@ -125,7 +125,7 @@ def escapes(secret: Path) -> dict[str, tuple[dict[str, Any], str]]:
         "beside the worker": ({"weights": outside("agent/__init__.py")}, elsewhere),
         "a plain name beside the worker": (
             {"weights": outside("README.md")},
-            "second file, 'README.md', that was not published",
+            "external data file, 'README.md', that was not published",
         ),
         "sparse": ({"sparse": in_sparse("agent/__init__.py")}, elsewhere),
         "subgraph": (

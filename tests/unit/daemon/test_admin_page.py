@@ -147,5 +147,5 @@ async def test_a_site_runs_without_its_page(
     with socket.create_server((HOST, 0)) as taken:
         page = made(tmp_path, store, port=taken.getsockname()[1], is_local=False)
         await page.start(nothing_to_follow)
-    assert "admins cannot open the page" in caplog.text
+    assert "admins cannot open the web UI" in caplog.text
     await page.stop()

@@ -88,7 +88,7 @@ def source(folder: Path, name: str, body: str = "y = Neg(x)") -> Source:
 
 
 def with_weights(folder: Path, content: bytes) -> Source:
-    """A model that adds the four numbers of its second file."""
+    """A model that adds the four numbers of its external data file."""
     weight = TensorProto(name="w", data_type=TensorProto.FLOAT, dims=[4])
     weight.data_location = TensorProto.EXTERNAL
     weight.external_data.add(key="location", value="m.data")
