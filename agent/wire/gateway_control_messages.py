@@ -22,7 +22,7 @@ from agent.wire.membership_records import (
 from agent.wire.messagepack_codec import AtMost, Length, Range, Tagged
 from agent.wire.model_inventory import find_model
 from agent.wire.residency_matching import GROUPS_MAX, Group, RulesDigest
-from agent.wire.worker_messages import LivenessCheck, Milliseconds, ModelKey, Pong, Text
+from agent.wire.worker_messages import LivenessCheck, ModelKey, Pong, Text
 
 IdempotencyKey = Annotated[bytes, Length(16)]
 """Digest of the application and the key it sent."""
@@ -98,7 +98,7 @@ class RemoteSite:
     data_port: Port
     status: Literal["alive", "suspect"]
     is_draining: bool
-    rtt_ms: Milliseconds
+    rtt_ms: Annotated[float, Range(0.0, 1e9)]
     load: Annotated[float, Range(0.0, 1e6)]
     serving: tuple[Served, ...]
     """Models served or refused, unless they are in ``inventory``."""

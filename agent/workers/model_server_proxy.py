@@ -78,7 +78,7 @@ class ModelServerWorker:
             self._server, model, signature, message.site, self._has_failed.set
         )
         metadata = signature.metadata().decode()
-        loaded = ModelLoaded(message.key, (upstream,), metadata, 0.0, ASSUMED_US)
+        loaded = ModelLoaded(message.key, (upstream,), metadata, ASSUMED_US)
         start_thread("server", self._watch, model, loaded)
         start_thread("requests", self._requests.watch)
 

@@ -1,4 +1,4 @@
-"""The TLS handshake fails unless the intended site answers (see also ``test_mesh``)."""
+"""The TLS handshake fails unless the intended site answers (see also ``test_mesh_server``)."""
 
 import asyncio
 import ssl

@@ -476,11 +476,11 @@ async def test_a_long_queue_is_joined_where_no_other_site_takes_the_request(
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 30, "x")
     inference = alone(state, Keys())
+    with pytest.raises(Busy, match=r"the limit is 1\.\d\d s"):
+        await inference.answer(replace(asked, deadline=time.monotonic() + 3.5))
     assert (await inference.answer(asked)).status == 200
     with pytest.raises(QueueTooLong):  # who passed it on would rather answer it itself
         await inference.answer(replace(asked, is_patient=False))
-    with pytest.raises(Busy, match=r"the limit is 1\.\d\d s"):
-        await inference.answer(replace(asked, deadline=time.monotonic() + 3.5))
     assert state.admission.in_flight == 2
 
 
