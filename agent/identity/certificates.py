@@ -490,6 +490,9 @@ def _parse(der: bytes, what: str) -> x509.Certificate:
         raise Malformed(f"{what} does not decode", why=type(error).__name__) from None
     if not is_expected:
         raise Malformed(f"{what} is not an Ed25519 X.509 v3 certificate")
+    # The byte before the signature counts its unused bits. It is not signed, and the library ignores it.
+    if not der.endswith(b"\0" + certificate.signature):
+        raise Malformed(f"{what} has unused bits in its signature")
     return certificate
 
 

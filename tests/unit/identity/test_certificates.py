@@ -244,6 +244,14 @@ def test_no_change_of_a_byte_makes_a_passport_pass_or_raises_anything_else(
         verify(Passport(tuple(chain)))
 
 
+def test_a_certificate_has_one_encoding_only():
+    """A copy with unused bits in its signature would outrank the original at sites that know both."""
+    for _ in range(20):  # half of all signatures end in a zero bit, which may be called unused
+        leaf, *others = CLUSTER.site().passport.chain
+        with pytest.raises(Malformed):
+            verify(Passport((leaf[:-65] + b"\1" + leaf[-64:], *others)))
+
+
 @given(st.lists(st.binary(max_size=200), max_size=3))
 def test_a_passport_of_arbitrary_bytes_is_malformed(chain: list[bytes]) -> None:
     with pytest.raises(Malformed):
