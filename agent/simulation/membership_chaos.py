@@ -95,6 +95,8 @@ class Chaos:
         self.attacker = Attacker(self.world)
         self._next_host = 0
         self._deaths_logged = 0
+        self._stalls_end = 0.0
+        """Until then a site stands still, and may yet be declared dead."""
         self._actions: tuple[tuple[int, Callable[[], None]], ...] = (
             (4, self._kill),
             (5, self._restart),
@@ -167,7 +169,7 @@ class Chaos:
         self._heal()
         self._log("trouble ends")
         start = self.world.now
-        while not self.world.has_converged():
+        while self.world.now < self._stalls_end or not self.world.has_converged():
             if self.world.now - start > AGREED_WITHIN_S:
                 raise RuleBroken(
                     "convergence", f"no agreement {AGREED_WITHIN_S:g} s after all trouble"
@@ -348,6 +350,7 @@ class Chaos:
         is_clean = self.checks.is_calm and self.attacker.traitor is None
         forgiven_s = STALL_FORGIVEN_S if is_clean else STALL_FORGIVEN_DIRTY_S
         until = self.world.now + for_s
+        self._stalls_end = max(self._stalls_end, until)
         (self.checks.troubled if for_s > forgiven_s else self.checks.stirred)(site, until)
 
     def _change(self) -> None:

@@ -31,6 +31,12 @@ def unchanged(seed: int) -> MembershipSeedResult:
     return live(seed)
 
 
+def test_sites_do_not_count_as_agreed_while_one_is_still_stopped():
+    ending = live(1031)
+    assert any("its clock are stopped for 8 s" in line for line in ending.account)
+    assert not ending.broken
+
+
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("first", range(1, SEEDS + 1, SEEDS_EACH))
 def test_clusters_keep_every_rule_and_agree_in_the_end(first: int) -> None:
