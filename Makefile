@@ -6,7 +6,6 @@ MNIST := .cache/mnist/SOURCE
 SOURCES := agent packaging
 # Three for each core: tests wait for more than half of their time.
 WORKERS := $(shell expr $$(nproc) \* 3)
-PYTEST := $(BIN)/python -m pytest -p tests.tidy.no_skips
 # Hundreds of processes start, and each would compile the program again without its cache.
 export PYTHONDONTWRITEBYTECODE :=
 
@@ -62,9 +61,7 @@ all-tests: $(MNIST)
 	$(BIN)/python tests/run_all.py
 
 prove: export ATOLL_PROVE = 1
-prove: $(MNIST) ## all tests, the random ones with all their cases, seeds and faults
-	$(PYTEST) -n auto tests/properties tests/simulation tests/unit
-	$(PYTEST) -n auto tests/process
+prove: all-tests ## all tests, the random ones with all their cases, seeds and faults
 
 bench: $(READY) $(MNIST) ## every benchmark; results go to benchmarks/results
 	@set -e; for file in $(wildcard benchmarks/bench_*.py); do \

@@ -12,8 +12,7 @@ keystore._SCRYPT_N = CHEAP_SCRYPT_N
 
 def pytest_configure(config: pytest.Config) -> None:
     """Start the servers that all test processes share."""
-    several = config.getoption("numprocesses", None) or config.getoption("forks", None)
-    if several and not hasattr(config, "workerinput"):
+    if config.getoption("forks", None):
         preloaded()
         preloaded(for_sites=True)
 

@@ -33,7 +33,7 @@ MNIST = ROOT / ".cache/mnist"
 ATOLL = (sys.executable, "-m", "agent")
 PASSPHRASE = "correct horse battery"
 """Passphrase of every root key that tests make."""
-IS_BUSY = bool({"PYTEST_XDIST_WORKER", "ATOLL_FORKS"} & os.environ.keys())
+IS_BUSY = "ATOLL_FORKS" in os.environ
 """Whether other tests run beside this one; benchmarks measure what the product promises."""
 PATIENCE = 3 if IS_BUSY else 1
 """Times longer that everything may take on a busy machine."""
