@@ -135,9 +135,11 @@ def test_with_damaged_settings(loaded: subprocess.Popen[str], site: Path, text: 
 @pytest.mark.root
 @pytest.mark.parametrize("closed", [".", "atoll.toml"])
 def test_without_permission(loaded: subprocess.Popen[str], site: Path, closed: str) -> None:
-    for folder in (site.parent, *site.parents):
-        if folder.stat().st_uid == os.getuid() and folder.is_relative_to("/tmp"):
+    outermost_mode = site.parents[-2].stat().st_mode
+    for folder in site.parents:
+        if Path("/tmp") in folder.parents and folder.stat().st_uid == os.getuid():
             folder.chmod(0o755)
+    assert site.parents[-2].stat().st_mode == outermost_mode, "/tmp belongs to the whole machine"
     if (site.parent / closed).is_dir():
         (site.parent / closed).chmod(0o700)
     else:
