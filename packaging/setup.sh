@@ -28,7 +28,7 @@ need() { # package, why, test command...
 }
 sbin_has() { has "$1" || [ -x "/usr/sbin/$1" ] || [ -x "/sbin/$1" ]; }
 has_venv() { python3 -c 'import ensurepip, venv'; }
-has_libgomp() { ls /usr/lib/*/libgomp.so.1 /usr/lib64/libgomp.so.1 /usr/lib/libgomp.so.1; }
+has_libgomp() { ls /usr/lib/*/libgomp.so.1 || ls /usr/lib*/libgomp.so.1; }
 has_libfaketime() { ls /usr/lib/*/faketime/libfaketimeMT.so.1; }
 has_libc_headers() { ls /usr/include/stdio.h; }
 has_speech() { ls /usr/share/sounds/alsa/Front_Center.wav; }

@@ -3,6 +3,7 @@
 import importlib.util
 import os
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -42,3 +43,13 @@ def test_the_module_is_there(module: str) -> None:
 
 def test_the_tests_data_is_there() -> None:
     assert (ROOT / ".cache/mnist/SOURCE").is_file() or not required(), "run make mnist"
+
+
+def test_the_set_up_finds_the_system_packages_that_it_has_installed():
+    script = ROOT / "packaging/setup.sh"
+    functions = script.read_text().removesuffix('main "$@"\n')
+    only_look = f"{functions}\napt-get() {{ :; }}\nsystem_packages"
+    done = subprocess.run(
+        ["bash", "-c", only_look, script], capture_output=True, text=True, check=True
+    )
+    assert "missing" not in done.stdout or not required(), done.stdout
