@@ -25,13 +25,13 @@ AWAY_S_MAX = 3600.0
 """A site that has been away for longer is not expected to share the load again."""
 P99_MS_MIN = 50.0
 """Below this, a site that is busy with its start may be several times slower than before."""
-BACK_OBSERVE_S = 10.0
+ROLLBACK_OBSERVE_S = 10.0
 """A rollback is observed only briefly: the previous version is known to work."""
 
 
 def withdrawn(release: Release, attempt: int) -> Release:
-    """The release that returns all sites with its version to their previous one, in one wave."""
-    terms = Rollout(attempt=attempt, waves=(100.0,), observe_s=BACK_OBSERVE_S)
+    """Return the release marked as withdrawn, so that all sites go back to their previous version in one wave."""
+    terms = Rollout(attempt=attempt, waves=(100.0,), observe_s=ROLLBACK_OBSERVE_S)
     return replace(release, rollout=terms, is_withdrawn=True)
 
 

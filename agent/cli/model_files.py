@@ -1,6 +1,6 @@
 """Opens the files of a model: the graph, and the weights if they are in an external data file beside it.
 
-They may be in a folder or a ZIP archive. Only a file with a plain name beside the graph counts as the second one,
+They may be in a folder or a ZIP archive. Only a file with a plain name beside the graph counts as external data,
 and no link is followed: a downloaded model must not make the command upload other files of this machine. Only links
 within Hugging Face's cache are, which lead to files of the same download.
 """

@@ -37,7 +37,7 @@ _log = logging.getLogger("atoll.page")
 
 
 class AdminPage:
-    """The page of one site: on this machine by ``atoll ui``, and for admins elsewhere if ``[page] host`` is not loopback."""
+    """The web UI of one site: on this machine by ``atoll ui``, and for admins elsewhere if ``[page] host`` is not loopback."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class AdminPage:
     ) -> None:
         """``questions``: asks other sites how they are. ``members``: see ``AdminMembers.members``.
 
-        ``views`` returns the routes of single views; it is called in a thread when the page is first used.
+        ``views`` returns the routes of single views; it is called in a thread when the web UI is first used.
         """
         self._settings, self._site, self._questions = settings, site, questions
         self._store, self._commands, self._members = store, commands, members
@@ -65,7 +65,7 @@ class AdminPage:
         self._opening = asyncio.Lock()
 
     async def link(self) -> str:
-        """A link that opens the page once.
+        """A link that opens the web UI once.
 
         Raises:
             Refused: no port can be opened.
@@ -77,11 +77,11 @@ class AdminPage:
         return f"http://{shown}:{local.port}/#link={access.make_link(_now())}"
 
     async def start(self, spawn: Callable[..., object]) -> None:
-        """Open the page to admins elsewhere, and to people who were signed in when the agent stopped."""
+        """Open the web UI to admins elsewhere, and to people who were signed in when the agent stopped."""
         former_port = await self._resume()
         await self._open_to_admins(spawn)
         if former_port:
-            # If both ports are in use, `atoll ui` opens the page at another one.
+            # If both ports are in use, `atoll ui` opens the web UI at another one.
             with suppress(OSError):
                 async with self._opening:
                     await self._serve_here(await self._loaded(), former_port)
@@ -103,7 +103,7 @@ class AdminPage:
             return kept.port if access.resume(kept.sessions, _now(), wall_s()) else 0
 
     async def _open_to_admins(self, spawn: Callable[..., object]) -> None:
-        """Serve the page over TLS at ``[page] host``, if that is not loopback; the site also runs without it."""
+        """Serve the web UI over TLS at ``[page] host``, if that is not loopback; the site also runs without it."""
         page, listen = self._settings.page, self._settings.listen
         if page.is_local or listen.http_certificate is None or listen.http_key is None:
             return
@@ -143,12 +143,12 @@ class AdminPage:
 
     @property
     def _host(self) -> str:
-        """Where ``atoll ui`` opens the page."""
+        """Where ``atoll ui`` opens the web UI."""
         page = self._settings.page
         return page.host if page.is_local else "127.0.0.1"
 
     async def _serve_here(self, access: "PageAuthentication", former_port: int = 0) -> "PageServer":
-        """Serve the page on this machine; at ``former_port`` if that of the settings is in use, perhaps by another site."""
+        """Serve the web UI on this machine; at ``former_port`` if that of the settings is in use, perhaps by another site."""
         if self._local is None:
             try:
                 self._local = await self._serve(access, self._host, self._settings.page.port)

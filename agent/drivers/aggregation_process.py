@@ -1,4 +1,4 @@
-"""Has a sandboxed process compute the weighted mean of a round's updates, for one job at a time."""
+"""Computes the weighted mean of a round's updates in a sandboxed process, for one job at a time."""
 
 import asyncio
 import contextlib
@@ -61,7 +61,7 @@ class AggregationProcess:
         """``folder`` creates and returns the folder of a job id, to which results are written."""
         self._start, self._folder = start, folder
         self._lock = asyncio.Lock()
-        self._results = 0
+        self._results_named = 0
         self.process: WorkerProcess | None = None
 
     async def end(self) -> None:
@@ -161,8 +161,8 @@ class AggregationProcess:
 
     def _result_name(self, round_: int) -> str:
         """Return a unique name for a result's files, which the caller deletes."""
-        self._results += 1
-        return f"mean-{round_}-{self._results}"
+        self._results_named += 1
+        return f"mean-{round_}-{self._results_named}"
 
     @contextlib.asynccontextmanager
     async def _new_mean(
@@ -171,7 +171,7 @@ class AggregationProcess:
         """Lock the aggregation process and begin a new mean."""
         self._folder(job.id)
         async with self._lock:
-            worker = await self._running()
+            worker = await self._live_process()
             with contextlib.ExitStack() as files:
                 like = [] if base is None else [files.enter_context(opened(base))]
                 begin = BeginMean(job.is_float_mean, *part, job.correction != "none")
@@ -195,7 +195,7 @@ class AggregationProcess:
         made = (folder / f"{name}.part").rename(folder / f"{name}.safetensors")
         return Aggregated(made, folder / f"{name}.carried" if _has_carried_state(job) else None)
 
-    async def _running(self) -> WorkerProcess:
+    async def _live_process(self) -> WorkerProcess:
         if self.process is None or not self.process.is_alive:
             await self.end()
             self.process = await self._start()

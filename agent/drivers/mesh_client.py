@@ -1,4 +1,4 @@
-"""Calls other members and fetches blobs from them, directly or through a relay (``mesh_routes``)."""
+"""Calls other members and fetches blobs from them, directly or through a relay."""
 
 import asyncio
 from collections import OrderedDict
@@ -18,10 +18,7 @@ from agent.drivers.clock import wall
 from agent.drivers.connection_pool import SitePool
 from agent.drivers.http_client import url_host
 from agent.drivers.keystore import SiteKeys
-from agent.drivers.mesh_routes import (
-    CALL_PATH,
-    IDLE_S,
-)
+from agent.drivers.mesh_routes import CALL_PATH, IDLE_S
 from agent.drivers.relay_dialer import (
     CONNECT_SHARE,
     RelayClient,
@@ -33,12 +30,7 @@ from agent.drivers.relay_server import TO_PATH, Port, RelayServer
 from agent.drivers.splice import HEARTBEAT_S, SocketLink, SplicedConnection
 from agent.drivers.tls_pinning import PinnedContext, server_name
 from agent.drivers.unreachable_reason import NotConnected, cause_of, cause_of_refusal
-from agent.foundation.errors import (
-    AtollError,
-    Malformed,
-    NotFound,
-    Unreachable,
-)
+from agent.foundation.errors import AtollError, Malformed, NotFound, Unreachable
 from agent.foundation.ids import Digest, SiteId, short
 from agent.site.unreachable_reason_codes import NO_ANSWER, UnreachableReason
 from agent.wire.limits import CHUNK_BYTES, MESH_BODY_BYTES_MAX

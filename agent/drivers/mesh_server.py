@@ -1,4 +1,4 @@
-"""Answers calls at the mesh port: of members, of joining sites and for certificate renewals (``mesh_routes``)."""
+"""Serves the mesh port: members' calls, joins and certificate renewals."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -20,12 +20,7 @@ from agent.drivers.mesh_routes import (
 )
 from agent.drivers.relay_server import RelayServer
 from agent.drivers.tls_handshake_limits import HandshakeGate, MemberAddresses
-from agent.foundation.errors import (
-    AtollError,
-    ConfigError,
-    Malformed,
-    Refused,
-)
+from agent.foundation.errors import AtollError, ConfigError, Malformed, Refused
 from agent.foundation.ids import SiteId
 from agent.identity.certificates import Identity
 from agent.wire.limits import MESH_BODY_BYTES_MAX

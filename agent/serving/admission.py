@@ -5,9 +5,9 @@ is answered, and ``serving.fair_queue`` decides the order. A request that could 
 is refused at once, with the time after which to retry. One that would only wait longer than ``queue_max_s`` is
 tried at another site first, and waits here if no site takes it.
 
-Under overload the queue is always as long as it may be. If it were filled up to the deadline by typical run times,
-every slower run would make requests time out after they have used the runners. So the deadline must also leave
-a margin, which grows with the variation of the run times.
+A request that has to wait also needs a safety margin before its deadline, which grows with the variation of the
+run times. Without it, an overloaded site would admit requests that just fit, and every slow run would make some
+of them time out after they have used a runner.
 
 The work of one application counts against another only as far as it runs earlier. So an application that sends
 more than its share is refused first, and one with no waiting requests is always admitted.

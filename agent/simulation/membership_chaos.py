@@ -96,7 +96,7 @@ class Chaos:
         self._next_host = 0
         self._deaths_logged = 0
         self._stalls_end = 0.0
-        """Until then a site stands still, and may yet be declared dead."""
+        """When the last stopped site runs again; until then it may still be declared dead."""
         self._actions: tuple[tuple[int, Callable[[], None]], ...] = (
             (4, self._kill),
             (5, self._restart),
