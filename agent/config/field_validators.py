@@ -61,6 +61,13 @@ def host_name(value: object) -> str | None:
     return None if is_host(str(value)) else f"is {value!r}; it must be an IP address or a host name"
 
 
+def host_with_any_port(value: object) -> str | None:
+    """An IP address or a host name, with or without a port."""
+    if is_host(str(value)) or split_host_port(str(value)) is not None:
+        return None
+    return f"is {value!r}; it must be an IP address or a host name, such as hub.example.org or hub.example.org:443"
+
+
 def network_interface(value: object) -> str | None:
     """A network interface: its name, a pattern of names, or one of its addresses."""
     text = str(value)

@@ -23,6 +23,7 @@ from agent.config.field_validators import (
     application_weight,
     daily_hours,
     host_name,
+    host_with_any_port,
     is_loopback,
     mail_address,
     map_place,
@@ -38,6 +39,7 @@ from agent.serving.fair_queue import APPLICATIONS_MAX
 from agent.serving.model_worker_assignment import WORKERS_MAX
 from agent.training.code_bundle import PROCESSES_MAX
 from agent.training.trainer_messages import LocalData
+from agent.wire.limits import ADDRESSES_MAX, RELAY_PLACES_MAX
 
 STATE_DIR = Path("/var/lib/atoll")
 RUNTIME_DIR = Path("/run/atoll")
@@ -78,6 +80,7 @@ class ListenPart:
     mesh_host: Annotated[str, host_name] = "auto"
     mesh_port: Annotated[int, Between(1, 65_535)] = 7411
     data_port: Annotated[int, Between(1, 65_535)] = 7412
+    announce: Annotated[tuple[str, ...], LengthLimit(ADDRESSES_MAX), Each(host_with_any_port)] = ()
 
     @property
     def is_local(self) -> bool:
@@ -88,6 +91,27 @@ class ListenPart:
     def is_token_required(self) -> bool:
         """Whether applications need a token."""
         return self.http_tokens == "always" or (self.http_tokens == "auto" and not self.is_local)
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkPart:
+    """``[network]``: how this site reaches others through firewalls, proxies and relays."""
+
+    inbound: bool = True
+    proxy: Annotated[str | None, server_url] = None
+    proxy_user: Annotated[str, LengthLimit(256)] = ""
+    proxy_password_file: Annotated[Path | None, absolute_path] = None
+    no_proxy: Annotated[tuple[str, ...], LengthLimit(64)] = ()
+    relay_in: Annotated[tuple[str, ...], LengthLimit(RELAY_PLACES_MAX), Each(IS_JURISDICTION)] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class RelayPart:
+    """``[relay]``: what this site does for members that others cannot call."""
+
+    enabled: bool = True
+    sites_max: Annotated[int, Between(1, 2000)] = 500
+    bytes_per_s: Annotated[int, Between(0, 1 << 40)] = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -288,6 +312,8 @@ class SiteSettings:
 
     site: SitePart = field(default_factory=SitePart)
     listen: ListenPart = field(default_factory=ListenPart)
+    network: NetworkPart = field(default_factory=NetworkPart)
+    relay: RelayPart = field(default_factory=RelayPart)
     discovery: DiscoveryPart = field(default_factory=DiscoveryPart)
     membership: MembershipPart = field(default_factory=MembershipPart)
     serving: ServingPart = field(default_factory=ServingPart)

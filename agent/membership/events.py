@@ -11,7 +11,14 @@ from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import Woke
 from agent.membership.member import State
 from agent.wire.gossip import GossipMessage
-from agent.wire.membership_records import Endpoint, RolloutProgress, Served, Signed, SiteRecord
+from agent.wire.membership_records import (
+    Address,
+    Endpoint,
+    RolloutProgress,
+    Served,
+    Signed,
+    SiteRecord,
+)
 
 
 # --- events --------------------------------------------------------------------------------------
@@ -77,6 +84,8 @@ class LocalChanged:
     catalog: bytes | None = None
     trials: tuple[RolloutProgress, ...] | None = None
     closed: int | None = None
+    addresses: tuple[Address, ...] | None = None
+    homes: tuple[SiteId, ...] | None = None
 
 
 @dataclass(frozen=True, slots=True)

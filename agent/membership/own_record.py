@@ -64,6 +64,8 @@ class OwnRecord:
             catalog=wanted.catalog if change.catalog is None else change.catalog,
             trials=wanted.trials if change.trials is None else change.trials,
             closed=wanted.closed if change.closed is None else change.closed,
+            addresses=wanted.addresses if change.addresses is None else change.addresses,
+            homes=wanted.homes if change.homes is None else change.homes,
         )
         if change.serving is not None:
             self._serving = change.serving
@@ -129,6 +131,8 @@ class OwnRecord:
             or now.capacity != wanted.capacity
             or now.catalog != wanted.catalog
             or now.closed != wanted.closed
+            or now.addresses != wanted.addresses
+            or now.homes != wanted.homes
             or _models(self.serving) != _models(self._serving)
             or _stages(now) != _stages(wanted)
         )

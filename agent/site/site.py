@@ -96,7 +96,7 @@ from agent.wire.catalog_documents import (
     Submitter,
     UnknownDocument,
 )
-from agent.wire.membership_records import Endpoint, Passport, SiteRecord
+from agent.wire.membership_records import Address, Endpoint, Passport, SiteRecord
 from agent.wire.mesh_calls import (
     Call,
     Declined,
@@ -138,6 +138,7 @@ class Site:
         now: float,
         wall_offset_s: float,
         mark: bytes = b"",
+        addresses: tuple[Address, ...] = (),
     ) -> None:
         """Continue from ``stored``.
 
@@ -154,6 +155,7 @@ class Site:
             me, start, boot_epoch, start, "alive", endpoint, 0.0, settings.capacity, (),
             digest8(self.catalog, trust), stored.coordinate, mark,
             is_metered=swim_settings.is_metered, sends_alerts=settings.sends_alerts,
+            addresses=addresses,
         )  # fmt: skip
         self._outbox: list[SiteEffect] = []
         self._members = members = SiteMembership(
@@ -232,8 +234,9 @@ class Site:
                     endpoint, mechanism, site, now, sender=sender, sequence=sequence
                 ):
                     self._members.contact_candidates(now)
-            case NetworkChanged(endpoint):
-                self._members.step(swim_events.LocalChanged(endpoint=endpoint), now)
+            case NetworkChanged(endpoint, addresses):
+                moved = swim_events.LocalChanged(endpoint=endpoint, addresses=addresses)
+                self._members.step(moved, now)
                 self.inbound.network_changed(now)
                 self.discovery.retry_soon(now)
                 self._members.contact_candidates(now)

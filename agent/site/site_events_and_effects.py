@@ -18,7 +18,7 @@ from agent.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.catalog_documents import Document, ModelVersion
 from agent.wire.installer_messages import Journal
 from agent.wire.limits import BLOB_BYTES_MAX
-from agent.wire.membership_records import Endpoint, Passport
+from agent.wire.membership_records import Address, Endpoint, Passport
 from agent.wire.mesh_calls import Call, Reply
 
 # These mean the same to a job and to every other part of a site.
@@ -75,6 +75,8 @@ class NetworkChanged:
     """Interfaces or addresses of this machine have changed; this site is at ``endpoint`` now."""
 
     endpoint: Endpoint
+    addresses: tuple[Address, ...] | None = None
+    """See ``SiteRecord``; None: unchanged."""
 
 
 @dataclass(frozen=True, slots=True)

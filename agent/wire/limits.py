@@ -33,6 +33,15 @@ INVENTORIES_PER_CALL_MAX = 256
 TRIALS_PER_RECORD_MAX = 6
 """Rollouts that a record can contain, so that it stays below RUMOR_BYTES_MAX."""
 
+ADDRESSES_MAX = 4
+"""Announced addresses of a site: a name and an address of each IP version, and one more."""
+
+HOMES_MAX = 2
+"""Relays to which a hidden site stays connected, so that one of them may fail."""
+
+RELAY_PLACES_MAX = 4
+"""Foreign jurisdictions whose relays a site allows; a group counts as one."""
+
 DOCUMENT_BYTES_MAX = 32 << 10
 """Documents hold decisions; data is stored in blobs."""
 

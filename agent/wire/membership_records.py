@@ -11,7 +11,10 @@ from typing import Annotated, Literal
 
 from agent.foundation.ids import SiteId
 from agent.wire.limits import (
+    ADDRESSES_MAX,
+    HOMES_MAX,
     NAME_CHARS_MAX,
+    RELAY_PLACES_MAX,
     RUMOR_BYTES_MAX,
     SERVING_PER_RECORD_MAX,
     TRIALS_PER_RECORD_MAX,
@@ -45,6 +48,17 @@ class Endpoint:
     host: Annotated[str, AtMost(64)]
     mesh_port: Port
     data_port: Port
+
+
+@dataclass(frozen=True, slots=True)
+class Address:
+    """An IP address or a DNS name, and the port there that leads to a site's mesh port."""
+
+    host: Annotated[str, AtMost(64)]
+    port: Port
+
+
+Addresses = Annotated[tuple[Address, ...], AtMost(ADDRESSES_MAX)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +154,15 @@ class Closed(IntFlag):
     """Its clock or its certificate is wrong."""
 
 
+class Feature(IntFlag):
+    """What a site can do that older releases cannot."""
+
+    ONE_PORT = 1
+    """Its mesh port also takes requests and blob transfers, reversed and relayed connections, and forwarded gossip."""
+    RELAY = 2
+    """Its operator lets it be a home and a relay."""
+
+
 @dataclass(frozen=True, slots=True)
 class SiteRecord:
     """A site's signed description of itself.
@@ -179,6 +202,14 @@ class SiteRecord:
     """Its traffic costs money, so others contact it only when they must."""
     sends_alerts: bool = omitted(False)
     """True if the site alerts its operator when another site is gone; only the first such site needs to do so."""
+    features: Annotated[int, Range(0, 2**16 - 1)] = omitted(0)
+    """See ``Feature``."""
+    addresses: Addresses = omitted(())
+    """Where others can call the site, the best first; empty: at ``endpoint``, which is all that older sites know."""
+    homes: Annotated[tuple[Site, ...], AtMost(HOMES_MAX)] = omitted(())
+    """Relays to which the site keeps a connection, because calls or gossip do not reach it otherwise."""
+    relay_in: Annotated[tuple[Name, ...], AtMost(RELAY_PLACES_MAX)] = omitted(())
+    """Jurisdictions and groups, besides its own, whose relays may carry its traffic."""
 
 
 @dataclass(frozen=True, slots=True)
