@@ -5,7 +5,7 @@ Each returns what is wrong with a value, or None.
 
 import re
 from dataclasses import dataclass
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -108,6 +108,44 @@ def server_url(value: object) -> str | None:
         return "has a user or password; write the key into a file, and set key_file"
     if not is_server or not is_host(parts.hostname or "") or parts.query or parts.fragment:
         return f"is {str(value)!r}; it must be the address of a server, {example}"
+    return None
+
+
+def proxy_url(value: object) -> str | None:
+    """The address of an HTTP proxy. It is not repeated in errors, as it may hold a password."""
+    text, wrong = str(value), "must be an address such as http://proxy.example.com:3128"
+    if "@" in text:
+        return "has a user or password; set proxy_user and proxy_password_file instead"
+    try:
+        parts = urlsplit(text)
+        is_server = is_host(parts.hostname or "") and parts.port != 0
+    except ValueError:
+        return wrong
+    if not is_server or parts.path not in ("", "/") or parts.query or not _URL.fullmatch(text):
+        return wrong
+    if parts.scheme != "http":
+        return f"{wrong}; proxies that speak SOCKS or TLS are not supported"
+    return None
+
+
+def basic_user(value: object) -> str | None:
+    """A user name as Basic authentication can carry it (RFC 7617, section 2)."""
+    if ":" in str(value) or not str(value).isprintable():
+        return "must be a name without ':'; the password goes into proxy_password_file"
+    return None
+
+
+def proxy_exception(value: object) -> str | None:
+    """An entry of ``no_proxy``."""
+    text = str(value)
+    try:
+        ip_network(text, strict=False)
+    except ValueError:
+        if text != "*" and not is_host(text.removeprefix("*.").removeprefix(".")):
+            return (
+                f"is {text!r}; it must be one name, domain, address or network, without a port,"
+                " such as example.com or 10.0.0.0/8"
+            )
     return None
 
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from agent.config.field_validators import is_loopback, split_host_port
-from agent.config.settings import AlertsPart, SiteSettings
+from agent.config.settings import AlertsPart, NetworkPart, SiteSettings
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text
 from agent.foundation.toml_reading import Problem, read_toml
@@ -87,6 +87,7 @@ def _problems_together(settings: SiteSettings) -> Iterator[Problem]:
             f"listen.mesh_host {listen.mesh_host!r} cannot be announced; write the address"
             " at which other sites reach this one, or 'auto'",
         )
+    yield from _problems_of_network(settings.network)
     yield from _problems_of_page(settings)
     yield from _problems_of_alerts(settings.alerts)
     names = [share.rpartition("=")[0] for share in settings.serving.shares]
@@ -99,6 +100,12 @@ def _problems_together(settings: SiteSettings) -> Iterator[Problem]:
             f"the admin socket {settings.admin_socket} is {socket_bytes} bytes long; Linux allows"
             f" {SOCKET_PATH_BYTES_MAX}: set a shorter site.runtime_dir",
         )
+
+
+def _problems_of_network(network: NetworkPart) -> Iterator[Problem]:
+    for key, needed in (("proxy_user", "proxy"), ("proxy_password_file", "proxy_user")):
+        if getattr(network, key) and not getattr(network, needed):
+            yield Problem(("network", key), f"network.{key} needs network.{needed} as well")
 
 
 def _problems_of_page(settings: SiteSettings) -> Iterator[Problem]:

@@ -21,6 +21,7 @@ from agent.config.field_validators import (
     IsHostPort,
     absolute_path,
     application_weight,
+    basic_user,
     daily_hours,
     host_name,
     host_with_any_port,
@@ -28,6 +29,8 @@ from agent.config.field_validators import (
     mail_address,
     map_place,
     network_interface,
+    proxy_exception,
+    proxy_url,
     read_place,
     server_url,
     split_host_port,
@@ -98,10 +101,10 @@ class NetworkPart:
     """``[network]``: how this site reaches others through firewalls, proxies and relays."""
 
     inbound: bool = True
-    proxy: Annotated[str | None, server_url] = None
-    proxy_user: Annotated[str, LengthLimit(256)] = ""
+    proxy: Annotated[str | None, proxy_url] = None
+    proxy_user: Annotated[str | None, LengthLimit(256), basic_user] = None
     proxy_password_file: Annotated[Path | None, absolute_path] = None
-    no_proxy: Annotated[tuple[str, ...], LengthLimit(64)] = ()
+    no_proxy: Annotated[tuple[str, ...], LengthLimit(64), Each(proxy_exception)] = ()
     relay_in: Annotated[tuple[str, ...], LengthLimit(RELAY_PLACES_MAX), Each(IS_JURISDICTION)] = ()
 
 
