@@ -44,6 +44,7 @@ system_packages() {
   need dbus "tests only: avahi-daemon speaks through it" has dbus-daemon
   need iproute2 "tests only: sites in network namespaces" sbin_has ip
   need nftables "tests only: cutting links" sbin_has nft
+  need tinyproxy-bin "tests only: an HTTP proxy; this package starts no service" has tinyproxy
   need tcpdump "tests only: what crosses the network cards" sbin_has tcpdump
   need strace "tests only: a system call that blocks" has strace
   need libfaketime "tests only: clocks that jump" has_libfaketime

@@ -42,6 +42,15 @@ def label(text: str) -> str:
     return text
 
 
+def address(text: str) -> str:
+    """A host name or an IP address, with or without a port."""
+    from agent.config.field_validators import host_with_any_port  # noqa: PLC0415 - for two verbs
+
+    if wrong := host_with_any_port(text):
+        raise argparse.ArgumentTypeError(f"the address {wrong}")
+    return text
+
+
 def names(text: str) -> tuple[str, ...]:
     """Names separated by commas."""
     return tuple(dict.fromkeys(name(part.strip()) for part in text.split(",")))

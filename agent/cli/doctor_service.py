@@ -168,6 +168,12 @@ def _unit() -> Unit | None:
     return unit_of({key: value for key, _, value in (line.partition("=") for line in lines)})
 
 
+def may_open_low_ports() -> bool:
+    """Whether the agent's unit lets it listen at ports below 1024."""
+    shown = "--property=AmbientCapabilities"
+    return SYSTEMD.exists() and "cap_net_bind_service" in _output("systemctl", "show", UNIT, shown)
+
+
 def _journal() -> str:
     lines = _output("journalctl", "-u", UNIT, "-n", JOURNAL_LINES, "-o", "cat", "--no-pager")
     return " / ".join(line.strip() for line in lines.splitlines())[-400:]

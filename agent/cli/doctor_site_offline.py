@@ -6,19 +6,17 @@ corrupts files with the SQLite of Debian 12; its first bytes tell enough.
 
 import os
 import shutil
-import socket
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
-from agent.cli import port_conflicts
+from agent.cli.doctor_addresses import address_finding, ports_finding, proxy_finding, seeds_finding
 from agent.cli.doctor_datasets import dataset_finding
 from agent.cli.doctor_findings import Finding, fine, fine_if, guarded, problem
 from agent.cli.doctor_upstreams import upstream_finding
 from agent.cli.output import size
-from agent.config.address_detection import LOOPBACK, announced_host
 from agent.config.settings import SiteSettings
-from agent.drivers.clock import monotonic_s, wall
+from agent.drivers.clock import wall
 from agent.drivers.gateway_certificate import SERVED_DAYS_MIN, ServedCertificate
 from agent.drivers.installed_packages import version_of
 from agent.foundation.disk_space import FREE_BYTES_MIN, fills_up
@@ -27,8 +25,6 @@ from agent.foundation.text_file_encoding import plain_pem
 
 MEMORY_BYTES_MIN = 128 << 20
 """A model worker takes 80 MiB before it has loaded a model."""
-LOOK_UP_S = 10.0
-"""Time for looking up all seeds; the rest are skipped. A name server that is down takes seconds for each."""
 EXPIRY_WARNING_SHARE = 0.2
 """Certificates are renewed after a third of their life: a fifth left means that renewals fail."""
 _HEADER_BYTES = 100
@@ -51,15 +47,17 @@ def site_findings(
         "certificate": partial(_certificate, settings, config),
         "root key": partial(_root_key, settings),
         "database": partial(_database, settings),
-        "announced address": partial(_address, settings),
-        "ports": partial(_ports, settings, is_running=is_running),
-        "seeds": partial(_seeds, settings),
+        "announced address": partial(address_finding, settings),
+        "ports": partial(ports_finding, settings, is_running=is_running),
+        "seeds": partial(seeds_finding, settings),
         "applications": partial(_applications, settings),
         "memory": partial(_memory, settings),
         "hardware profile": partial(_hardware, settings),
     }
     for name, check in checks.items():
         yield guarded(name, check)
+    if settings.network.proxy is not None:
+        yield guarded("proxy", partial(proxy_finding, settings))
     for name, bound in settings.datasets.items():
         yield guarded(f"dataset {name}", partial(dataset_finding, name, bound))
     if settings.tracing.collector is not None:
@@ -197,45 +195,6 @@ def _database(settings: SiteSettings) -> Finding:
             "check this disk (smartctl, dmesg), then remove the damaged copies",
         )
     return fine(evidence)
-
-
-def _address(settings: SiteSettings) -> Finding:
-    announced = announced_host(settings.listen.mesh_host, denied=settings.discovery.deny_interfaces)
-    is_alone = announced.is_followed and announced.host == LOOPBACK
-    return fine(
-        f"{announced.host}: {announced.why}",
-        "no other site can reach this one now: check cable and address (ip addr), and"
-        " discovery.deny_interfaces"
-        if is_alone
-        else "",
-    )
-
-
-def _ports(settings: SiteSettings, *, is_running: bool) -> Finding:
-    shown = ", ".join(map(str, port_conflicts.listened(settings)))
-    if is_running:
-        return fine(f"{shown}: held by the running agent")
-    troubles = port_conflicts.troubles(settings)
-    return fine_if(not troubles, "; ".join(troubles) or f"{shown}: free", port_conflicts.MEND)
-
-
-def _seeds(settings: SiteSettings) -> Finding:
-    """Whether the names of other sites in the settings resolve."""
-    unknown, until = [], monotonic_s() + LOOK_UP_S
-    for host, port in settings.seeds:
-        try:
-            if monotonic_s() < until:
-                socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)
-        except OSError as error:
-            unknown.append(f"{host} ({error.strerror or error})")
-    return fine(
-        f"these names do not resolve: {', '.join(unknown)}"
-        if unknown
-        else f"{len(settings.seeds)} in the settings",
-        "correct discovery.seeds, or this machine's name servers (/etc/resolv.conf)"
-        if unknown
-        else "",
-    )
 
 
 def _applications(settings: SiteSettings) -> Finding:

@@ -1,10 +1,13 @@
 """``atoll init``: the keys of a new cluster, and the settings of its first site."""
 
 import argparse
+import sys
 
 from agent.cli.config_lookup import config_option, config_path
 from agent.cli.new_site_files import (
+    add_settings,
     all_or_nothing,
+    announce_setting,
     check_machine,
     keep_root_certificate,
     make_state_dir,
@@ -14,8 +17,9 @@ from agent.cli.new_site_files import (
 )
 from agent.cli.output import print_json
 from agent.cli.passphrase import new_passphrase
-from agent.cli.place_questions import ask_place
+from agent.cli.place_questions import ask_address, ask_place
 from agent.cli.service_user import adopt
+from agent.config.announced_addresses import plan_addresses
 from agent.drivers.clock import wall
 from agent.drivers.keystore import found_cluster
 from agent.foundation.countries import folded
@@ -31,6 +35,9 @@ def init(args: argparse.Namespace) -> int:
         UsageError: its jurisdiction is not in the cluster's vocabulary.
         ConfigError: this machine is a site already, or the settings are wrong.
     """
+    # A script that gives every option may run at a terminal too, and must not wait for an answer.
+    is_asking = None in (args.name, args.region, args.tier, args.jurisdiction, args.passphrase_file)
+    is_asking = is_asking and sys.stdin is not None and sys.stdin.isatty()
     ask_place(args)
     check_labels(args.jurisdictions)
     vocabulary = tuple(dict.fromkeys(map(folded, args.jurisdictions)))
@@ -45,6 +52,9 @@ def init(args: argparse.Namespace) -> int:
     settings = planned_settings(args)
     config = config_path(args)
     notes = check_machine(args, settings)
+    private = plan_addresses(settings).only_private()
+    if private and is_asking:
+        args.announce, private = ask_address(private), ""
     secret = new_passphrase(args.passphrase_file)  # last, so that nobody types it in vain
     with all_or_nothing(settings.identity_dir, config):
         make_state_dir(settings)
@@ -64,6 +74,7 @@ def init(args: argparse.Namespace) -> int:
         )
         keep_root_certificate(result.keys.root, config)
         adopt(settings, config)
+    notes += add_settings(config, announce_setting(args))
     keys = result.keys
     if args.json:
         print_json(
@@ -89,6 +100,11 @@ def init(args: argparse.Namespace) -> int:
     )
     print("           jurisdictions")
     print(f"admin key  {result.admin_key}")
+    if private:
+        print(
+            f"note       {private} is a private address. For sites in other networks to join, set"
+        )
+        print(f'           [listen] announce = ["PUBLIC NAME OR ADDRESS"] in {config}')
     start_or_advise(args, notes)
     print(
         f"then       atoll token create{config_option(args)} --name NAME --region R --tier T --jurisdiction J"

@@ -1,30 +1,24 @@
 """``atoll join``: a machine with a token becomes a site.
 
-The conversation is that of ``agent.identity.join_tokens``: one TLS connection to a seed, on which the
-seed proves to be the token's issuer before anything of the token is used; then one request. The
-proof and the request travel on the same connection, which is never silently reopened: the proof holds for one
-connection only.
-
-Where no address of the token answers, multicast DNS on this network says where else the issuer may
-be: a hint like any other. Nobody else is asked anything, and nothing outside this network is.
+The issuer is looked for at the token's addresses, at the seeds of the settings, by multicast DNS on this
+network, and at last through the proxy of the environment. Nobody else is asked anything.
 
 A join that was cut off is simply repeated: the keys are kept, and the issuer knows them.
 """
 
 import argparse
 import asyncio
-import http.client
-import ssl
+import os
 import sys
-from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
-from ipaddress import ip_address
 from pathlib import Path
 
-from agent.cli.client import read_body
 from agent.cli.config_lookup import config_path
+from agent.cli.environment_proxy import keep_proxy
+from agent.cli.join_conversation import REFUSED, IssuedCredentials, Ways, admit
 from agent.cli.new_site_files import (
+    add_settings,
+    announce_setting,
     check_machine,
     keep_root_certificate,
     make_state_dir,
@@ -34,66 +28,40 @@ from agent.cli.new_site_files import (
     start_or_advise,
     write_settings,
 )
-from agent.cli.output import clean, print_json
+from agent.cli.output import print_json
 from agent.cli.prepared_token import TOKEN_FILE, prepared_token
 from agent.cli.service_user import adopt
 from agent.cli.standard_streams import report
 from agent.cli.text_files import read_line
+from agent.config.field_validators import is_loopback
+from agent.config.proxy_settings import proxy_of
 from agent.config.settings import SiteSettings
-from agent.drivers.clock import wall
-from agent.drivers.keystore import JoinKeys, complete_join, prepare_join
+from agent.drivers.keystore import complete_join, prepare_join
 from agent.drivers.store import Store
-from agent.drivers.tls import join_context, peer_leaf
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import (
     ConfigError,
-    Malformed,
-    OutcomeUnknown,
     Refused,
     Unreachable,
     UsageError,
 )
 from agent.identity.join_tokens import (
     TOKEN_CHARS_MAX,
-    IssuerProof,
-    JoinReply,
-    JoinRequest,
     Token,
-    accept_reply,
-    check_issuer,
     decode_token,
-    make_request,
 )
-from agent.wire.limits import MESH_BODY_BYTES_MAX
-from agent.wire.messagepack_codec import pack, unpack
 
-CHAIN_PATH = "/join/1/chain"
-JOIN_PATH = "/join/1"
-REFUSAL_BYTES_MAX = 4096
 SEEDS_KEY = "token_seeds"
 """Row of the store's ``meta`` table: ``host:port`` of each seed, blanks between; the agent tries
 them as discovery source ``token``."""
-SEEDS_KEPT_MAX = 16
 BROWSE_S = 3.0
 """A site on this network answers within a second, unless the network is flooded."""
 TOKEN_FILE_BYTES_MAX = 1 << 16
 """Far above any token; refuses a device or another file given by mistake."""
-REFUSED = "the issuer refuses the join"
 WRONG_USAGE, NOT_ADMITTED = 2, 3
 """Exit codes after which ``systemd/atoll-join.service`` does not try again."""
-HINT_TIMEOUT_S = 5.0
-"""For an announced address: it is on this network, or false."""
 CANDIDATES_MAX = 64
 """Announced addresses of the issuer that are tried; anybody can announce more."""
-
-
-@dataclass(frozen=True, slots=True)
-class IssuedCredentials:
-    """An issuer's verified answer."""
-
-    reply: JoinReply
-    seeds: tuple[str, ...]
-    """``host:port`` of members, the token's own first."""
 
 
 def join(args: argparse.Namespace) -> int:
@@ -161,6 +129,14 @@ def _join(args: argparse.Namespace, token: Token) -> int:
             "discovery.seeds": list(admission.seeds),
         },
     )
+    added = announce_setting(args)
+    is_proxy_new = admission.proxy is not None and settings.network.proxy is None
+    if admission.proxy is not None and is_proxy_new:
+        added |= keep_proxy(admission.proxy, settings, config)
+    notes += add_settings(config, added)
+    if admission.proxy is not None and not settings.seeds:
+        # ``atoll doctor`` asks the proxy for them; the agent has them in its database anyway.
+        add_settings(config, {"discovery.seeds": admission.seeds})
     asyncio.run(_keep_seeds(settings, admission.seeds))
     done = complete_join(
         settings.identity_dir, chain=reply.chain, root=reply.root, trust=reply.trust
@@ -178,6 +154,7 @@ def _join(args: argparse.Namespace, token: Token) -> int:
                 "tier": claims.tier,
                 "jurisdiction": claims.jurisdiction,
                 "seeds": list(admission.seeds),
+                "proxy": None if admission.proxy is None else str(admission.proxy),
                 "config": str(config),
             }
         )
@@ -188,6 +165,10 @@ def _join(args: argparse.Namespace, token: Token) -> int:
         )
         if is_written:
             print(f"settings   {config}")
+        if is_proxy_new:
+            print(
+                f"proxy      {admission.proxy}, from the environment: there is no direct connection"
+            )
     start_or_advise(args, notes)
     return 0
 
@@ -198,11 +179,13 @@ def _admission(args: argparse.Namespace, token: Token, settings: SiteSettings) -
     Raises:
         AtollError: as ``admit``.
     """
+    proxy = proxy_of(settings.network)
+    ways = Ways(settings.seeds, proxy, os.environ, lambda: announced(token, settings))
     made = missing(settings.identity_dir)
     try:
         make_state_dir(settings)
         keys = prepare_join(settings.identity_dir)
-        return admit(token, keys, args.timeout, lambda: announced(token, settings))
+        return admit(token, keys, args.timeout, ways)
     except (Refused, Unreachable, ConfigError):
         remove(made)
         raise
@@ -216,7 +199,7 @@ def announced(token: Token, settings: SiteSettings) -> tuple[tuple[str, int], ..
 
     part = settings.discovery
     interfaces = part.interfaces
-    if not interfaces and _is_loopback(settings.listen.mesh_host):
+    if not interfaces and is_loopback(settings.listen.mesh_host):
         interfaces = ("127.0.0.1",)
     try:
         found = asyncio.run(browse_once(token.root, interfaces, BROWSE_S, part.deny_interfaces))
@@ -224,118 +207,6 @@ def announced(token: Token, settings: SiteSettings) -> tuple[tuple[str, int], ..
         return ()
     addresses = ((one.host, one.mesh_port) for one, site in found if site == token.issuer)
     return tuple(dict.fromkeys(addresses))[:CANDIDATES_MAX]
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return False
-
-
-def admit(
-    token: Token,
-    keys: JoinKeys,
-    timeout_s: float,
-    browse: Callable[[], tuple[tuple[str, int], ...]] = tuple,
-) -> IssuedCredentials:
-    """Ask the token's seeds in turn until one has decided; then whoever ``browse`` finds.
-
-    Raises:
-        Refused: the issuer said no, or whoever answered is not the issuer.
-        Unreachable: no seed answered; each is named with its reason.
-        OutcomeUnknown: the same, but one had been asked: it may know the keys, so they must be kept.
-    """
-    request = make_request(token, keys.site_private, keys.gossip_private)
-    troubles = []
-    is_asked = False
-    for host, port in _places(token, browse):
-        is_hint = (host, port) not in token.seeds
-        try:
-            reply = ask_seed(token, request, host, port, HINT_TIMEOUT_S if is_hint else timeout_s)
-        except (Unreachable, OutcomeUnknown) as error:
-            troubles.append(f"{_address(host, port)}: {error.why}")
-            is_asked = is_asked or isinstance(error, OutcomeUnknown)
-            continue
-        except (Refused, Malformed) as error:
-            if not is_hint or error.what == REFUSED:
-                raise  # an address from the token, or the issuer's decision
-            troubles.append(f"{_address(host, port)} (announced): {error}")
-            continue
-        try:
-            accept_reply(token, request, reply, wall())
-        except Refused as error:  # the token is spent: the keys must be kept
-            raise Malformed(error.what, why=error.why, mend=error.mend) from error
-        addresses = (*token.seeds, *reply.seeds)
-        seeds = tuple(dict.fromkeys(_address(host, port) for host, port in addresses))
-        return IssuedCredentials(reply, seeds[:SEEDS_KEPT_MAX])
-    raise (OutcomeUnknown if is_asked else Unreachable)(
-        "no issuer in the token answered",
-        why="\n".join(troubles) or "it names no address, and none is announced on this network",
-        mend="check that the issuer runs (`atoll status` there) and that its mesh port is open to"
-        " this machine; then run the same command again",
-    )
-
-
-def _places(
-    token: Token, browse: Callable[[], tuple[tuple[str, int], ...]]
-) -> Iterator[tuple[str, int]]:
-    """The token's addresses, then those announced on this network."""
-    yield from token.seeds
-    yield from (place for place in browse() if place not in token.seeds)
-
-
-def ask_seed(
-    token: Token, request: JoinRequest, host: str, port: int, timeout_s: float
-) -> JoinReply:
-    """One conversation with one seed.
-
-    Raises:
-        Unreachable: no connection or no answer; nothing was asked.
-        OutcomeUnknown: the request was sent and no answer came; asking again is harmless.
-        Refused: it is not the issuer, or the issuer refuses.
-        Malformed: it does not speak this protocol.
-    """
-    connection = http.client.HTTPSConnection(host, port, timeout=timeout_s, context=join_context())
-    try:
-        try:
-            connection.connect()
-            connection.auto_open = 0  # the proof holds for this connection only
-            shown = unpack(IssuerProof, _exchange(connection, "GET", CHAIN_PATH, None))
-        except (OSError, http.client.HTTPException) as error:
-            raise Unreachable(f"{host}:{port} does not answer", why=_reason(error)) from error
-        if not isinstance(connection.sock, ssl.SSLSocket):
-            raise Unreachable(f"{host}:{port} hung up", why="it closed the connection")
-        check_issuer(token, shown, peer_leaf(connection.sock), wall())
-        try:
-            answer = _exchange(connection, "POST", JOIN_PATH, pack(request))
-        except (OSError, http.client.HTTPException) as error:
-            raise OutcomeUnknown(
-                f"{host}:{port} did not answer the join request",
-                why=_reason(error),
-                mend="run the same command again: the keys are kept",
-            ) from error
-        return unpack(JoinReply, answer)
-    finally:
-        connection.close()
-
-
-def _exchange(
-    connection: http.client.HTTPSConnection, method: str, path: str, body: bytes | None
-) -> bytes:
-    connection.request(method, path, body, {"Content-Type": "application/msgpack"})
-    response = connection.getresponse()
-    data = read_body(response, MESH_BODY_BYTES_MAX)
-    if response.status == http.client.OK:
-        return data
-    reason = clean(data[:REFUSAL_BYTES_MAX].decode("utf-8", "replace"))
-    if response.status == http.client.FORBIDDEN:
-        raise Refused(REFUSED, why=reason)
-    raise Malformed(
-        f"{connection.host}:{connection.port} answers {response.status} to {method} {path}",
-        why=reason,
-        mend="check that it is an Atoll site of this version",
-    )
 
 
 async def _keep_seeds(settings: SiteSettings, seeds: tuple[str, ...]) -> None:
@@ -357,19 +228,3 @@ def _token_text(given: str) -> str:
     if not text.strip():
         raise UsageError("no token was entered", mend="copy what `atoll token create` printed")
     return text
-
-
-def _address(host: str, port: int) -> str:
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
-def _reason(error: BaseException) -> str:
-    match error:
-        case TimeoutError():
-            return "no answer in time"
-        case ssl.SSLError():
-            return f"TLS failed: {error.reason or error}"
-        case OSError():
-            return error.strerror or str(error)
-        case _:
-            return str(error) or type(error).__name__

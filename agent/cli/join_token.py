@@ -4,7 +4,7 @@ import argparse
 import sys
 
 from agent.cli.config_lookup import admin_client
-from agent.cli.output import print_json, span
+from agent.cli.output import clean, print_json, span
 
 
 def create_token(args: argparse.Namespace) -> int:
@@ -27,6 +27,8 @@ def create_token(args: argparse.Namespace) -> int:
             "life_s": int(args.life),
         },
     )
+    if warning := answer.get("warning"):
+        print(f"warning: {clean(warning)}", file=sys.stderr)
     if args.json:
         print_json(answer)
         return 0

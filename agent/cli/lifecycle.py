@@ -12,10 +12,14 @@ def run(args: argparse.Namespace) -> int:
     """Run the agent until it is told to stop."""
     from agent.cli.last_failure_file import forget_failure, keep_failure  # noqa: PLC0415 - for this verb
     from agent.cli.service_user import adopt, become  # noqa: PLC0415 - the same
-    from agent.drivers import memory_tuning  # noqa: PLC0415 - the same
+    from agent.drivers import memory_tuning, privileged_ports  # noqa: PLC0415 - the same
 
     found = settings(args)
     become(args, found)
+    listen = found.listen
+    privileged_ports.keep_from_children(
+        listen.data_port, listen.http_port, listen.grpc_port, listen.metrics_port
+    )
     try:
         with memory_tuning.importing():
             from agent.daemon.run import main as run_agent  # noqa: PLC0415 - the whole agent

@@ -8,8 +8,9 @@ import argparse
 import os
 import shutil
 import ssl
+import sys
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -18,11 +19,12 @@ from agent.cli import port_conflicts
 from agent.cli.argument_types import DEFAULT_CONFIG
 from agent.cli.config_lookup import config_option, config_path
 from agent.cli.packaged_service import is_packaged, start_service
-from agent.config.initial_config_file import render
+from agent.config.initial_config_file import as_lines, render, with_values
 from agent.config.read import load
 from agent.config.settings import STATE_DIR, ListenPart, SiteSettings
 from agent.drivers.installer_files import ROOT_CERTIFICATE
 from agent.foundation.errors import AtollError, ConfigError, UsageError
+from agent.wire.limits import ADDRESSES_MAX
 
 FREE_BYTES_MIN = 64 << 20
 """Keys, certificates and an empty database take 1 MB; with less than this the site could do nothing."""
@@ -34,8 +36,37 @@ def planned_settings(args: argparse.Namespace) -> SiteSettings:
 
     Raises:
         ConfigError: the file is there and wrong.
-        UsageError: the file says another state folder than the command line.
+        UsageError: the file says another state folder or other addresses than the command line.
     """
+    settings = _file_or_defaults(args)
+    announce = tuple(dict.fromkeys(args.announce))
+    if not announce:
+        return settings
+    if len(announce) > ADDRESSES_MAX:
+        raise UsageError(
+            f"--announce is given {len(announce)} times",
+            why=f"a site announces at most {ADDRESSES_MAX} addresses",
+        )
+    if settings.listen.announce not in ((), announce) or not settings.network.inbound:
+        said = (
+            f"announce = {list(settings.listen.announce)}"
+            if settings.network.inbound
+            else "inbound = false"
+        )
+        raise UsageError(
+            f"--announce contradicts {config_path(args)}",
+            why=f"it says {said}",
+            mend="change the file, or leave the option out",
+        )
+    return replace(settings, listen=replace(settings.listen, announce=announce))
+
+
+def announce_setting(args: argparse.Namespace) -> dict[str, object]:
+    """``--announce`` for ``add_settings``."""
+    return {"listen.announce": tuple(dict.fromkeys(args.announce))} if args.announce else {}
+
+
+def _file_or_defaults(args: argparse.Namespace) -> SiteSettings:
     path = config_path(args)
     wanted: Path | None = args.state_dir
     if path.exists():
@@ -74,7 +105,7 @@ def check_machine(args: argparse.Namespace, settings: SiteSettings) -> list[str]
     if not config.exists():
         _check_folder(config.parent, "the settings' folder", f"{_HERE} file with --config")
     troubles = port_conflicts.troubles(settings)
-    if troubles and settings.listen != ListenPart():
+    if troubles and replace(settings.listen, announce=()) != ListenPart():
         raise ConfigError(
             "the site could not listen at its ports",
             why="\n".join(troubles),
@@ -157,6 +188,25 @@ def write_new_settings(path: Path, text: str) -> bool:
     return True
 
 
+def add_settings(path: Path, values: Mapping[str, object]) -> list[str]:
+    """Add ``values`` to a settings file; if that is not possible, return what its owner must add."""
+    if not values:
+        return []
+    # In place, so that owner, mode, links and mounts stay. The text only grows.
+    with suppress(OSError, ValueError):
+        before = path.read_bytes().decode()
+        after = with_values(before, values)
+        if after == before:
+            return []
+        if after is not None:
+            with path.open("r+b") as file:
+                file.write(after.encode())
+                file.flush()
+                os.fsync(file.fileno())
+            return []
+    return [f"add to {path}: {line}" for line in as_lines(values)]
+
+
 def keep_root_certificate(root: bytes, config: Path) -> None:
     """Keep the cluster's root certificate (DER) where the agent cannot change it: root installs what it vouches for.
 
@@ -180,6 +230,8 @@ def start_or_advise(args: argparse.Namespace, notes: Sequence[str]) -> None:
         )
     if not args.json:
         print("\n".join(lines))
+    elif notes:
+        print("\n".join(f"note: {note}" for note in notes), file=sys.stderr)
 
 
 def _make_parents(path: Path) -> None:

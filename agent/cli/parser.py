@@ -47,6 +47,8 @@ COMMANDS = """
   --root-key FILE  Path  the encrypted root key, with root.pem in the same folder (default: where `atoll init` put it)
   --passphrase-file FILE  Path  file whose first line is the passphrase of the root key (default: asked for)
   --out FILE  Path  write the signed entry to this file instead of submitting it
+@announce
+  --announce HOST[:PORT]  address append=announce =[]  name or address at which other sites reach this machine, if that is not its own, as in a cloud; repeat for up to four
 @log
   --log FILE  Path  read the trust log from this output of `atoll trust export`, if no agent runs here
 @request
@@ -63,6 +65,7 @@ init  init:init  Create a new cluster with this machine as its first site. At a 
   --passphrase-file FILE  Path  file whose first line is the passphrase of the cluster's root key (default: asked for)
   --jurisdictions DE,FR  labels =()  the only jurisdictions that sites of this cluster may have (default: any)
   --state-dir DIR  absolute  where the site keeps its state, if there is no settings file yet (default /var/lib/atoll)
+  @announce
 token  -  Join tokens for new sites.
 token create  join_token:create_token  Create a token that lets one new site join.
   --name  name required  the site's name, unique in the cluster
@@ -75,7 +78,8 @@ token create  join_token:create_token  Create a token that lets one new site joi
 join  join:join  Join the cluster that created the token, as a new site.
   token TOKEN ?  text  from `atoll token create`; - reads stdin (default: /etc/atoll/join.token, or atoll.token= on the kernel's command line)
   --state-dir DIR  absolute  where the site keeps its state, if there is no settings file yet (default /var/lib/atoll)
-  --timeout TIME  seconds =30s  wait at most this long for each address in the token (30s)
+  --timeout TIME  seconds =30s  wait at most this long for each address of the issuer (30s)
+  @announce
 run  lifecycle:run  Run this site's agent in the foreground, as systemd does.
 renew  lifecycle:renew  Renew this site's certificate now, before it is due.
 drain  lifecycle:drain  Stop accepting work from other sites.

@@ -6,7 +6,7 @@ import socket
 import sys
 from collections.abc import Callable
 
-from agent.cli.argument_types import TIERS, label, name
+from agent.cli.argument_types import TIERS, address, label, name
 from agent.foundation.countries import meant
 
 REGION = "main"
@@ -19,6 +19,17 @@ def ask_place(args: argparse.Namespace) -> None:
     args.region = args.region or _answer("Region, a part of your network", name, REGION)
     args.tier = args.tier or _answer(f"Tier ({', '.join(TIERS)})", _tier, TIERS[0])
     args.jurisdiction = args.jurisdiction or _answer("Country whose law applies here", _country, "")
+
+
+def ask_address(own: str) -> list[str]:
+    """Ask for the public name of a machine that has only the private address ``own``; none is an answer too."""
+    print(
+        f"This machine has the private address {own}. Sites in other networks need its public name or"
+        " address,\nsuch as hub.example.org. Leave this empty if all sites share this network.",
+        file=sys.stderr,
+    )
+    given = _answer("Others reach this machine at", lambda text: text and address(text), "")
+    return [given] if given else []
 
 
 def _answer(question: str, parse: Callable[[str], str], default: str) -> str:

@@ -5,8 +5,9 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
 
-from agent.config.address_detection import announced_host
+from agent.config.announced_addresses import plan_addresses
 from agent.config.settings import SiteSettings
+from agent.drivers.privileged_ports import NEEDED
 
 MEND = "`ss -lntup` shows who holds a port; choose other ports or addresses in [listen]"
 
@@ -33,22 +34,31 @@ def listened(settings: SiteSettings) -> Iterator[Listened]:
     for port, purpose in ((listen.metrics_port, "metrics"), (listen.grpc_port, "gRPC")):
         if port:
             yield Listened(listen.http_host, port, stream, purpose)
+    binds = plan_addresses(settings).own().binds if settings.network.inbound else ()
     for port, kind, purpose in (
         (listen.mesh_port, stream, "mesh control"),
         (listen.mesh_port, socket.SOCK_DGRAM, "gossip"),
         (listen.data_port, stream, "mesh data"),
     ):
-        for host in announced_host(listen.mesh_host).binds:
+        for host in binds:
             yield Listened(host, port, kind, purpose)
 
 
-def troubles(settings: SiteSettings) -> list[str]:
-    """What keeps the site from listening; each socket is opened once and closed again."""
+def troubles(settings: SiteSettings, *, is_privileged: bool = False) -> list[str]:
+    """What keeps the site from listening; each socket is opened once and closed again.
+
+    ``is_privileged``: the agent may open ports below 1024, even if this process may not.
+    """
     found = []
     with ExitStack() as stack:
         for one in listened(settings):
             try:
                 stack.enter_context(_bound(one))
+            except PermissionError as error:
+                if not is_privileged:
+                    found.append(
+                        f"{one.purpose} {one.host}:{one.port}: {error.strerror} ({NEEDED})"
+                    )
             except OSError as error:
                 found.append(f"{one.purpose} {one.host}:{one.port}: {error.strerror or error}")
     return found

@@ -53,7 +53,7 @@ def announced_host(
     up, and then announces that.
 
     Args:
-        mesh_host: the setting.
+        mesh_host: ``auto``, or an address of this machine (``AddressPlan.bound``).
         proc: where the kernel tells of its routes.
         denied: ``discovery.deny_interfaces``.
         interfaces: what this machine has; read now if None.

@@ -62,10 +62,25 @@ def host_name(value: object) -> str | None:
 
 
 def host_with_any_port(value: object) -> str | None:
-    """An IP address or a host name, with or without a port."""
-    if is_host(str(value)) or split_host_port(str(value)) is not None:
-        return None
-    return f"is {value!r}; it must be an IP address or a host name, such as hub.example.org or hub.example.org:443"
+    """An IP address or a host name at which others can connect, with or without a port."""
+    host, _ = split_host_port(str(value)) or (str(value), 0)
+    if not is_host(host):
+        return (
+            f"is {value!r}; it must be an IP address or a host name of at most {HOST_CHARS_MAX} characters,"
+            " such as hub.example.org, 203.0.113.7:443 or [2001:db8::7]:443"
+        )
+    if is_nobodys(host) or "%" in host:
+        return f"is {value!r}; other sites cannot connect to that address"
+    return None
+
+
+def is_nobodys(host: str) -> bool:
+    """Whether ``host`` is a wildcard or a multicast address."""
+    try:
+        address = ip_address(host)
+    except ValueError:
+        return False
+    return address.is_unspecified or address.is_multicast
 
 
 def network_interface(value: object) -> str | None:

@@ -5,6 +5,7 @@
 
 import json
 import re
+import tomllib
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -42,6 +43,39 @@ def render(values: Mapping[str, object] | None = None) -> str:
     text = "\n".join(lines) + "\n"
     parse(text, "the new configuration")
     return text
+
+
+def with_values(text: str, values: Mapping[str, object]) -> str | None:
+    """An existing file with ``values`` added; all its lines stay.
+
+    Returns:
+        None if it has other values for these keys, or is written in a way that lines cannot be added to.
+    """
+    wanted = tomllib.loads(text)
+    end = "\r\n" if "\r\n" in text else "\n"
+    for dotted, value in values.items():
+        section, key = dotted.split(".")
+        line = f"{key} = {_toml_value(value)}"
+        present = wanted.setdefault(section, {}).get(key)
+        wanted[section] |= tomllib.loads(line)
+        if present == wanted[section][key]:
+            continue
+        # Below the example that explains the key, if the file has one.
+        heading = rf"^[ \t]*\[[ \t]*{section}[ \t]*\].*\n"
+        example = rf"(?:(?![ \t]*\[).*\n)*?#{key} = .*\n"
+        if found := re.search(rf"{heading}(?:{example})?", text, re.MULTILINE):
+            text = f"{text[: found.end()]}{line}{end}{text[found.end() :]}"
+        else:
+            text += f"{end}[{section}]{end}{line}{end}"
+    try:
+        return text if tomllib.loads(text) == wanted else None
+    except tomllib.TOMLDecodeError:
+        return None
+
+
+def as_lines(values: Mapping[str, object]) -> list[str]:
+    """``values`` for a person to add: ``[listen] http_port = 8100``."""
+    return [f"[{key.replace('.', '] ')} = {_toml_value(value)}" for key, value in values.items()]
 
 
 def _toml_value(value: object) -> str:

@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from pathlib import Path
 
-from agent.config.field_validators import is_loopback, split_host_port
-from agent.config.settings import AlertsPart, NetworkPart, SiteSettings
+from agent.config.field_validators import is_loopback, is_nobodys, split_host_port
+from agent.config.settings import AlertsPart, SiteSettings
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text
 from agent.foundation.toml_reading import Problem, read_toml
@@ -81,13 +81,13 @@ def _problems_together(settings: SiteSettings) -> Iterator[Problem]:
                 f"listen.{key} {port} is already used by another setting; give each its own (0: none)",
             )
         taken.add(port or -1)
-    if listen.mesh_host in {"0.0.0.0", "::"}:  # noqa: S104 - refused here, not bound
+    if is_nobodys(listen.mesh_host):
         yield Problem(
             ("listen", "mesh_host"),
             f"listen.mesh_host {listen.mesh_host!r} cannot be announced; write the address"
             " at which other sites reach this one, or 'auto'",
         )
-    yield from _problems_of_network(settings.network)
+    yield from _problems_of_network(settings)
     yield from _problems_of_page(settings)
     yield from _problems_of_alerts(settings.alerts)
     names = [share.rpartition("=")[0] for share in settings.serving.shares]
@@ -102,7 +102,14 @@ def _problems_together(settings: SiteSettings) -> Iterator[Problem]:
         )
 
 
-def _problems_of_network(network: NetworkPart) -> Iterator[Problem]:
+def _problems_of_network(settings: SiteSettings) -> Iterator[Problem]:
+    network = settings.network
+    if settings.listen.announce and not network.inbound:
+        yield Problem(
+            ("listen", "announce"),
+            "listen.announce names addresses, but with network.inbound = false nobody can connect"
+            " there; remove one of the two",
+        )
     for key, needed in (("proxy_user", "proxy"), ("proxy_password_file", "proxy_user")):
         if getattr(network, key) and not getattr(network, needed):
             yield Problem(("network", key), f"network.{key} needs network.{needed} as well")

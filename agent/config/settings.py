@@ -49,6 +49,8 @@ RUNTIME_DIR = Path("/run/atoll")
 
 DATASETS_MAX = 256
 """Each is a line in every job's eligibility check."""
+NO_PROXY_MAX = 256
+"""Each is compared at every new connection; companies list some dozens."""
 PLACES_MAX = 1000
 """More towns than a map shows apart."""
 SMTPS_PORT = 465
@@ -104,7 +106,7 @@ class NetworkPart:
     proxy: Annotated[str | None, proxy_url] = None
     proxy_user: Annotated[str | None, LengthLimit(256), basic_user] = None
     proxy_password_file: Annotated[Path | None, absolute_path] = None
-    no_proxy: Annotated[tuple[str, ...], LengthLimit(64), Each(proxy_exception)] = ()
+    no_proxy: Annotated[tuple[str, ...], LengthLimit(NO_PROXY_MAX), Each(proxy_exception)] = ()
     relay_in: Annotated[tuple[str, ...], LengthLimit(RELAY_PLACES_MAX), Each(IS_JURISDICTION)] = ()
 
 

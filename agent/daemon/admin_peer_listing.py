@@ -72,10 +72,10 @@ def _interfaces(mdns: Mdns | None) -> Iterator[Json]:
     counts = mdns.counts
     for one in mdns.choice.used:
         own = {str(address.ip) for address in one.usable}
-        addresses = ", ".join(mdns.announced)
+        addresses = ", ".join(mdns.announced) or "nothing ([network] inbound = false)"
         scoped = [a for a in own if a.startswith("fe80:")]
         reason = f"announces {addresses}; {counts.taken} announcements of this cluster heard"
-        if scoped and not own.intersection(mdns.announced):
+        if scoped and mdns.announced and not own.intersection(mdns.announced):
             reason += (
                 f"; {scoped[0]} is left out: a link-local IPv6 address means nothing to other sites"
             )

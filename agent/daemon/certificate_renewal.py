@@ -19,12 +19,14 @@ from agent.daemon.join_server import JoinServer
 from agent.drivers import keystore
 from agent.drivers.certificate_renewal_client import RenewalCalls
 from agent.drivers.clock import monotonic_s, wall, wall_s
+from agent.drivers.http_proxy import Proxy
 from agent.drivers.keystore import SiteKeys
 from agent.drivers.mesh_client import MeshClient
 from agent.drivers.mesh_routes import JOIN_BODY_BYTES_MAX
 from agent.drivers.mesh_server import MeshServer
 from agent.foundation.errors import AtollError, Refused, Unreachable
 from agent.foundation.ids import SiteId, short
+from agent.foundation.private_addresses import is_private
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.identity.certificates import Identity, issuer_end, key_id, read_passport
 from agent.identity.known_identities import KnownIdentities
@@ -55,7 +57,7 @@ from agent.identity.renewal_protocol import (
 from agent.identity.trust_log import TrustLog
 from agent.site.site import Site
 from agent.site.site_events_and_effects import Recertified, TrustFetched
-from agent.wire.membership_records import STATEMENTS, Endpoint, SiteRecord
+from agent.wire.membership_records import STATEMENTS, Closed, Endpoint, SiteRecord
 from agent.wire.mesh_calls import Introduction
 from agent.wire.messagepack_codec import pack, unpack
 
@@ -92,6 +94,7 @@ class CertificateRenewal:
         rng: Random,
         spawn: Callable[[Coroutine[Any, Any, Any]], object],
         join_commands: str = "atoll join TOKEN",
+        proxy: Proxy | None = None,
     ) -> None:
         """Start with the keys on disk.
 
@@ -103,12 +106,13 @@ class CertificateRenewal:
             rng: for delays and order.
             spawn: starts a task.
             join_commands: see ``RenewalPlan``.
+            proxy: that of the settings.
         """
         self._join_commands = join_commands
         self.keys = keys
         self._trust, self._identities, self._rng, self._spawn = trust, identities, rng, spawn
         self._book = _book(book, keys.root)
-        self._calls = RenewalCalls(lambda: self.keys, lambda: trust.head)
+        self._calls = RenewalCalls(lambda: self.keys, lambda: trust.head, proxy)
         self._site: Site | None = None
         self._users: CertificateUsers | None = None
         self._plan: RenewalPlan | None = None
@@ -236,22 +240,22 @@ class CertificateRenewal:
         """Addresses of members, the peer book and discovery, each once, with the most that is known of it."""
         assert self._site is not None, "started"
         holders = self._holders()
-        book = [(endpoint, one.site, False) for one, endpoint in self._book]
+        members = self._site.swim.members()
+        records = {one.site: record for one, record in self._book}
+        records |= {site: one.record for site, one in members.items()}
+        known: list[tuple[Endpoint, SiteId | None]] = [
+            (endpoint, site) for site, record in records.items() for endpoint in _endpoints(record)
+        ]
+        # The peer book's addresses are among those above, unless they are of no use.
+        hints = self._site.discovery.hints
+        known += [(one.endpoint, one.site) for one in hints if one.mechanisms != {"book"}]
         found: dict[tuple[str, int], RenewalAddress] = {}
-        for endpoint, site, is_alive in (*self._members(), *book, *self._hints()):
-            key = (endpoint.host, endpoint.mesh_port)
-            if site != self._site.me and key not in found:
-                found[key] = RenewalAddress(endpoint, site, site in holders, is_alive)
+        for endpoint, site in known:
+            is_alive = site is not None and site in members and members[site].state == "alive"
+            if site != self._site.me:
+                candidate = RenewalAddress(endpoint, site, site in holders, is_alive)
+                found.setdefault((endpoint.host, endpoint.mesh_port), candidate)
         return list(found.values())
-
-    def _members(self) -> list[tuple[Endpoint, SiteId | None, bool]]:
-        assert self._site is not None, "started"
-        members = self._site.swim.members().values()
-        return [(one.record.endpoint, one.site, one.state == "alive") for one in members]
-
-    def _hints(self) -> list[tuple[Endpoint, SiteId | None, bool]]:
-        assert self._site is not None, "started"
-        return [(hint.endpoint, hint.site, False) for hint in self._site.discovery.hints]
 
     def _holders(self) -> frozenset[bytes]:
         """Sites with an issuer key, by the trust log."""
@@ -285,7 +289,12 @@ class CertificateRenewal:
 
     def _referrals(self) -> list[Referral]:
         issuers = [one for one in self._candidates() if one.is_issuer and one.site is not None]
-        issuers.sort(key=lambda one: not one.is_alive)
+        # Every issuer's best address comes before the second best of any.
+        ranks = {
+            one: sum(other.site == one.site for other in issuers[:at])
+            for at, one in enumerate(issuers)
+        }
+        issuers.sort(key=lambda one: (not one.is_alive, ranks[one]))
         return [
             Referral(one.site, one.endpoint)
             for one in issuers[:REFERRALS_MAX]
@@ -342,8 +351,8 @@ class CertificateRenewal:
         assert self._site is not None, "started"
         members, now = self._site.swim.members(), wall()
         return [
-            (one, endpoint)
-            for one, endpoint in self._book
+            (one, record.endpoint)
+            for one, record in self._book
             if one.site not in members
             and one.not_after < now
             and not self._identities.is_gone(one.site)
@@ -390,9 +399,19 @@ class CertificateRenewal:
         return [web.post("/1/renew", renew_now)]
 
 
-def _book(book: Sequence[Introduction], root: bytes) -> tuple[tuple[Identity, Endpoint], ...]:
-    """Identities and addresses of former members; their passports may have expired."""
-    found: list[tuple[Identity, Endpoint]] = []
+def _endpoints(record: SiteRecord) -> list[Endpoint]:
+    """Where a site may be called. A hidden site's private address is some other machine here.
+
+    A site in the same network has that address from its token, its seeds or multicast DNS.
+    """
+    last = record.endpoint
+    every = [*(Endpoint(one.host, one.port, last.data_port) for one in record.addresses), last]
+    return [one for one in every if not (record.closed & Closed.MESH and is_private(one.host))]
+
+
+def _book(book: Sequence[Introduction], root: bytes) -> tuple[tuple[Identity, SiteRecord], ...]:
+    """Identities and records of former members; their passports may have expired."""
+    found: list[tuple[Identity, SiteRecord]] = []
     for introduction in book:
         try:
             record = STATEMENTS.unpack(introduction.record.body)
@@ -400,5 +419,5 @@ def _book(book: Sequence[Introduction], root: bytes) -> tuple[tuple[Identity, En
         except AtollError:
             continue
         if isinstance(record, SiteRecord) and record.site == identity.site:
-            found.append((identity, record.endpoint))
+            found.append((identity, record))
     return tuple(found)

@@ -10,7 +10,7 @@ A site that joins under the name of existing identities replaces them; its certi
 import asyncio
 import logging
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -23,7 +23,7 @@ from agent.drivers.keystore import SiteKeys
 from agent.drivers.store import Store
 from agent.foundation.database_write_requests import Delete, Put, Scalar
 from agent.foundation.errors import AtollError, Refused, UsageError
-from agent.foundation.ids import short
+from agent.foundation.ids import SiteId, short
 from agent.identity.certificates import Identity, IssuerKey, key_id, read_passport
 from agent.identity.claims import LIFE_S_MAX, check_place
 from agent.identity.join_tokens import (
@@ -40,12 +40,16 @@ from agent.identity.jurisdiction_parsing import parse_jurisdiction, zones_of
 from agent.identity.known_identities import KnownIdentities
 from agent.identity.replaced_identities import predecessors
 from agent.identity.trust_log import TrustLog
+from agent.site.site import Site
+from agent.wire.membership_records import Closed, SiteRecord
 from agent.wire.mesh_calls import Introduction
 from agent.wire.messagepack_codec import pack, unpack
 
 TOKENS_MAX = 1000
 """Open tokens of one issuer; enough to install a thousand sites in one hour."""
 REQUEST_BYTES_MAX = 4096
+NAMED_MAX = 3
+"""Issuers that a message suggests."""
 TOKEN_TTL_S = (60.0, 604_800.0)
 
 _log = logging.getLogger("atoll.joining")
@@ -77,6 +81,7 @@ class JoinServer:
         store: Store,
         seeds: tuple[tuple[str, int], ...],
         book: Sequence[Introduction] = (),
+        records: Callable[[], Mapping[SiteId, SiteRecord]] = dict,
     ) -> None:
         """Serve joining sites.
 
@@ -85,9 +90,11 @@ class JoinServer:
             trust: who is revoked, and the allowed jurisdictions.
             identities: known sites, by name.
             store: has the table ``tokens``.
-            seeds: where this site listens (host, mesh port).
+            seeds: where others reach this site (host, port); none if it listens nowhere.
             book: the peer book at start; its passports may have expired.
+            records: returns those of this site and the living members.
         """
+        self._records = records
         self._keys, self._trust, self._store, self.seeds = keys, trust, store, seeds
         self._identities, self._book = identities, _identities(book, keys.root)
         self._lock = asyncio.Lock()
@@ -105,11 +112,17 @@ class JoinServer:
         """Create a token and return its text; its row is on disk by then.
 
         Raises:
-            Refused: this site is not an issuer, has ``TOKENS_MAX`` open tokens, or has that name
-                itself.
+            Refused: this site is not an issuer, listens nowhere, has ``TOKENS_MAX`` open tokens,
+                or has that name itself.
             UsageError: the claims are invalid, or there is no such jurisdiction.
         """
         self._require_issuer()
+        if not self.seeds:
+            raise Refused(
+                "nobody could use a token of this site",
+                why="a new site must call the token's issuer, and this one has [network] inbound = false",
+                mend=self._other_issuers(),
+            )
         if request.name == self._keys.identity.claims.name:
             raise Refused(
                 f"the name {request.name} is this site's own",
@@ -153,6 +166,31 @@ class JoinServer:
         )
         reply = JoinReply(chain, self._keys.root, self.seeds, self._trust.entries())
         return pack(reply)
+
+    def warning(self) -> str:
+        """Why a token of this site may be of no use; empty if nothing is known against it."""
+        own = self._records().get(self._keys.site)
+        if own is None or not own.closed & Closed.MESH:
+            return ""
+        return (
+            "other sites cannot call this one, so the token works only within its own network;"
+            f" for a site elsewhere, {self._other_issuers()}"
+        )
+
+    def _other_issuers(self) -> str:
+        holders = {one.site for one in self._trust.holders().values()}
+        names = {
+            site: identity.claims.name
+            for site, record in self._records().items()
+            if site != self._keys.site
+            and not record.closed
+            and (identity := self._identities.get(site))
+        }
+        if issuers := sorted(name for site, name in names.items() if site in holders):
+            return f"create the token at {' or '.join(issuers[:NAMED_MAX])}"
+        if names:
+            return f"make a site that can be called an issuer (atoll issuer add {min(names.values())}), and create the token there"
+        return "let this site be called: [network] inbound = true, an open or forwarded mesh port, and [listen] announce"
 
     def _require_issuer(self) -> IssuerKey:
         if self._keys.issuer is None:
@@ -198,9 +236,18 @@ class JoinServer:
 
         async def create(request: web.Request) -> web.Response:
             wanted = _token_request(await read_object(request))
-            return answer({"token": await self.create_token(wanted)})
+            token, warning = await self.create_token(wanted), self.warning()
+            return answer({"token": token} | ({"warning": warning} if warning else {}))
 
         return [web.post("/1/tokens", create)]
+
+
+def living_records(site: Site) -> dict[SiteId, SiteRecord]:
+    """The records of a site and of the members that it holds alive."""
+    members = site.swim.members().values()
+    return {one.site: one.record for one in members if one.state == "alive"} | {
+        site.me: site.swim.record
+    }
 
 
 def _token_request(body: Mapping[str, Any]) -> TokenRequest:

@@ -4,43 +4,19 @@ The gateway is a process of its own and could only fail and be restarted, so its
 here too.
 """
 
-import ipaddress
 import socket
 from collections.abc import Collection, Sequence
 from contextlib import ExitStack
 
 from agent.config.settings import ListenPart
 from agent.drivers.gateway_certificate import ServedCertificate
+from agent.drivers.privileged_ports import NEEDED
 from agent.foundation.errors import ConfigError
 
 
 def host_port(host: str, port: int) -> str:
     """``host:port`` as written in URLs."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
-def mesh_address(host: str) -> str:
-    """The address to put into this site's record for ``host``.
-
-    Raises:
-        ConfigError: it does not resolve, or others cannot connect to it.
-    """
-    try:
-        found = socket.getaddrinfo(host, None, type=socket.SOCK_DGRAM)
-    except OSError as error:
-        raise ConfigError(
-            f"[listen] mesh_host {host!r} is not known",
-            why=error.strerror or str(error),
-            mend="give the IP address at which other sites reach this one, or auto",
-        ) from None
-    address = str(found[0][4][0])
-    if ipaddress.ip_address(address.partition("%")[0]).is_unspecified:
-        raise ConfigError(
-            f"[listen] mesh_host {host} is no address that others can connect to",
-            why="it is announced to the other sites as it is",
-            mend="give the IP address at which other sites reach this one, or auto",
-        )
-    return address
 
 
 def own_host(bound: str) -> str:
@@ -76,7 +52,8 @@ def require_free(listen: ListenPart, mesh_hosts: Sequence[str], kept: Collection
         except OSError as error:
             what = "UDP" if kind == socket.SOCK_DGRAM else "TCP"
             where = f"{host_port(host, port)} ({what}) for {purpose}"
-            troubles.append((where, error.strerror or str(error), key))
+            hint = f" ({NEEDED})" if isinstance(error, PermissionError) else ""
+            troubles.append((where, f"{error.strerror or error}{hint}", key))
     if troubles:
         keys = ", ".join(dict.fromkeys(key for _, _, key in troubles))
         raise ConfigError(

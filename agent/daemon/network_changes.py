@@ -2,17 +2,17 @@
 
 A site starts and runs without a network. When an interface or address changes, members get a new
 record, and multicast DNS announces the new address on the LAN. While there is no usable address,
-the last one stays.
+the last one stays. Announced names are looked up again and again for the record's ``endpoint``.
 """
 
+import asyncio
 import logging
-from collections.abc import Callable, Coroutine
-from dataclasses import replace
+from collections.abc import Callable, Coroutine, Mapping
 from ipaddress import ip_address
 from typing import Any
 
 from agent.config.address_detection import LOOPBACK, Announced, announced_host, usable_addresses
-from agent.config.settings import SiteSettings
+from agent.config.announced_addresses import AddressPlan, Location, look_up
 from agent.drivers.mdns import Mdns
 from agent.drivers.network_interfaces import (
     Choice,
@@ -25,6 +25,9 @@ from agent.site.site import Site
 from agent.site.site_events_and_effects import NetworkChanged
 from agent.wire.membership_records import Endpoint
 
+LOOK_UP_AGAIN_S = 30.0
+"""Only sites of older releases wait for this; the others look names up themselves."""
+
 _log = logging.getLogger("atoll.links")
 
 
@@ -33,43 +36,67 @@ class NetworkChanges:
 
     def __init__(
         self,
-        settings: SiteSettings,
+        plan: AddressPlan,
+        resolved: Mapping[str, str],
         site: Site,
         mdns: Mdns | None,
         feed: Callable[[NetworkChanged], None],
-        moved: Callable[[Endpoint], None],
+        moved: Callable[[Location], None],
         spawn: Callable[[Coroutine[Any, Any, Any]], Any],
     ) -> None:
-        """``moved`` is called with the new endpoint after the site has been told."""
-        self._settings, self._site, self._mdns = settings, site, mdns
+        """``resolved``: from ``plan.resolve``. ``moved`` is called after the site has been told."""
+        self._plan, self._resolved = plan, dict(resolved)
+        self._settings, self._site, self._mdns = plan.settings, site, mdns
         self._feed, self._moved, self._spawn = feed, moved, spawn
         self._watch = InterfaceWatcher(self.check)
         self._found: tuple[Interface, ...] = ()
-        self.announced: Announced | None = None
+        self._own: Announced | None = None
+        """The last addresses that this machine had."""
+        record = site.swim.record
+        self._location = Location(record.endpoint, record.addresses, plan.settings.network.inbound)
         self.choice = Choice((), ())
 
     def start(self) -> None:
         """Announce the current addresses and follow changes."""
         self._read()
+        self._relocate()
         if self._mdns is not None:
             self._spawn(self._mdns.start(self.choice, *self._announcement()))
         self._watch.start()
+        for name in self._plan.names:
+            self._spawn(self._follow(name))
 
     def check(self) -> None:
         """Check for changes; cheap if there are none."""
-        before, was_choice, was = self._found, self.choice, self.announced
+        before, was_choice, was = self._found, self.choice, self._own
         self._read()
-        if self._found == before and self.announced == was:
+        if self._found == before and self._own == was:
             return
-        endpoint = self._endpoint()
-        if endpoint != self._site.swim.record.endpoint:
-            _log.info("this site is at %s now", endpoint.host)
-            self._feed(NetworkChanged(endpoint))
-            self._moved(endpoint)
-        elif self._reachable(self._found) != self._reachable(before):
-            self._feed(NetworkChanged(endpoint))
-        if self._mdns is not None and (self.choice != was_choice or self.announced != was):
+        if not self._relocate() and self._reachable(self._found) != self._reachable(before):
+            self._feed(NetworkChanged(self._location.endpoint, self._location.addresses))
+        if self._mdns is not None and (self.choice != was_choice or self._own != was):
             self._spawn(self._mdns.update(self.choice, *self._announcement()))
+
+    def _relocate(self) -> bool:
+        """Tell the site if its addresses have changed; return whether they have."""
+        assert self._own is not None, "read before"
+        location = self._plan.locate(self._own, self._resolved)
+        if location == self._location:
+            return False
+        self._location = location
+        hosts = dict.fromkeys((location.endpoint.host, *(one.host for one in location.addresses)))
+        _log.info("this site is at %s now", ", ".join(hosts))
+        self._feed(NetworkChanged(location.endpoint, location.addresses))
+        self._moved(location)
+        return True
+
+    async def _follow(self, name: str) -> None:
+        while True:
+            found = await asyncio.wrap_future(look_up(name))
+            if found and self._resolved.get(name) not in found:
+                self._resolved[name] = found[0]
+                self._relocate()
+            await asyncio.sleep(LOOK_UP_AGAIN_S)
 
     def has_address(self, address: str) -> bool:
         """Whether an interface of this machine has the address."""
@@ -78,13 +105,11 @@ class NetworkChanges:
     def _read(self) -> None:
         part = self._settings.discovery
         self._found = read_interfaces()
-        self.announced = announced_host(
-            self._settings.listen.mesh_host, denied=part.deny_interfaces, interfaces=self._found
-        )
+        own = announced_host(self._plan.bound, denied=part.deny_interfaces, interfaces=self._found)
+        if self._own is None or own.host != LOOPBACK:
+            self._own = own
         allowed = part.interfaces
-        is_local = not self.announced.is_followed and _is_loopback(
-            self._site.swim.record.endpoint.host
-        )
+        is_local = not own.is_followed and _is_loopback(own.host)
         if is_local and not allowed:
             allowed = (LOOPBACK,)
         self.choice = choose_interfaces(self._found, allowed, part.deny_interfaces)
@@ -93,26 +118,22 @@ class NetworkChanges:
         # Ignore denied interfaces: a host that keeps starting containers must not keep retrying seeds.
         return usable_addresses(found, self._settings.discovery.deny_interfaces)
 
-    def _endpoint(self) -> Endpoint:
-        now = self._site.swim.record.endpoint
-        assert self.announced is not None, "read before"
-        if not self.announced.is_followed or self.announced.host == LOOPBACK:
-            return now
-        return replace(now, host=self.announced.host)
-
     def _announcement(self) -> tuple[Endpoint, tuple[str, ...], int]:
-        endpoint = self._endpoint()
-        assert self.announced is not None, "read before"
+        """What multicast DNS says: the machine's own addresses and ports, if it listens there."""
+        assert self._own is not None, "read before"
+        listen = self._settings.listen
+        endpoint = Endpoint(self._own.host, listen.mesh_port, listen.data_port)
         names = {one.name for one in self.choice.used}
         others = [
             address
-            for address in self.announced.others
+            for address in self._own.others
             if any(
                 interface.name in names and any(str(one.ip) == address for one in interface.usable)
                 for interface in self._found
             )
         ]
-        return endpoint, (endpoint.host, *others), self._site.swim.record.sequence
+        hosts = (endpoint.host, *others) if self._settings.network.inbound else ()
+        return endpoint, hosts, self._site.swim.record.sequence
 
     async def close(self) -> None:
         """Stop following changes."""

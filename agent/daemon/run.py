@@ -25,7 +25,8 @@ from agent.admin_api import audit_log as audit_api
 from agent.admin_api import job_results as job_results_api
 from agent.admin_api import site_questions as questions_api
 from agent.catalog.deployment_site_matching import Abilities
-from agent.config.address_detection import announced_host
+from agent.config.announced_addresses import Location, plan_addresses
+from agent.config.proxy_settings import proxy_of
 from agent.config.settings import HardwarePart, SiteSettings
 from agent.daemon import kept_listener, listen_checks
 from agent.daemon.admin_application_tokens import AdminApplications
@@ -64,7 +65,7 @@ from agent.daemon.effect_runner import EffectRunner
 from agent.daemon.idempotency_key_store import IdempotencyKeys
 from agent.daemon.installer_link import InstallerLink, installed_journal, installed_program
 from agent.daemon.issuer_promotion import IssuerSetup
-from agent.daemon.join_server import JoinServer
+from agent.daemon.join_server import JoinServer, living_records
 from agent.daemon.machine_sensors import MachineSensors
 from agent.daemon.model_workers import worker_plan
 from agent.daemon.monthly_traffic import MonthlyTraffic
@@ -168,6 +169,8 @@ class _Daemon:
 
     def __init__(self, settings: SiteSettings, config: Path | None) -> None:
         self._settings, self._config = settings, config
+        self._plan = plan_addresses(settings)
+        self._resolved = self._plan.resolve()
         self._stopping = asyncio.Event()
         self._is_urgent = asyncio.Event()
         """Stop without waiting for requests in progress."""
@@ -239,7 +242,7 @@ class _Daemon:
     async def _start(self) -> None:
         settings, started_at = self._settings, monotonic_s()
         keys = keystore.load(settings.identity_dir)
-        host, binds = self._addresses()
+        location, binds = self._addresses()
         for folder in (
             settings.state_dir, settings.runtime_dir, settings.jobs_dir, settings.packages_dir,
         ):  # fmt: skip
@@ -257,7 +260,7 @@ class _Daemon:
         stored = await restore(store, blobs, keys.site)
         if stored.barred_because:
             _log.warning("%s", stored.barred_because)
-        endpoint = Endpoint(host, settings.listen.mesh_port, settings.listen.data_port)
+        endpoint = location.endpoint
         identities = KnownIdentities(keys.root, trust)
         signer = SiteSigner(keys.site_private, identities)
         site = Site(
@@ -265,7 +268,7 @@ class _Daemon:
             boot_epoch=boot_epoch, settings=replace(_abilities(settings, hardware), program=installed_program()),
             swim_settings=_swim_settings(settings), signer=signer, identities=identities, trust=trust,
             stored=stored, rng=SystemRandom(), now=monotonic_s(),
-            wall_offset_s=wall_s() - monotonic_s(), mark=os.urandom(MARK_BYTES),
+            wall_offset_s=wall_s() - monotonic_s(), mark=os.urandom(MARK_BYTES), addresses=location.addresses,
         )  # fmt: skip
         verify = tls.verifier(keys, trust.reasons, wall, identities.require_current)
         trainers = self._close_later(_trainers(settings, hardware), "close")
@@ -280,12 +283,19 @@ class _Daemon:
         renewing = self._close_later(
             CertificateRenewal(
                 keys, trust, identities, stored.peers, SystemRandom(), driver.spawn,
-                join_commands(settings.state_dir, self._config),
+                join_commands(settings.state_dir, self._config), proxy_of(settings.network),
             ),
             "stop",
         )  # fmt: skip
-        mesh_seeds = ((host, settings.listen.mesh_port),)
-        joining = JoinServer(keys, trust, identities, store, mesh_seeds, stored.peers)
+        joining = JoinServer(
+            keys,
+            trust,
+            identities,
+            store,
+            location.seeds,
+            stored.peers,
+            partial(living_records, site),
+        )
         issuing = IssuerSetup(trust, renewing, joining)
         audit = await self._opened(
             AuditLog.open(
@@ -407,22 +417,18 @@ class _Daemon:
             driver.spawn(work)
         await self._become_ready(inference, site)
 
-    def _addresses(self) -> tuple[str, tuple[str, ...]]:
-        """The address to announce, and the addresses to bind, checked to be free."""
-        settings = self._settings
-        announced = announced_host(
-            settings.listen.mesh_host, denied=settings.discovery.deny_interfaces
-        )
-        host = listen_checks.mesh_address(announced.host)
-        binds = announced.binds if announced.is_followed else (host,)
+    def _addresses(self) -> tuple[Location, tuple[str, ...]]:
+        """The addresses to announce, and those to bind, checked to be free."""
+        settings, own = self._settings, self._plan.own()
         self._kept = kept_listener.taken_over(settings.listen)
-        listen_checks.require_free(settings.listen, binds, kept=self._kept)
+        mesh_hosts = own.binds if settings.network.inbound else ()
+        listen_checks.require_free(settings.listen, mesh_hosts, kept=self._kept)
         for name in (kept_listener.HTTP, kept_listener.GRPC):
             if name not in self._kept and (
                 one := kept_listener.opened(settings.listen, self._notifier, name)
             ):
                 self._kept[name] = one
-        return host, binds
+        return self._plan.locate(own, self._resolved), own.binds
 
     def _close_later(self, made: T, closer: str) -> T:
         """Call this method of ``made`` at the end."""
@@ -549,11 +555,13 @@ class _Daemon:
             )
             self._closers.append(mdns.stop)
 
-        def moved(where: Endpoint) -> None:
-            joining.seeds = ((where.host, where.mesh_port),)
+        def moved(where: Location) -> None:
+            joining.seeds = where.seeds
             mesh.left_addresses(links.has_address)
 
-        links = NetworkChanges(self._settings, site, mdns, driver.feed, moved, driver.spawn)
+        links = NetworkChanges(
+            self._plan, self._resolved, site, mdns, driver.feed, moved, driver.spawn
+        )
         self._closers.append(links.close)
         links.start()
         return mdns

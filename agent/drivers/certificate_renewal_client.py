@@ -13,6 +13,7 @@ import aiohttp
 from agent.drivers import tls
 from agent.drivers.clock import wall
 from agent.drivers.http_client import url_host
+from agent.drivers.http_proxy import Proxy
 from agent.drivers.keystore import SiteKeys
 from agent.drivers.mesh_client import read_body
 from agent.drivers.mesh_routes import CHAIN_PATH, RENEWAL_PATH
@@ -33,10 +34,13 @@ class RenewalCalls:
     """Makes renewal calls, each on a new connection."""
 
     def __init__(
-        self, keys: Callable[[], SiteKeys], trust_head: Callable[[], bytes] = bytes
+        self,
+        keys: Callable[[], SiteKeys],
+        trust_head: Callable[[], bytes] = bytes,
+        proxy: Proxy | None = None,
     ) -> None:
         """``keys`` and ``trust_head`` return this site's current ones."""
-        self._keys, self._trust_head = keys, trust_head
+        self._keys, self._trust_head, self._proxy = keys, trust_head, proxy
 
     async def ask(self, endpoint: Endpoint) -> RenewalReply:
         """Ask the site at ``endpoint``; the returned chain is not verified yet.
@@ -47,6 +51,7 @@ class RenewalCalls:
             Malformed: the answer does not decode.
         """
         keys = self._keys()
+        proxy = self._proxy if self._proxy and self._proxy.is_for(endpoint.host) else None
         connector = aiohttp.TCPConnector(ssl=tls.renew_context(keys), limit=1)
         base = f"https://{url_host(endpoint.host)}:{endpoint.mesh_port}"
         try:
@@ -57,7 +62,7 @@ class RenewalCalls:
                     cookie_jar=aiohttp.DummyCookieJar(),
                 ) as session,
             ):  # fmt: skip
-                shown = unpack(IssuerProof, await _request(session, "GET", CHAIN_PATH, None))
+                shown = unpack(IssuerProof, await _request(session, proxy, "GET", CHAIN_PATH, None))
                 there = read_passport(Passport(shown.chain), keys.root)
                 if there.site == keys.site:
                     raise Unreachable("this site itself answers", why="it is its own address")
@@ -65,16 +70,23 @@ class RenewalCalls:
                     there.site, keys.passport, keys.site_private, keys.gossip_private, wall(),
                     self._trust_head(),
                 )  # fmt: skip
-                answer = await _request(session, "POST", RENEWAL_PATH, pack(request))
+                answer = await _request(session, proxy, "POST", RENEWAL_PATH, pack(request))
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise Unreachable("it does not answer", why=_reason(error)) from None
+            raise Unreachable("it does not answer", why=_reason(error, endpoint, proxy)) from None
         return unpack(RenewalReply, answer, ANSWER_BYTES_MAX)
 
 
 async def _request(
-    session: aiohttp.ClientSession, method: str, path: str, body: bytes | None
+    session: aiohttp.ClientSession, proxy: Proxy | None, method: str, path: str, body: bytes | None
 ) -> bytes:
-    async with session.request(method, path, data=body, allow_redirects=False) as response:
+    async with session.request(
+        method,
+        path,
+        data=body,
+        allow_redirects=False,
+        proxy=str(proxy) if proxy else None,
+        proxy_headers=proxy.headers if proxy else None,
+    ) as response:
         data = await read_body(response, ANSWER_BYTES_MAX)
         if response.status == HTTPStatus.OK:
             return data
@@ -84,7 +96,11 @@ async def _request(
         raise Malformed(f"{path} is answered with {response.status}", why=text)
 
 
-def _reason(error: BaseException) -> str:
+def _reason(error: BaseException, endpoint: Endpoint, proxy: Proxy | None) -> str:
+    if proxy and isinstance(error, aiohttp.ClientHttpProxyError):
+        return str(proxy.refusal(error.status, endpoint.host, endpoint.mesh_port))
+    if proxy and isinstance(error, aiohttp.ClientProxyConnectionError):
+        return str(proxy.unreachable(error.os_error))
     if isinstance(error, TimeoutError):
         return "no answer in time"
     inner = getattr(error, "certificate_error", None) or getattr(error, "os_error", None) or error

@@ -39,7 +39,13 @@ class Proxy:
 
     def __str__(self) -> str:
         """Its URL, without credentials."""
-        return f"http://{_authority(self.host, self.port)}"
+        return f"http://{authority(self.host, self.port)}"
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """The credentials, as a request carries them."""
+        credentials = base64.b64encode(f"{self.user}:{self.password}".encode()).decode()
+        return {"Proxy-Authorization": f"Basic {credentials}"} if self.user else {}
 
     def is_for(self, host: str) -> bool:
         """Whether connections to this name or address go through the proxy.
@@ -77,11 +83,9 @@ class Proxy:
         """
         if not _HOST.fullmatch(host):  # it comes from another site's record
             raise ProxyRefused(f"{host!r} is no host name, so the proxy {self} is not asked for it")
-        target = _authority(host, port)
+        target = authority(host, port)
         lines = [f"CONNECT {target} HTTP/1.1", f"Host: {target}"]
-        if self.user:
-            credentials = base64.b64encode(f"{self.user}:{self.password}".encode()).decode()
-            lines.append(f"Proxy-Authorization: Basic {credentials}")
+        lines += [f"{name}: {value}" for name, value in self.headers.items()]
         request = "\r\n".join((*lines, "", "")).encode()
         await asyncio.get_running_loop().sock_sendall(connection, request)
         head = await _read_head(connection)
@@ -97,8 +101,40 @@ class Proxy:
             )
         status = int(found[1])
         if not HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES:
-            remedy = self._remedy(status, head, port)
-            raise ProxyRefused(f"the proxy {self} answers {status} for {target}: {remedy}", status)
+            raise self.refusal(status, host, port, head)
+
+    def connect(self, host: str, port: int, timeout_s: float) -> socket.socket:
+        """Return a non-blocking socket that leads to ``host``; for commands, which have no event loop.
+
+        Raises:
+            ProxyRefused: the proxy cannot be reached, or as ``tunnel``.
+            TimeoutError: the proxy has no connection to ``host`` in time.
+        """
+        try:
+            connection = socket.create_connection((self.host, self.port), timeout_s)
+        except OSError as error:
+            raise self.unreachable(error) from error
+        try:
+            connection.setblocking(False)
+            asyncio.run(asyncio.wait_for(self.tunnel(connection, host, port), timeout_s))
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+    def unreachable(self, error: OSError) -> ProxyRefused:
+        """Return the error for a failed connection to the proxy itself."""
+        why = error.strerror or "no answer in time"
+        return ProxyRefused(
+            f"the proxy {self} cannot be reached ({why}); check its address and that it runs"
+        )
+
+    def refusal(self, status: int, host: str, port: int, head: bytes = b"") -> ProxyRefused:
+        """Return the error for a response with this status; ``head``: its lines, if they are known."""
+        remedy = self._remedy(status, head, port)
+        return ProxyRefused(
+            f"the proxy {self} answers {status} for {authority(host, port)}: {remedy}", status
+        )
 
     def _remedy(self, status: int, head: bytes, port: int) -> str:
         # tinyproxy answers a wrong password with 401.
@@ -147,5 +183,6 @@ async def _read_head(connection: socket.socket) -> bytes:
     return head
 
 
-def _authority(host: str, port: int) -> str:
+def authority(host: str, port: int) -> str:
+    """Return ``host:port``, with an IPv6 address in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

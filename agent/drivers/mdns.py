@@ -48,6 +48,8 @@ RECORDS_MAX = 256
 """Records read from one packet; a regular one has six."""
 ADDRESSES_MAX = 8
 """Addresses in one announcement: one of each IP version on each of a few networks."""
+FORMER_ADDRESSES_MAX = 32
+"""Addresses that are still recognized as this host's; only the last few matter."""
 ADDRESS_LIFE_MS = 120_000
 """Lifetime of address records (RFC 6762, section 10), which are part of each answer."""
 KNOWN_MAX = 32
@@ -126,8 +128,8 @@ class _Listener(RecordUpdateListener):
         self._fresh: list[DNSRecord] = []
         self._names: set[str] = set()
         self._resolving: dict[str, tuple[asyncio.Task[None], str]] = {}
-        self.local: frozenset[str] = frozenset()
-        """This host's addresses."""
+        self.local: tuple[str, ...] = ()
+        """This host's present and former addresses."""
         self.conflict = ""
         """The last host that used this site's name."""
         self._pointers: dict[str, DNSPointer] = {}
@@ -264,7 +266,8 @@ class Mdns:
         """The state as text."""
         if self.failure:
             return self.failure
-        return f"announced on {', '.join(one.name for one in self.choice.used) or 'no interface'}"
+        where = ", ".join(one.name for one in self.choice.used) or "no interface"
+        return f"{'announced' if self.announced else 'browsing'} on {where}"
 
     @property
     def conflict(self) -> str:
@@ -279,7 +282,7 @@ class Mdns:
         Args:
             choice: the interfaces to use.
             endpoint: of this site; only the ports are used.
-            addresses: to announce, best first.
+            addresses: to announce, best first; always none for a site that only browses.
             sequence: of this site's record.
         """
         async with self._changing:
@@ -296,8 +299,9 @@ class Mdns:
             await zeroconf.async_wait_for_start()
             self._sockets_changed()
             zeroconf.async_add_listener(self._listener, None)
-            self._info = self._announcement(endpoint, sequence)
-            await self._zeroconf.async_register_service(self._info, cooperating_responders=True)
+            if self.announced:
+                self._info = self._announcement(endpoint, sequence)
+                await self._zeroconf.async_register_service(self._info, cooperating_responders=True)
         except (OSError, RuntimeError, ZeroconfError) as error:
             self._failed(error, (choice, endpoint, tuple(addresses), sequence))
             return
@@ -331,9 +335,11 @@ class Mdns:
             announced, self.announced = self.announced, tuple(addresses[:ADDRESSES_MAX])
             if self._bound_to == before and announced == self.announced:
                 return
-            self._info = self._announcement(endpoint, sequence)
+            self._note_own_addresses()  # the library sends from new sockets before it returns
             try:
-                await self._zeroconf.async_update_service(self._info)
+                if self.announced:
+                    self._info = self._announcement(endpoint, sequence)
+                    await self._zeroconf.async_update_service(self._info)
                 if self._bound_to != before:
                     await zeroconf.async_update_interfaces(list(self._bound_to), _versions())
             except (OSError, RuntimeError, ZeroconfError) as error:
@@ -345,9 +351,15 @@ class Mdns:
     def _sockets_changed(self) -> None:
         assert self._zeroconf is not None
         _filter_packets(self._zeroconf.zeroconf, self.gate)
-        self._listener.local = frozenset(
-            str(address.ip) for one in self.choice.used for address in one.addresses
-        ) | {"127.0.0.1", *self.announced}
+        self._note_own_addresses()
+
+    def _note_own_addresses(self) -> None:
+        """Keep former addresses too: packets from them are still on their way when a link goes down."""
+        now = [str(address.ip) for one in self.choice.used for address in one.addresses]
+        newest = dict.fromkeys(
+            ("127.0.0.1", *self._bound_to, *self.announced, *now, *self._listener.local)
+        )
+        self._listener.local = tuple(newest)[: len(now) + FORMER_ADDRESSES_MAX]
 
     def _announcement(self, endpoint: Endpoint, sequence: int) -> AsyncServiceInfo:
         advert = Advert(self._cluster, self._site, sequence, endpoint.data_port)

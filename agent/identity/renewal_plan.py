@@ -21,6 +21,7 @@ from random import Random
 from typing import assert_never
 
 from agent.foundation.ids import SiteId
+from agent.foundation.private_addresses import is_private
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.identity.certificates import Identity
 from agent.identity.expired_certificate_instructions import is_too_late, token_command
@@ -218,7 +219,9 @@ class RenewalPlan:
             return [CertifyMyself()]
         found = list(self._candidates())
         self._rng.shuffle(found)
-        found.sort(key=lambda one: (not one.is_issuer, not one.is_alive))
+        found.sort(
+            key=lambda one: (not one.is_issuer, not one.is_alive, is_private(one.endpoint.host))
+        )
         issuers = [one for one in found if one.is_issuer]
         others = [one for one in found if not one.is_issuer]
         self._queue = [*issuers, *others[:OTHERS_MAX]]

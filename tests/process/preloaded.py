@@ -38,7 +38,7 @@ IMPORTED_LATE = ("cryptography.hazmat.backends.openssl", "encodings.idna")
 """What libraries import at their first use."""
 CHEAP_SCRYPT_N = 2
 """Cost of scrypt for the root keys of tests. The real one takes a tenth of a second; booted systems use it."""
-MS_REC, MS_SLAVE, MNT_DETACH = 0x4000, 0x80000, 2
+MS_BIND, MS_REC, MS_SLAVE, MNT_DETACH = 0x1000, 0x4000, 0x80000, 2
 
 
 class Process:
@@ -236,7 +236,7 @@ def become(
 
 
 def enter(space: str) -> None:
-    """Go into a network namespace, with a ``/sys`` that shows its interfaces (ip-netns(8))."""
+    """Go into a network namespace, with a ``/sys`` that shows its interfaces, and its files in ``/etc`` (ip-netns(8))."""
     libc = ctypes.CDLL(None, use_errno=True)
 
     def call(name: str, *arguments: object) -> None:
@@ -249,6 +249,8 @@ def enter(space: str) -> None:
     call("mount", b"", b"/", b"none", MS_SLAVE | MS_REC, None)
     call("umount2", b"/sys", MNT_DETACH)
     call("mount", space.encode(), b"/sys", b"sysfs", 0, None)
+    for file in Path("/etc/netns", space).glob("*"):
+        call("mount", bytes(file), f"/etc/{file.name}".encode(), b"none", MS_BIND, None)
 
 
 def load(*, has_children: bool) -> None:

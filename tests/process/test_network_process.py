@@ -172,6 +172,7 @@ def test_a_pulled_cable_and_the_same_address_again(
         wait_for(lambda: alpha.alive() == {"alpha"}, 30, "it is missed", [alpha])
         machines["beta"].cable("up")
         meet(alpha, beta)
+        assert "under this site's name" not in beta.log()
 
 
 def test_a_denied_interface_is_neither_announced_nor_used(

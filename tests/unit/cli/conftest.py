@@ -432,6 +432,9 @@ class CannedSite:
         self.asked.append(request)
         return "atoll1.canned"
 
+    def warning(self) -> str:
+        return ""
+
     async def renew(self) -> Json:
         self.asked.append("renew")
         if self.error is not None:

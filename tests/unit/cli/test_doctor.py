@@ -70,6 +70,7 @@ def test_missing_packages_do_not_stop_the_doctor(
     atoll: "Atoll", founded: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in (
+        "agent.cli.doctor_addresses",
         "agent.cli.doctor_site_offline",
         "agent.config.address_detection",
         "agent.drivers.network_interfaces",

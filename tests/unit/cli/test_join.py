@@ -14,6 +14,9 @@ from typing import TYPE_CHECKING
 import pytest
 
 from agent.cli import join as joining
+from agent.cli import join_conversation
+from agent.cli.environment_proxy import VARIABLES
+from agent.cli.join_conversation import Route, Ways
 from agent.config.read import load
 from agent.drivers import keystore, mdns, tls
 from agent.drivers.keystore import SiteKeys
@@ -32,6 +35,7 @@ from agent.identity.join_tokens import (
     redeem,
 )
 from agent.wire.messagepack_codec import pack, unpack
+from tests.unit.drivers import cluster_of_site_keys
 
 if TYPE_CHECKING:
     from conftest import Atoll, LoopThread
@@ -47,6 +51,8 @@ def _empty_network(monkeypatch: pytest.MonkeyPatch) -> None:
         return ()
 
     monkeypatch.setattr(mdns, "browse_once", browse_once)
+    for name in VARIABLES:
+        monkeypatch.delenv(name, raising=False)
 
 
 def free_port() -> int:
@@ -322,7 +328,7 @@ def test_the_request_never_travels_on_a_connection_that_was_not_proven(
     token = decode_token(listening.token())
     keys = keystore.prepare_join(tmp_path / "identity")
     request = make_request(token, keys.site_private, keys.gossip_private)
-    real = joining._exchange
+    real = join_conversation._exchange
 
     def hang_up(connection: "object", method: str, path: str, body: bytes | None) -> bytes:
         answer = real(connection, method, path, body)  # type: ignore[arg-type]
@@ -330,9 +336,9 @@ def test_the_request_never_travels_on_a_connection_that_was_not_proven(
             connection.close()  # type: ignore[attr-defined]
         return answer
 
-    monkeypatch.setattr(joining, "_exchange", hang_up)
+    monkeypatch.setattr(join_conversation, "_exchange", hang_up)
     with pytest.raises(Unreachable):
-        joining.ask_seed(token, request, "127.0.0.1", listening.port, 5.0)
+        join_conversation.ask_seed(token, request, Route("127.0.0.1", listening.port), 5.0, 5.0)
     assert listening.requests == 0
 
 
@@ -358,7 +364,7 @@ def test_an_answer_for_another_site_is_not_stored(
 ) -> None:
     own = JoinReply(listening.keys.chain, listening.keys.root, (), listening.keys.trust)
 
-    monkeypatch.setattr(joining, "ask_seed", lambda *_: own)
+    monkeypatch.setattr(join_conversation, "ask_seed", lambda *_: own)
     found = join(listening.token())
     assert found.code == 1
     assert "certified another site than asked for" in found.err
@@ -383,7 +389,7 @@ def admitted(
 
     keys = keystore.prepare_join(folder / "identity")
     try:
-        return joining.admit(token, keys, 5.0, look), looks
+        return joining.admit(token, keys, 5.0, Ways(browse=look)), looks
     except (Refused, Unreachable) as error:
         return error, looks
 
@@ -422,10 +428,10 @@ def test_the_issuers_own_refusal_ends_the_search(listening: Issuer, tmp_path: Pa
     dead, here = ("127.0.0.1", free_port()), ("127.0.0.1", listening.port)
     token = decode_token(listening.token(seeds=(dead,)))
     first = keystore.prepare_join(tmp_path / "first")
-    joining.admit(token, first, 5.0, lambda: (here,))
+    joining.admit(token, first, 5.0, Ways(browse=lambda: (here,)))
     second = keystore.prepare_join(tmp_path / "second")
     with pytest.raises(Refused, match="the token was used already"):
-        joining.admit(token, second, 5.0, lambda: (here, here))
+        joining.admit(token, second, 5.0, Ways(browse=lambda: (here, here)))
     assert listening.requests == 2
 
 
@@ -467,3 +473,58 @@ def test_a_machine_joins_with_the_token_that_was_left_for_it(
     another = listening.token("third")
     monkeypatch.setattr(joining, "prepared_token", replaced_once_read)
     assert run("third").code == 0
+
+
+# --- seeds and announced addresses ---------------------------------------------------------------
+def test_the_seeds_of_the_settings_are_tried_and_the_one_that_worked_comes_first(
+    listening, join, tmp_path
+):
+    dead = free_port()
+    (tmp_path / "atoll.toml").write_text(
+        f'[site]\nstate_dir = "{tmp_path}/state"\n[discovery]\nseeds = ["localhost:{listening.port}"]\n'
+    )
+    answer = json.loads(join(listening.token(seeds=(("127.0.0.1", dead),)), "--json").out)
+    assert answer["seeds"] == [f"localhost:{listening.port}"], (
+        "and no private address, after a name"
+    )
+
+
+def test_another_site_at_an_address_of_the_token_is_passed_over(
+    listening, join, tmp_path, loop_thread
+):
+    stranger = Issuer(cluster_of_site_keys.founded(tmp_path / "stranger"))
+    server = loop_thread.run(stranger.start())
+    found = join(
+        listening.token(seeds=(("127.0.0.1", stranger.port), ("127.0.0.1", listening.port)))
+    )
+    loop_thread.run(server.stop())
+    assert (found.code, stranger.requests) == (0, 0)
+
+
+def test_a_slow_address_gets_the_rest_of_its_time_after_the_others(
+    listening, tmp_path, monkeypatch
+):
+    slow, dead = ("127.0.0.1", listening.port), ("127.0.0.1", free_port())
+    connect, tried = socket.create_connection, []
+
+    def slowly(place, timeout_s):
+        tried.append((place, timeout_s))
+        if len(tried) == 1:
+            raise TimeoutError
+        return connect(place, timeout_s)
+
+    monkeypatch.setattr(socket, "create_connection", slowly)
+    token = decode_token(listening.token(seeds=(slow, dead)))
+    joining.admit(token, keystore.prepare_join(tmp_path / "identity"), 30.0, Ways())
+    assert tried == [(slow, 5.0), (dead, 5.0), (slow, 25.0)]
+
+
+def test_announce_is_added_to_an_existing_file_and_may_not_contradict_it(listening, join, tmp_path):
+    config, own = tmp_path / "atoll.toml", f'# mine\n[site]\nstate_dir = "{tmp_path}/state"\n'
+    config.write_text(f'{own}[listen]\nannounce = ["old.example.org"]\n')
+    found = join(listening.token(), "--announce", "paris.example.org:443")
+    assert (found.code, "--announce contradicts" in found.err, listening.requests) == (1, True, 0)
+    config.write_text(own)
+    assert join(listening.token(), "--announce", "paris.example.org:443").code == 0
+    assert load(config).listen.announce == ("paris.example.org:443",)
+    assert config.read_text().startswith(own)

@@ -38,3 +38,10 @@ def test_a_token_that_lives_too_long_is_refused(canned: "CannedSite", atoll: "At
     found = atoll("token", "create", *CLAIMS, "--ttl", "8d")
     assert (found.code, canned.asked) == (1, [])
     assert "7 days are the most" in found.err
+
+
+def test_the_agents_warning_is_shown_beside_the_token(canned, atoll, monkeypatch):
+    monkeypatch.setattr(canned, "warning", lambda: "other sites cannot call this one")
+    found = atoll("token", "create", *CLAIMS)
+    assert found.out == "atoll1.canned\n"
+    assert found.err == "warning: other sites cannot call this one\n"

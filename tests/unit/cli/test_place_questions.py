@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from agent.cli.place_questions import ask_place
+from agent.cli.place_questions import ask_address, ask_place
 
 
 def asked(monkeypatch, typed, **given):
@@ -43,3 +43,12 @@ def test_what_was_given_is_not_asked(monkeypatch):
 def test_the_end_of_input_ends_the_command(monkeypatch):
     with pytest.raises(KeyboardInterrupt):
         asked(monkeypatch, "")
+
+
+@pytest.mark.parametrize(
+    ("typed", "answer"),
+    [("\n", []), ("https://hub\nhub.example.org:443\n", ["hub.example.org:443"])],
+)
+def test_the_public_name_may_be_left_out_and_is_asked_again_if_wrong(monkeypatch, typed, answer):
+    monkeypatch.setattr(sys, "stdin", io.StringIO(typed))
+    assert ask_address("10.0.0.4") == answer

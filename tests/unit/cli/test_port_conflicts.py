@@ -4,7 +4,7 @@ import socket
 from dataclasses import replace
 
 from agent.cli import port_conflicts
-from agent.config.settings import ListenPart, SiteSettings
+from agent.config.settings import ListenPart, NetworkPart, SiteSettings
 
 
 def settings(**more: object) -> SiteSettings:
@@ -32,3 +32,10 @@ def test_a_port_that_is_held_is_named_with_its_purpose() -> None:
 def test_an_address_that_this_machine_lacks_is_a_trouble() -> None:
     found = port_conflicts.troubles(settings(http_host="192.0.2.1"))
     assert found == ["applications 192.0.2.1:18100: Cannot assign requested address"]
+
+
+def test_a_site_without_inbound_connections_needs_no_mesh_port():
+    hidden = replace(settings(), network=NetworkPart(inbound=False))
+    assert [one.purpose for one in port_conflicts.listened(hidden) if "mesh" in one.purpose] == []
+    with socket.create_server(("127.0.62.1", hidden.listen.mesh_port)):
+        assert port_conflicts.troubles(hidden) == []

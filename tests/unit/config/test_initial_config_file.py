@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from agent.config.initial_config_file import render
+from agent.config.initial_config_file import render, with_values
 from agent.config.read import parse
 from agent.config.settings import SiteSettings
 from agent.foundation.errors import ConfigError, UsageError
@@ -62,3 +62,26 @@ def test_unknown_keys_and_bad_values_are_refused_before_a_file_exists() -> None:
         render({"site.nme": "a"})
     with pytest.raises(ConfigError, match="http_port"):
         render({"listen.http_port": 0})
+
+
+PROXY = {"network.proxy": "http://proxy:3128", "network.no_proxy": ("example.org",)}
+
+
+@pytest.mark.parametrize(
+    "text",
+    [render(), "", "[log]\nlevel = 'debug'", "[ network ] # mine\r\ninbound = false\r\n[log]\r\n",
+     "[network]\nproxy = 'http://proxy:3128'\n"],
+    ids=range(5),
+)  # fmt: skip
+def test_values_are_added_to_a_file_whose_lines_all_stay(text):
+    changed = with_values(text, PROXY)
+    network = parse(changed).network
+    assert (network.proxy, network.no_proxy) == tuple(PROXY.values())
+    lines = iter(changed.splitlines())
+    assert all(line in lines for line in text.splitlines())
+    assert with_values(changed, PROXY) == changed
+
+
+@pytest.mark.parametrize("text", ["network = { inbound = false }", "[network]\nno_proxy = ['a']\n"])
+def test_a_file_is_left_alone_if_lines_cannot_simply_be_added(text):
+    assert with_values(text, PROXY) is None

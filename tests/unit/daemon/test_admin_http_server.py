@@ -119,6 +119,9 @@ class Site:
         self._note("blob", bytes(data))
         return {"digest": "00" * 32, "bytes": len(data)}
 
+    def warning(self) -> str:
+        return ""
+
     async def create_token(self, request: TokenRequest) -> str:
         self._note("token", request)
         return "atoll1.secret"

@@ -23,7 +23,15 @@ from agent.identity.renewal_protocol import RenewalReply, make_renewal
 from agent.identity.trust_log import TrustLog
 from agent.site.site import Site
 from agent.site.site_events_and_effects import Recertified
-from agent.wire.membership_records import STATEMENTS, Endpoint, Passport, Signed, SiteRecord
+from agent.wire.membership_records import (
+    STATEMENTS,
+    Address,
+    Closed,
+    Endpoint,
+    Passport,
+    Signed,
+    SiteRecord,
+)
 from agent.wire.mesh_calls import Introduction
 from agent.wire.messagepack_codec import pack, unpack
 from tests.unit.drivers import cluster_of_site_keys
@@ -33,8 +41,8 @@ HUB_AT = Endpoint("10.0.0.1", 7411, 7412)
 joined = partial(cluster_of_site_keys.joined, ago=timedelta(minutes=30))
 
 
-def introduction(keys: SiteKeys, where: Endpoint) -> Introduction:
-    record = SiteRecord(keys.site, 1, 0, 1, "alive", where, 0.0, 1.0, (), bytes(8))
+def introduction(keys: SiteKeys, where: Endpoint, **more: Any) -> Introduction:
+    record = SiteRecord(keys.site, 1, 0, 1, "alive", where, 0.0, 1.0, (), bytes(8), **more)
     body = STATEMENTS.pack(record)
     return Introduction(keys.passport, Signed(body, keys.site_private.sign(body)))
 
@@ -61,7 +69,7 @@ class World:
             me=self.renewing.keys.site,
             swim=SimpleNamespace(members=dict),
             discovery=SimpleNamespace(
-                hints=[SimpleNamespace(endpoint=e, site=None) for e in hints]
+                hints=[SimpleNamespace(endpoint=e, site=None, mechanisms={"seed"}) for e in hints]
             ),
         )
 
@@ -229,4 +237,24 @@ async def test_what_refusing_members_say_is_a_reason(
     assert one.renewing.reasons([SiteId(bytes(32))]) == [
         "1 of 1 members refuse this site; 10.0.0.1:7411 says: hub is retired"
     ]
+    await one.renewing.stop()
+
+
+async def test_all_announced_addresses_are_asked_but_no_private_one_of_a_hidden_site(
+    tmp_path, monkeypatch
+):
+    hub = founded(tmp_path / "hub")
+    announced = (Address("hub.example.org", 443), Address("10.0.0.4", 7411))
+    shop = joined(hub, tmp_path / "shop")
+    book = (
+        introduction(hub, Endpoint("203.0.113.7", 443, 7412), addresses=announced),
+        introduction(shop, Endpoint("192.168.1.10", 7411, 7412), closed=int(Closed.MESH)),
+    )
+    one = world(joined(hub, tmp_path / "edge"), book)
+    one.start(monkeypatch)
+    with pytest.raises(Unreachable):
+        await one.renewing.renew()
+    *public, last = ((where.host, where.mesh_port) for where in one.asked)
+    assert sorted(public) == [("203.0.113.7", 443), ("hub.example.org", 443)]
+    assert last == ("10.0.0.4", 7411)
     await one.renewing.stop()

@@ -9,6 +9,7 @@ import pytest
 
 from agent.daemon import join_server as joining_module
 from agent.daemon.join_server import JoinServer, TokenRequest
+from agent.drivers.clock import wall
 from agent.drivers.keystore import SiteKeys, prepare_join
 from agent.drivers.store import Store
 from agent.foundation.database_write_requests import Put
@@ -17,9 +18,9 @@ from agent.identity.certificates import read_passport, site_id
 from agent.identity.join_tokens import JoinReply, TokenRow, decode_token, make_request
 from agent.identity.known_identities import KnownIdentities
 from agent.identity.trust_log import TrustLog
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import Closed, Endpoint, Passport, SiteRecord
 from agent.wire.messagepack_codec import pack, unpack
-from tests.unit.drivers.cluster_of_site_keys import founded
+from tests.unit.drivers.cluster_of_site_keys import founded, joined
 
 REQUEST = TokenRequest("paris", "eu", "edge", "FR", (), 600.0)
 
@@ -111,3 +112,24 @@ async def test_open_tokens_are_bounded_and_old_ones_make_room(
     left = await issuer.store.read(lambda db: [dict(row) for row in db["tokens"].rows])
     assert len(left) == 1
     assert left[0]["id"] != rows[0]["id"]
+
+
+async def test_an_issuer_that_cannot_be_called_says_where_to_create_tokens(issuer):
+    keys, other = issuer.keys, joined(issuer.keys, issuer.folder / "cloud")
+    issuer.identities.admit(other.passport, wall())
+    where = Endpoint("192.168.1.10", 7411, 7412)
+    records = {
+        one.site: SiteRecord(one.site, 1, 0, 1, "alive", where, 0.0, 1.0, (), bytes(8))
+        for one in (keys, other)
+    }
+    joining = JoinServer(
+        keys, issuer.trust, issuer.identities, issuer.store, (), (), lambda: records
+    )
+    with pytest.raises(Refused, match=r"inbound = false.*atoll issuer add cloud"):
+        await joining.create_token(REQUEST)
+    assert joining.warning() == ""
+    records[keys.site] = replace(records[keys.site], closed=int(Closed.MESH))
+    assert "only within its own network" in joining.warning()
+    assert "atoll issuer add cloud" in joining.warning()
+    del records[other.site]
+    assert "let this site be called" in joining.warning()

@@ -5,26 +5,13 @@ import socket
 import pytest
 
 from agent.config.settings import ListenPart
-from agent.daemon.listen_checks import host_port, mesh_address, require_free
+from agent.daemon.listen_checks import host_port, require_free
 from agent.foundation.errors import ConfigError
 
 
 def test_addresses_are_shown_as_urls_write_them() -> None:
     assert host_port("127.0.0.1", 80) == "127.0.0.1:80"
     assert host_port("::1", 80) == "[::1]:80"
-
-
-def test_a_name_becomes_an_address_and_nonsense_a_clear_error() -> None:
-    assert mesh_address("127.0.0.9") == "127.0.0.9"
-    assert mesh_address("localhost") in ("127.0.0.1", "::1")
-    with pytest.raises(ConfigError, match="is not known"):
-        mesh_address("no-such-host.invalid")
-
-
-@pytest.mark.parametrize("host", ["0.0.0.0", "::"])
-def test_an_address_that_nobody_can_connect_to_is_refused(host: str) -> None:
-    with pytest.raises(ConfigError, match="no address that others can connect to"):
-        mesh_address(host)
 
 
 def ports(count: int) -> list[int]:

@@ -1,12 +1,15 @@
 """The site follows changes of its network interfaces; the test plays the mDNS library."""
 
+import asyncio
 from collections.abc import Coroutine
+from concurrent.futures import Future
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 from typing import Any, cast
 
 import pytest
 
+from agent.config.announced_addresses import plan_addresses
 from agent.config.read import parse
 from agent.daemon import network_changes as links_module
 from agent.daemon.network_changes import NetworkChanges
@@ -14,6 +17,7 @@ from agent.drivers.mdns import Mdns
 from agent.drivers.network_interfaces import Address, Choice, Interface, InterfaceWatcher
 from agent.site.site import Site
 from agent.site.site_events_and_effects import NetworkChanged
+from agent.wire.membership_records import Address as Announced
 from agent.wire.membership_records import Endpoint
 
 
@@ -32,6 +36,7 @@ class Machine:
     endpoint: Endpoint
     said: list[object] = field(default_factory=list)
     sequence: int = 7
+    addresses: tuple[Announced, ...] = ()
 
     # --- Site ---
     @property
@@ -66,8 +71,8 @@ def follow(machine: Machine, monkeypatch: pytest.MonkeyPatch, text: str = "") ->
     monkeypatch.setattr(links_module, "read_interfaces", lambda: machine.found)
     monkeypatch.setattr(InterfaceWatcher, "start", lambda _: None)
     links = NetworkChanges(
-        parse(text), cast("Site", machine), cast("Mdns", machine), machine.feed,
-        lambda endpoint: machine.said.append(("moved", endpoint.host)), machine.spawn,
+        plan_addresses(parse(text)), {}, cast("Site", machine), cast("Mdns", machine), machine.feed,
+        lambda where: machine.said.append(("moved", where.endpoint.host)), machine.spawn,
     )  # fmt: skip
     links.start()
     return links
@@ -86,7 +91,9 @@ def test_a_link_that_comes_up_late_is_announced(monkeypatch: pytest.MonkeyPatch)
     machine.found = (LO, interface("eth0", "192.0.2.7", "2001:db8::7"))
     links.check()
     assert machine.since() == [
-        NetworkChanged(at("192.0.2.7")),
+        NetworkChanged(
+            at("192.0.2.7"), (Announced("192.0.2.7", 7411), Announced("2001:db8::7", 7411))
+        ),
         ("moved", "192.0.2.7"),
         ("follow", ["eth0"], at("192.0.2.7"), ("192.0.2.7", "2001:db8::7"), 7),
     ]
@@ -101,11 +108,11 @@ def test_a_lost_link_keeps_the_last_address_and_the_same_one_again_is_news(
     machine.since()
     machine.found = (LO, down)
     links.check()
-    assert machine.since()[0] == NetworkChanged(at("192.0.2.7"))
+    assert machine.since()[0] == NetworkChanged(at("192.0.2.7"), ())
     machine.found = (LO, up)
     links.check()
     first, second = machine.since()
-    assert first == NetworkChanged(at("192.0.2.7")), "what failed meanwhile is tried again"
+    assert first == NetworkChanged(at("192.0.2.7"), ()), "what failed meanwhile is tried again"
     assert second == ("follow", ["eth0"], at("192.0.2.7"), ("192.0.2.7",), 7)
 
 
@@ -116,7 +123,7 @@ def test_an_address_that_changes_is_told_to_everybody(monkeypatch: pytest.Monkey
     machine.found = (LO, interface("eth0", "192.0.2.99"))
     links.check()
     assert [one for one in machine.since() if isinstance(one, NetworkChanged)] == [
-        NetworkChanged(at("192.0.2.99"))
+        NetworkChanged(at("192.0.2.99"), ())
     ]
 
 
@@ -152,3 +159,37 @@ def test_only_addresses_of_the_interfaces_in_use_are_announced(
     machine = Machine(found, at("192.0.2.7"))
     follow(machine, monkeypatch, '[discovery]\ninterfaces = ["eth0"]')
     assert machine.since() == [("start", ["eth0"], at("192.0.2.7"), ("192.0.2.7",), 7)]
+
+
+def test_multicast_dns_announces_the_machines_own_address_and_port(monkeypatch):
+    machine = Machine((LO, interface("eth0", "10.0.0.4")), at("10.0.0.4"))
+    follow(machine, monkeypatch, '[listen]\nannounce = ["203.0.113.7:443"]')
+    assert machine.endpoint == Endpoint("203.0.113.7", 443, 7412)
+    assert machine.since()[-1] == ("start", ["eth0"], at("10.0.0.4"), ("10.0.0.4",), 7)
+
+
+def test_a_site_that_listens_nowhere_only_browses(monkeypatch):
+    machine = Machine((LO, interface("eth0", "10.0.0.4", "2001:db8::4")), at("10.0.0.4"))
+    follow(machine, monkeypatch, "[network]\ninbound = false")
+    assert machine.since() == [("start", ["eth0"], at("10.0.0.4"), (), 7)]
+
+
+async def test_the_endpoint_follows_an_announced_name(monkeypatch):
+    answers = [(), ("203.0.113.7",), (), ("203.0.113.6", "203.0.113.7"), ("203.0.113.9",)]
+
+    def look_up(_):
+        result = Future()
+        result.set_result(answers.pop(0) if answers else ())
+        return result
+
+    monkeypatch.setattr(links_module, "look_up", look_up)
+    monkeypatch.setattr(links_module, "LOOK_UP_AGAIN_S", 0.0)
+    machine, tasks = Machine((LO, interface("eth0", "10.0.0.4")), at("10.0.0.4")), []
+    machine.spawn = lambda work: tasks.append(asyncio.create_task(work))
+    follow(machine, monkeypatch, '[listen]\nannounce = ["hub.example.org"]')
+    while machine.endpoint.host != "203.0.113.9":  # noqa: ASYNC110 - nothing signals it
+        await asyncio.sleep(0)
+    for task in tasks:
+        task.cancel()
+    moves = [one[1] for one in machine.said if isinstance(one, tuple) and one[0] == "moved"]
+    assert moves == ["10.0.0.4", "203.0.113.7", "203.0.113.9"]

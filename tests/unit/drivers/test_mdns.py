@@ -293,6 +293,32 @@ async def test_somebody_else_under_our_name_is_told() -> None:
         assert found.empty()
 
 
+async def test_own_packets_are_no_conflict_after_the_cable_was_pulled() -> None:
+    cluster = urandom(32)
+    (lo,) = loopback().used
+    cabled = Interface("lo", lo.index, True, (*lo.addresses, Address(ip_address("fe80::7"))))
+    async with announced(cluster, HERE) as (site, one, _):
+        mine = packet(Advert(cluster.hex()[:16], site, 1, 7412))
+        one.choice = Choice((cabled,), ())
+        one._sockets_changed()
+        await one.update(Choice((), ()), HERE, (HERE.host,), 1)
+        await one.update(loopback(), HERE, (HERE.host,), 1)  # IPv6 comes back later
+        send(one, mine, sender="fe80::7")
+        assert one.conflict == ""
+
+
+async def test_a_site_without_addresses_only_browses() -> None:
+    cluster = urandom(32)
+    async with announced(cluster, THERE) as (_, other, _), asyncio.timeout(20):
+        _, hidden, found = service(cluster)
+        await hidden.start(Choice((), ()), HERE, (), 1)
+        await hidden.update(loopback(), HERE, (), 1)
+        await until(found, THERE)
+        assert hidden.outcome == "browsing on lo"
+        await hidden.stop()
+        assert (other.counts.taken, other.counts.unresolved) == (0, 0)
+
+
 async def test_announcements_without_an_address_occupy_few_places_of_one_sender() -> None:
     cluster = urandom(32)
     async with announced(cluster, HERE) as (_, one, _):
