@@ -26,7 +26,7 @@ ENTRIES_MAX: Final = 500_000
 """About 200 MB, or six days at one forwarded request a second. Export the log to keep more."""
 
 ENTRY_BYTES_MAX: Final = 8192
-"""Room for 64 jurisdictions of 64 characters, four texts of 200 and three names."""
+"""Room for 64 jurisdictions of 64 characters, four texts of 200 and four names."""
 
 FINDINGS_MAX: Final = 20
 """Findings that are reported for a damaged chain."""
@@ -61,6 +61,8 @@ class Decision:
     """The receiver's jurisdiction in the same certificate."""
     allowed_by: _Name = omitted("")
     """The name in the label that allowed the jurisdiction: its own, or that of a group."""
+    relay: _Name = omitted("")
+    """Name of the site through which the data went, encrypted; empty if there was none."""
 
 
 @dataclass(frozen=True, slots=True)

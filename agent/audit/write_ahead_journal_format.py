@@ -42,12 +42,12 @@ def decision_of(message: AuditForward | AuditBlob) -> Decision:
     if isinstance(message, AuditBlob):
         return Decision(
             "blob", message.blob.hex(), message.receiver, message.label, message.bytes,
-            policy=message.policy,
+            policy=message.policy, relay=message.relay,
         )  # fmt: skip
     detail = f"{message.model} trace {message.trace}" if message.trace else message.model
     return Decision(
         "forward", message.request[:200], message.receiver, message.label, message.bytes, detail[:200],
-        message.policy,
+        message.policy, relay=message.relay,
     )  # fmt: skip
 
 

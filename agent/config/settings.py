@@ -42,7 +42,7 @@ from agent.serving.fair_queue import APPLICATIONS_MAX
 from agent.serving.model_worker_assignment import WORKERS_MAX
 from agent.training.code_bundle import PROCESSES_MAX
 from agent.training.trainer_messages import LocalData
-from agent.wire.limits import ADDRESSES_MAX, RELAY_PLACES_MAX
+from agent.wire.limits import ADDRESSES_MAX, RELAY_PLACE_CHARS_MAX, RELAY_PLACES_MAX
 
 STATE_DIR = Path("/var/lib/atoll")
 RUNTIME_DIR = Path("/run/atoll")
@@ -107,7 +107,12 @@ class NetworkPart:
     proxy_user: Annotated[str | None, LengthLimit(256), basic_user] = None
     proxy_password_file: Annotated[Path | None, absolute_path] = None
     no_proxy: Annotated[tuple[str, ...], LengthLimit(NO_PROXY_MAX), Each(proxy_exception)] = ()
-    relay_in: Annotated[tuple[str, ...], LengthLimit(RELAY_PLACES_MAX), Each(IS_JURISDICTION)] = ()
+    relay_in: Annotated[
+        tuple[str, ...],
+        LengthLimit(RELAY_PLACES_MAX),
+        Each(IS_JURISDICTION),
+        Each(LengthLimit(RELAY_PLACE_CHARS_MAX)),
+    ] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,7 @@ from agent.daemon.certificate_renewal import CertificateRenewal
 from agent.daemon.effect_runner import EffectRunner
 from agent.daemon.join_server import JoinServer
 from agent.daemon.machine_sensors import MachineSensors
+from agent.daemon.mesh_network import MeshNetwork
 from agent.daemon.monthly_traffic import MonthlyTraffic
 from agent.daemon.serving_supervisor import GatewayProcess
 from agent.daemon.state_machine_driver import Driver
@@ -53,6 +54,7 @@ class AdminContext:
     sensors: MachineSensors
     traffic: MonthlyTraffic
     mesh: MeshClient
+    network: MeshNetwork
     results: AdminJobResults
     http: str
     stop: Callable[[], None]

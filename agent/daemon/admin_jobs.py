@@ -35,6 +35,7 @@ from agent.federation.job_state_machine import JobMachine
 from agent.federation.tombstone import Tombstone
 from agent.foundation.errors import Busy
 from agent.foundation.ids import JobId, SiteId
+from agent.membership.member_addresses import is_hidden, is_reachable
 from agent.site.jobs import without_data
 from agent.wire.catalog_documents import BODIES, Job
 from agent.wire.residency_matching import is_within
@@ -270,7 +271,7 @@ class AdminJobs:
         return without_data(dataset, self._site.settings.datasets)
 
     def _seats(self, spec: JobSpec) -> list[Seat]:
-        """Living sites that may hold the register; unreachable ones only if there are no others."""
+        """Living sites that may hold the register; hidden ones only if there are no others."""
         site = self._site
         candidates = [
             (site.identities.get(member.site), member.record)
@@ -280,7 +281,10 @@ class AdminJobs:
         if not (site.is_draining or site.site_jobs.barred_because):
             candidates.insert(0, (site.identity, site.swim.record))
         found = [
-            (Seat(one.site, one.claims.region, one.claims.tier), bool(record.closed))
+            (
+                Seat(one.site, one.claims.region, one.claims.tier),
+                is_hidden(record) or not is_reachable(record),
+            )
             for one, record in candidates
             if one is not None
             and is_within(one.claims.jurisdiction, spec.residency, site.identities.groups)

@@ -19,11 +19,6 @@ def host_port(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def own_host(bound: str) -> str:
-    """The address at which this machine reaches its own port bound to ``bound``."""
-    return {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(bound, bound)  # noqa: S104 - what may be bound
-
-
 def require_free(listen: ListenPart, mesh_hosts: Sequence[str], kept: Collection[str] = ()) -> None:
     """Check that every port of this site can be bound.
 

@@ -67,12 +67,12 @@ from agent.daemon.installer_link import InstallerLink, installed_journal, instal
 from agent.daemon.issuer_promotion import IssuerSetup
 from agent.daemon.join_server import JoinServer, living_records
 from agent.daemon.machine_sensors import MachineSensors
+from agent.daemon.mesh_network import MeshNetwork
 from agent.daemon.model_workers import worker_plan
 from agent.daemon.monthly_traffic import MonthlyTraffic
 from agent.daemon.network_changes import NetworkChanges
 from agent.daemon.page_routes import view_routes
 from agent.daemon.power_headroom import follow_power
-from agent.daemon.relay_registration import RelayMembers, RelayWaiting
 from agent.daemon.remote_admin_handlers import AdminQuestions
 from agent.daemon.serving_supervisor import GatewayProcess
 from agent.daemon.site_metrics import render_site
@@ -92,7 +92,6 @@ from agent.drivers.installed_packages import version_of, wheel_tags
 from agent.drivers.keystore import SiteKeys
 from agent.drivers.landlock_version import landlock_abi
 from agent.drivers.mdns import Mdns
-from agent.drivers.mesh_client import MeshClient
 from agent.drivers.mesh_server import MeshServer
 from agent.drivers.mesh_traffic import MeshTraffic, TrafficBytes
 from agent.drivers.recent_log import keep_recent
@@ -272,14 +271,17 @@ class _Daemon:
         )  # fmt: skip
         verify = tls.verifier(keys, trust.reasons, wall, identities.require_current)
         trainers = self._close_later(_trainers(settings, hardware), "close")
-        mesh = self._close_later(MeshClient(keys, verify, RelayMembers(site)), "close")
-        gossip = self._gossip(site, keys, identities, boot_epoch)
+        network = self._network = self._close_later(
+            MeshNetwork(settings, site, keys, verify), "close"
+        )
+        mesh, gossip = network.client, self._gossip(site, keys, identities, boot_epoch)
+        listens_at = binds if settings.network.inbound else ()
         effect_runner = EffectRunner(
             me=keys.site, gossip=gossip, mesh=mesh, blobs=blobs, trainers=trainers,
             datasets=dict(settings.datasets),
         )  # fmt: skip
         driver = self._driver = self._close_later(Driver(site, store, effect_runner), "stop")
-        await gossip.open(binds, settings.listen.mesh_port)
+        await gossip.open(listens_at, settings.listen.mesh_port)
         renewing = self._close_later(
             CertificateRenewal(
                 keys, trust, identities, stored.peers, SystemRandom(), driver.spawn,
@@ -313,15 +315,15 @@ class _Daemon:
             keys, verify,
             questions.wrap(DialBackServer(site, mesh).wrap(witnessing.wrap(issuing.wrap(effect_runner.handle)))),
             joining.issuer_proof, joining.join,
-            lambda: {one.record.endpoint.host for one in site.swim.members().values()},
-            renewing.answer, mesh.relay,
+            network.member_hosts, renewing.answer, network.handlers(),
         )  # fmt: skip
-        self._closers.append(server.stop)
         effect_runner.on_trust += [
             server.close_refused, mesh.close_refused, lambda: driver.spawn(issuing.check_certified())
         ]  # fmt: skip
-        # Of several wildcard addresses the last accepts all connections.
-        await server.start(binds[-1], settings.listen.mesh_port)
+        mesh_host = (
+            listens_at[-1] if listens_at else ""
+        )  # the last wildcard accepts all connections
+        await network.serve(self._close_later(server, "stop"), mesh_host, settings.listen.mesh_port)
         await trainers.tidy(
             [job for job, one in site.site_jobs.machines.items() if not one.is_over]
         )
@@ -330,7 +332,7 @@ class _Daemon:
         sensors = MachineSensors(hardware.thermal, settings.hardware.power_budget_w, driver.feed)
         inference = effect_runner.inference = self._serving = self._close_later(
             self._inference(
-                binds, hardware, blobs, audit, await IdempotencyKeys.open(store), driver, trust, keys,
+                mesh_host, hardware, blobs, audit, await IdempotencyKeys.open(store), driver, trust, keys,
                 tokens, lambda: sensors.metrics() + traffic.metrics(),
             ),
             "stop",
@@ -339,27 +341,26 @@ class _Daemon:
         driver.start()
         driver.spawn(issuing.check_certified())
         inference.start()
+        driver.spawn(network.run(driver.feed, effect_runner.watch_models))
         renewing.start(
             site,
             CertificateUsers(mesh, server, joining, driver.feed, inference.certificate_renewed),
         )
-        mdns = self._discover(keys, endpoint, site, driver, await token_seeds(store), joining, mesh)
+        mdns = self._discover(keys, endpoint, site, driver, await token_seeds(store), joining)
         parts = AdminContext(
             site=site, driver=driver, effect_runner=effect_runner, store=store, blobs=blobs,
             inference=inference, trainers=trainers, trust=trust, joining=joining,
             renewing=renewing, admin_trust=AdminTrust(trust, driver, effect_runner, mesh, issuing),
             models=AdminModels(driver, effect_runner, inference),
             applications=tokens, audit=audit, witnessing=witnessing, hardware=hardware, sensors=sensors, traffic=traffic, mdns=mdns,
-            mesh=mesh, results=AdminJobResults(driver, blobs, mesh, trainers, settings.datasets), stop=self._stop,
+            mesh=mesh, network=network, results=AdminJobResults(driver, blobs, mesh, trainers, settings.datasets), stop=self._stop,
             started_at=started_at,
             http=listen_checks.host_port(settings.listen.http_host, settings.listen.http_port),
             why_not_ready=lambda: self._not_ready,
         )  # fmt: skip
-        await self._serve_operators(parts, binds, questions)
+        await self._serve_operators(parts, questions)
 
-    async def _serve_operators(
-        self, parts: AdminContext, binds: tuple[str, ...], questions: SiteQuestions
-    ) -> None:
+    async def _serve_operators(self, parts: AdminContext, questions: SiteQuestions) -> None:
         """Open the admin API, start what runs in the background, and become ready."""
         settings, site, driver = self._settings, parts.site, parts.driver
         effect_runner, store, blobs = parts.effect_runner, parts.store, parts.blobs
@@ -408,7 +409,6 @@ class _Daemon:
         for work in (
             self._follow_clocks(driver), InstallerLink(settings.runtime_dir, blobs, site.trust).run(effect_runner, driver.feed), self._watchdog(), witnessing.run(),
             alerting.run(),
-            RelayWaiting(site, parts.mesh, listen_checks.own_host(binds[-1])).run(),
             follow_power(settings.hardware.power_supply_w, driver.feed, gpus_w=parts.sensors.gpus.power_w),
             parts.sensors.run(), *([parts.sensors.gpus.run()] if parts.hardware.gpus else ()),
             parts.traffic.keep(parts.store),
@@ -439,7 +439,10 @@ class _Daemon:
         return self._close_later(await opening, closer)
 
     async def _traffic(self, gossip: GossipSocket, store: Store) -> MonthlyTraffic:
-        ports = frozenset((self._settings.listen.mesh_port, self._settings.listen.data_port))
+        settings, proxy = self._settings, self._network.proxy
+        called = [port for _, port in (*settings.seeds, *await token_seeds(store))]
+        called += [] if proxy is None else [proxy.port]
+        ports = frozenset((settings.listen.mesh_port, settings.listen.data_port, *called))
         found = MeshTraffic(ports, lambda: TrafficBytes(gossip.sent_bytes, gossip.received_bytes))
         return await MonthlyTraffic.open(store, self._close_later(found, "close").read)
 
@@ -456,9 +459,15 @@ class _Daemon:
         )  # fmt: skip
         gossip = GossipSocket(
             sealer,
+            site.gossip_paths,
             heard=lambda sender, message: self._driver.feed(Heard(sender, message)),
             send_failed=lambda target: self._soon(SendFailed(target)),
             port_refused=lambda target: self._soon(PortRefused(target)),
+        )
+
+        gossip.to_link, self._network.homes.on_packet = (
+            self._network.homes.send,
+            gossip.take_from_link,
         )
 
         async def close() -> None:
@@ -473,7 +482,7 @@ class _Daemon:
 
     def _inference(
         self,
-        binds: tuple[str, ...],
+        mesh_host: str,
         hardware: Hardware,
         blobs: BlobStore,
         audit: AuditLog,
@@ -493,7 +502,7 @@ class _Daemon:
             "--tokens", "required" if listen.is_token_required else "optional",
             *(part for name in listen.http_names for part in ("--http-name", name)),
             *listen_checks.certificate_arguments(listen),
-            "--data-host", binds[-1], "--data-port", str(listen.data_port),
+            "--data-host", mesh_host, "--relay-bytes-per-s", str(settings.relay.bytes_per_s), "--data-port", str(listen.data_port),
             "--identity-dir", str(settings.identity_dir), "--blob-dir", str(settings.blobs_dir),
             "--audit-journal", str(settings.audit_journal), "--recent-log", str(settings.recent_log),
             "--blob-bytes-per-s", str(serving.blob_bytes_per_s),
@@ -512,7 +521,7 @@ class _Daemon:
                 serving, keys.identity.claims.name, settings.model_logs_dir, settings.packages_dir,
                 settings.upstreams, hardware,
             ),
-            blobs=blobs, audit=audit, once_keys=once_keys,
+            blobs=blobs, audit=audit, once_keys=once_keys, connections=self._network.gateway,
             view=lambda: view_of(driver.site, _refused(trust, driver.site.identities)),
             applications=tokens.valid, feed=driver.feed, spawn=driver.spawn,
         )  # fmt: skip
@@ -537,7 +546,6 @@ class _Daemon:
         driver: Driver,
         token_seeds: tuple[tuple[str, int], ...],
         joining: JoinServer,
-        mesh: MeshClient,
     ) -> Mdns | None:
         for host, port in self._settings.seeds:
             driver.feed(Discovered(Endpoint(host, port, endpoint.data_port), "seed"))
@@ -557,7 +565,7 @@ class _Daemon:
 
         def moved(where: Location) -> None:
             joining.seeds = where.seeds
-            mesh.left_addresses(links.has_address)
+            self._network.network_changed(links.has_address)
 
         links = NetworkChanges(
             self._plan, self._resolved, site, mdns, driver.feed, moved, driver.spawn
@@ -689,7 +697,8 @@ def _abilities(settings: SiteSettings, hardware: Hardware) -> StoredSettings:
         dataset_labels={name: part.residency for name, part in settings.datasets.items()},
         can_train=not why_not, why_not=why_not, capacity=hardware.capacity,
         unnamed_s=settings.storage.unnamed_blob_s,
-        sends_alerts=settings.alerts.is_on,
+        sends_alerts=settings.alerts.is_on, listens=settings.network.inbound,
+        relays=settings.relay.enabled, relay_in=settings.network.relay_in,
         abilities=Abilities(
             len(hardware.gpus), os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
             upstreams=frozenset(settings.upstreams),

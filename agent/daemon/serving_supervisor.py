@@ -13,6 +13,7 @@ from agent.audit.write_ahead_journal_format import decision_of
 from agent.catalog.rollout_gates import RequestCounts
 from agent.daemon.child_process import Callbacks, ChildProcess
 from agent.daemon.dedicated_model_workers import CodePlan, CodeWorkers
+from agent.daemon.gateway_connections import GatewayConnections
 from agent.daemon.idempotency_key_store import IdempotencyKeys
 from agent.daemon.model_workers import ModelWorkers, WorkerPlan
 from agent.daemon.recent_model_requests import RecentModelRequests
@@ -20,6 +21,7 @@ from agent.drivers.blobs import BlobStore
 from agent.drivers.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, Busy
 from agent.foundation.ids import Digest
+from agent.membership.events import Doubted
 from agent.serving.error_responses import status_of
 from agent.site.site_events_and_effects import (
     BlobDamaged,
@@ -90,6 +92,7 @@ class GatewayProcess:
         blobs: BlobStore,
         audit: AuditWriter,
         once_keys: IdempotencyKeys,
+        connections: GatewayConnections,
         view: Callable[[], gateway_control_messages.View],
         applications: Callable[[], tuple[gateway_control_messages.ApplicationToken, ...]],
         feed: Feed,
@@ -100,7 +103,9 @@ class GatewayProcess:
         ``kept``: open sockets for applications (``kept_listener``); the gateway opens the others.
         ``plan``: settings of the model workers. ``code``: of the processes with the code of models. ``applications`` returns the tokens that are valid now.
         """
-        self._once_keys = once_keys
+        self._once_keys, self._connections = once_keys, connections
+        connections.post = self._post
+        connections.record = lambda decision: audit.note(decision, int(wall_s() * 1000))
         self._audit_log, self._view, self._feed, self._spawn = audit, view, feed, spawn
         self._view_timer: asyncio.TimerHandle | None = None
         self._is_view_stale = self._is_view_under_way = False
@@ -155,6 +160,7 @@ class GatewayProcess:
 
     def _gateway_gone(self, _: str) -> None:
         self.gateway_ready.clear()
+        self._connections.gateway_gone()
         for number in tuple(self._taken):
             self._applications_taken(number)  # the next gateway starts with the current tokens
 
@@ -163,6 +169,12 @@ class GatewayProcess:
         match message:
             case gateway_control_messages.GatewayReady():
                 pass  # its ports are open, but it is ready only with its first view
+            case gateway_control_messages.DialAsked():
+                self._spawn(self._connections.dial(message))
+            case gateway_control_messages.RelayEnded():
+                self._connections.relay_ended(message)
+            case gateway_control_messages.RelayDoubted():
+                self._feed(Doubted(message.site))
             case gateway_control_messages.WorkerStuck():
                 self.code_workers.stuck(message.index)
             case gateway_control_messages.ApplicationsTaken():

@@ -131,7 +131,7 @@ class SiteQuestions:
         message = SiteAsked(question, arguments, proof)
         try:
             _, reply = await self._mesh.call(
-                member.site, member.record.endpoint, message, TIMEOUT_S, may_detour=True
+                member.site, member.record.endpoint, message, TIMEOUT_S
             )
         except Unreachable as error:
             if _OLDER in error.why:

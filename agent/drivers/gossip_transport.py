@@ -1,4 +1,4 @@
-"""The gossip socket: sends and receives encrypted UDP datagrams.
+"""Sends and receives encrypted gossip packets, by UDP and on home connections, and forwards those of guests.
 
 Invalid datagrams are counted and dropped, never answered. To keep a flood from blocking the loop, a limited
 number is read in each turn (asyncio's own transport reads one per turn, which is slow), junk is recognized by
@@ -23,9 +23,18 @@ from agent.drivers.mesh_traffic import UDP_HEADER_BYTES
 from agent.foundation.errors import AtollError, ConfigError, Malformed
 from agent.foundation.ids import SiteId, short
 from agent.foundation.token_bucket import SenderBuckets
+from agent.identity.gossip_encryption import (
+    FORWARD_BYTES,
+    FORWARDED,
+    FORWARDS_MAX,
+    SHORT_ID_BYTES,
+    Forwarded,
+)
+from agent.membership.gossip_paths import GossipPaths, Hop
+from agent.membership.member_addresses import ip_of
 from agent.wire.gossip import GOSSIP, GossipMessage
 from agent.wire.limits import PACKET_BYTES_MAX
-from agent.wire.membership_records import Endpoint
+from agent.wire.membership_records import Address, Endpoint
 
 _IP_RECVERR, _IPV6_RECVERR = 11, 25
 _ERRNO_BYTES = 4
@@ -61,6 +70,14 @@ class Seal(Protocol):
         """Decrypt a packet into sender and body; ``Malformed`` if it is invalid."""
         ...
 
+    def wrap(self, next_site: SiteId, target: SiteId, count: int, packet: bytes) -> bytes:
+        """Have ``next_site`` forward a packet."""
+        ...
+
+    def unwrap(self, data: bytes) -> Forwarded:
+        """The inverse of ``wrap``; ``Malformed`` if it is invalid."""
+        ...
+
 
 class GossipSocket:
     """UDP at one address or all addresses of this host, with one socket for each IP version."""
@@ -68,12 +85,16 @@ class GossipSocket:
     def __init__(
         self,
         seal: Seal,
+        paths: GossipPaths,
         heard: Callable[[SiteId, GossipMessage], None],
         send_failed: Callable[[SiteId], None],
         port_refused: Callable[[SiteId], None],
     ) -> None:
         """The callbacks run in the loop's thread."""
-        self._seal, self._heard = seal, heard
+        self._seal, self._paths, self._heard = seal, paths, heard
+        self.to_link: Callable[[SiteId, bytes], None] = lambda *_: None
+        """Sends a packet on the connection with a home or a guest."""
+        self._forward_buckets = SenderBuckets(_PACKETS_AT_ONCE, _PACKETS_PER_S, _BUCKETS_MAX)
         self._send_failed, self._port_refused = send_failed, port_refused
         self._targets: OrderedDict[tuple[str, int], list[SiteId]] = OrderedDict()
         self._buckets = SenderBuckets(_PACKETS_AT_ONCE, _PACKETS_PER_S, _BUCKETS_MAX)
@@ -122,14 +143,17 @@ class GossipSocket:
         version = _V6 if is_v6 else _V4
         assert version not in self._sockets, "one address of each family"
         self._sockets[version] = bound
+        self._paths.versions = frozenset(self._sockets)
         asyncio.get_running_loop().add_reader(bound.fileno(), self._readable, bound)
 
     def _readable(self, bound: socket.socket) -> None:
         """Read datagrams, but at most ``_DATAGRAMS_PER_TURN``."""
-        receive = bound.recv
+        receive = bound.recvfrom
         for number in range(_DATAGRAMS_PER_TURN):
             try:
-                data = receive(PACKET_BYTES_MAX + 1)  # one byte more, to detect longer ones
+                data, source = receive(
+                    FORWARD_BYTES + PACKET_BYTES_MAX + 1
+                )  # one more, to detect longer ones
             except BlockingIOError:
                 if number == 0:  # the error queue has woken us
                     self._drain_errors(bound)
@@ -137,44 +161,82 @@ class GossipSocket:
             except OSError:  # reports an error of an earlier packet
                 self._drain_errors(bound)
                 continue
-            self._take(data)
+            self.received_bytes += len(data) + UDP_HEADER_BYTES
+            self._take(data, Address(*source[:2]))
             if not self._sockets:  # closed by a callback
                 return
 
-    def _take(self, data: bytes) -> None:
-        """Decrypt, decode and deliver a datagram; drop invalid ones."""
+    def take_from_link(self, site: SiteId, data: bytes) -> None:
+        """Take a packet that has come on the connection with a home or a guest."""
+        self._take(data, site)
+
+    def _take(self, data: bytes, source: Address | SiteId) -> None:
+        """Decrypt, decode and deliver a packet, or forward it; drop invalid ones."""
         self.received += 1
-        self.received_bytes += len(data) + UDP_HEADER_BYTES
+        now, by = monotonic_s(), None
         try:
+            if data and data[0] >= FORWARDED:
+                forwarded = self._seal.unwrap(data)
+                if forwarded.target != self._paths.me:
+                    self._forward(forwarded, now)
+                    return
+                data, by = forwarded.packet, forwarded.by
             sender, body = self._seal.open(data)
-            if not self._buckets.take(sender, monotonic_s()):
+            if not self._buckets.take(sender, now):
                 self.limited += 1
                 return
             message = GOSSIP.unpack(body, PACKET_BYTES_MAX)
         except Malformed:
             self.dropped += 1
             return
+        hop = Hop(by or sender, source) if isinstance(source, Address) else Hop(source, None)
+        self._paths.heard(sender, hop, message, now)
         self._heard(sender, message)
+
+    def _forward(self, forwarded: Forwarded, now: float) -> None:
+        hop = self._paths.forward_to(forwarded.by, forwarded.target, now)
+        origin = forwarded.packet[1 : 1 + SHORT_ID_BYTES]
+        if hop is None or forwarded.count >= FORWARDS_MAX:
+            self.dropped += 1
+        elif not self._forward_buckets.take((forwarded.by, origin), now):
+            self.limited += 1
+        else:
+            self._send_to(hop, forwarded.target, forwarded.packet, forwarded.count + 1)
 
     def send(self, target: SiteId, endpoint: Endpoint, message: GossipMessage) -> None:
         """Encrypt and send a message; a local failure is reported by ``send_failed``."""
-        if not self._sockets:
-            return
+        body = GOSSIP.pack(message)
+        for hop in self._paths.hops(target, endpoint, message, monotonic_s()):
+            try:
+                packet = self._seal.seal(target, body)  # anew, or the second one would be a replay
+            except AtollError as error:
+                _log.debug("no packet for %s: %s", short(target), error)
+                return
+            assert len(packet) <= PACKET_BYTES_MAX
+            self._send_to(hop, target, packet, 1)
+
+    def _send_to(self, hop: Hop, target: SiteId, packet: bytes, count: int) -> None:
+        """``count``: the sites that have had the packet, including this one."""
+        is_direct = hop.site == target and count == 1
         try:
-            packet = self._seal.seal(target, GOSSIP.pack(message))
-            address = ipaddress.ip_address(endpoint.host)
-        except (AtollError, ValueError) as error:
-            _log.debug("no packet for %s: %s", short(target), error)
+            data = packet if is_direct else self._seal.wrap(hop.site, target, count, packet)
+        except AtollError as error:
+            _log.debug("no packet for %s: %s", short(hop.site), error)
             return
-        assert len(packet) <= PACKET_BYTES_MAX
-        bound = self._sockets.get(address.version)
-        if bound is None or not _is_usable(address):
+        if hop.address is None:
+            self.sent += 1
+            self.to_link(hop.site, data)
+            return
+        address = ip_of(hop.address.host)
+        bound = None if address is None else self._sockets.get(address.version)
+        if address is None or bound is None or not _is_usable(address):
             # An unusable address in a member's record is not this site's fault: it counts as loss.
-            _log.debug("no packet for %s at %s", short(target), address)
+            _log.debug("no packet for %s at %s", short(target), hop.address.host)
             return
-        where = (str(address), endpoint.mesh_port)
-        self._remember(where, target)
-        self._send(bound, packet, where, target)
+        where = (str(address), hop.address.port)
+        self._remember(where, hop.site)
+        if not self._send(bound, data, where) and not self._paths.links:
+            self._send_failed(target)
 
     def _remember(self, where: tuple[str, int], target: SiteId) -> None:
         sites = self._targets.setdefault(where, [])
@@ -186,9 +248,10 @@ class GossipSocket:
         if len(self._targets) > _ADDRESSES_MAX:
             self._targets.popitem(last=False)
 
-    def _send(
-        self, bound: socket.socket, packet: bytes, where: tuple[str, int], target: SiteId
-    ) -> None:
+    def _send(self, bound: socket.socket, packet: bytes, where: tuple[str, int]) -> bool:
+        """Return False if this machine refuses to send."""
+        self.sent += 1
+        self.sent_bytes += len(packet) + UDP_HEADER_BYTES
         try:
             self._sendto(bound, packet, where)
         except BlockingIOError:
@@ -196,10 +259,8 @@ class GossipSocket:
         except OSError as error:
             _log.debug("cannot send a packet to %s: %s", where, error)
             # EINVAL: the address cannot be used from here, such as fe80::1.
-            if error.errno != errno.EINVAL:
-                self._send_failed(target)
-        self.sent += 1
-        self.sent_bytes += len(packet) + UDP_HEADER_BYTES
+            return error.errno == errno.EINVAL
+        return True
 
     def _sendto(self, bound: socket.socket, packet: bytes, where: tuple[str, int]) -> None:
         try:
@@ -222,7 +283,8 @@ class GossipSocket:
                 return
             if address and any(_is_refusal(level, data) for level, _, data in ancillary):
                 for site in tuple(self._targets.get((address[0], address[1]), ())):
-                    self._port_refused(site)
+                    if self._paths.is_its_port(site, Address(*address[:2]), monotonic_s()):
+                        self._port_refused(site)
 
     def close(self) -> None:
         """Stop receiving; queued packets are still sent."""

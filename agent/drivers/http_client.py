@@ -20,7 +20,7 @@ from yarl import URL
 from agent.drivers.uvloop_exceptions import is_closed_connection
 
 if TYPE_CHECKING:
-    from agent.drivers.connection_pool import KnownConnections
+    from agent.drivers.connection_pool import SitePool
 
 T = TypeVar("T")
 TARGETS_MAX: Final = 1024
@@ -40,8 +40,8 @@ class Server:
     host: str
     port: int
     context: SSLContext
-    name: str
-    """Expected by ``context``."""
+    key: str
+    """``connection_pool.Target.key``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +54,7 @@ class Response:
 
 
 async def send(
-    pool: "KnownConnections",
+    pool: "SitePool",
     server: Server,
     method: str,
     path: str,
@@ -126,6 +126,6 @@ def _quoted(path: str) -> str:
 def _target(server: Server) -> ClientRequest:
     """Return what the pool needs to know to find or make a connection."""
     return ClientRequest(
-        "GET", URL(f"https://{url_host(server.host)}:{server.port}"), ssl=server.context, server_hostname=server.name,
+        "GET", URL(f"https://{url_host(server.host)}:{server.port}"), ssl=server.context, server_hostname=server.key,
         loop=asyncio.get_running_loop(),
     )  # fmt: skip

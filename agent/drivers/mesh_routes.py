@@ -10,6 +10,8 @@ CALL_PATH = f"/mesh/{PROTOCOL_VERSION}/call"
 JOIN_PATH = "/join/1"
 CHAIN_PATH = "/join/1/chain"
 RENEWAL_PATH = "/renew/1"
+REFUSAL_HEADER = "Atoll-Refusal"
+"""Repeats why a request under ``/relay`` is refused, because a WebSocket client does not read the body."""
 JOIN_BODY_BYTES_MAX = 16 << 10
 IDLE_S = 75.0
 """Keep-alive time, and time limit for a request's headers."""

@@ -1,7 +1,9 @@
 """Serves the mesh port: members' calls, joins and certificate renewals."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from types import MappingProxyType
 from weakref import WeakKeyDictionary
 
 from aiohttp import web
@@ -16,11 +18,11 @@ from agent.drivers.mesh_routes import (
     IDLE_S,
     JOIN_BODY_BYTES_MAX,
     JOIN_PATH,
+    REFUSAL_HEADER,
     RENEWAL_PATH,
 )
-from agent.drivers.relay_server import RelayServer
-from agent.drivers.tls_handshake_limits import HandshakeGate, MemberAddresses
-from agent.foundation.errors import AtollError, ConfigError, Malformed, Refused
+from agent.drivers.tls_handshake_limits import Divert, HandshakeGate, MemberAddresses
+from agent.foundation.errors import AtollError, Busy, ConfigError, Malformed, NotFound, Refused
 from agent.foundation.ids import SiteId
 from agent.identity.certificates import Identity
 from agent.wire.limits import MESH_BODY_BYTES_MAX
@@ -32,12 +34,17 @@ ANSWER_TIMEOUT_S = 90.0
 """Longer than any caller waits; bounds calls without an answer."""
 CONNECTIONS_MAX = 4096
 """More than one from each member of a large mesh; ``HandshakeGate`` limits strangers."""
+REFUSAL_CHARS_MAX = 400
+"""Keeps the head of a response within what ``tls_detach`` reads."""
 STRANGER_REQUESTS_MAX = 4
 """Requests on one connection without certificate: a join takes two. More need new handshakes, whose rate is
 limited."""
 
 Handle = Callable[[SiteId, Call], Awaitable[Reply]]
 Join = Callable[[bytes], Awaitable[bytes]]
+MemberHandler = Callable[[web.Request, SiteId], Awaitable[web.StreamResponse]]
+"""Answers a member's request; raises an error of ``_STATUSES``."""
+_STATUSES = {Malformed: 400, Refused: 403, NotFound: 404, OSError: 502, Busy: 503}
 
 
 class _Rejected(asyncio.Protocol):
@@ -59,13 +66,13 @@ class MeshServer:
         join: Join,
         member_addresses: MemberAddresses = tuple,
         renew: Join | None = None,
-        relay: RelayServer | None = None,
+        relay: Mapping[str, MemberHandler] = MappingProxyType({}),
     ) -> None:
         """``chain``: this site's certificate chain for joining sites, packed; ``join`` answers a packed request.
 
         ``member_addresses`` lists the addresses of known members (see ``HandshakeGate``). ``renew`` answers a
-        packed ``RenewalRequest``; None: this site renews no certificates. ``relay`` connects members with each
-        other.
+        packed ``RenewalRequest``; None: this site renews no certificates. ``relay``: the handlers under
+        ``/relay``, by path.
         """
         self._relay = relay
         self._verify, self._handle, self._member_addresses = verify, handle, member_addresses
@@ -77,8 +84,8 @@ class MeshServer:
         self.refused = 0
         """Refused connections and calls: no certificate, revoked, or invalid."""
 
-    async def start(self, host: str, port: int) -> None:
-        """Start to listen.
+    async def start(self, host: str, port: int, divert: Divert | None = None) -> None:
+        """Start to listen; with an empty ``host``, serve only adopted connections. ``divert``: see ``HandshakeGate``.
 
         Raises:
             ConfigError: the address cannot be bound.
@@ -90,8 +97,8 @@ class MeshServer:
         app.router.add_get(CHAIN_PATH, self._show_chain)
         app.router.add_post(JOIN_PATH, self._joined)
         app.router.add_post(RENEWAL_PATH, self._renewed)
-        if self._relay is not None:
-            app.add_routes(self._relay.routes(self._caller))
+        for path, handler in self._relay.items():
+            app.router.add_get(path, partial(self._for_member, handler), allow_head=False)
         runner = self._runner = web.AppRunner(
             app, access_log=None, keepalive_timeout=IDLE_S, lingering_time=1.0, max_headers=32,
             shutdown_timeout=0.5,
@@ -105,8 +112,10 @@ class MeshServer:
             return _Rejected() if is_full else protocols()
 
         self.gate = HandshakeGate(accept, self._context, self._member_addresses)
+        self.gate.divert = divert
         try:
-            self.gate.open(host, port)
+            if host:
+                self.gate.open(host, port)
         except OSError as error:
             raise ConfigError(
                 f"cannot listen for members at {host} TCP port {port}",
@@ -140,6 +149,15 @@ class MeshServer:
         if identity is None:
             raise Refused("members only", why="no certificate was shown")
         return identity
+
+    async def _for_member(self, handler: MemberHandler, request: web.Request) -> web.StreamResponse:
+        try:
+            return await handler(request, self._caller(request).site)
+        except (Malformed, Refused, NotFound, OSError, Busy) as error:
+            status = next(number for kind, number in _STATUSES.items() if isinstance(error, kind))
+            text = str(error) or "no answer in time"
+            header = " ".join(text.encode("ascii", "replace").decode().split())[:REFUSAL_CHARS_MAX]
+            return web.Response(status=status, text=text, headers={REFUSAL_HEADER: header})
 
     async def _call(self, request: web.Request) -> web.Response:
         try:

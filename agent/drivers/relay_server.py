@@ -1,172 +1,175 @@
-"""Relays connections between two members that cannot reach each other directly.
+"""Answers the requests of other sites' dialers (``agent.drivers.dialer``): as a home, as a relay, and as their target.
 
-The relayed data is the TLS session between the two members, so this site can neither read nor change it. It
-connects only to the ports in members' records.
-
-A member that cannot be called keeps a connection open here (``WAIT_PATH``). When another member wants to reach
-it, this site sends it a number, and it opens a second connection (``COME_PATH``) with that number.
+A relay joins two sockets that carry the TLS session of two other sites, so it can neither read nor change their data.
+The gateway copies the bytes.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from itertools import count
-from typing import Final, Literal, get_args
+import contextlib
+import socket
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator
+from typing import Final
 
 from aiohttp import web
 
-from agent.drivers.splice import HEARTBEAT_S, SocketLink, SplicedConnection, StreamLink, splice
-from agent.foundation.errors import Malformed, Refused, Unreachable
-from agent.foundation.ids import ID_BYTES, SiteId, short
-from agent.identity.certificates import Identity
-from agent.wire.membership_records import Endpoint
+from agent.drivers.dialer import (
+    ASK_PATH,
+    COME_PATH,
+    DETOUR_TIMEOUT_S,
+    FROM_PATH,
+    PUNCH_PATH,
+    TO_PATH,
+    Dialer,
+)
+from agent.drivers.home_connections import HOME_PATH, HomeConnections
+from agent.drivers.mesh_server import MemberHandler
+from agent.drivers.tls_detach import accept_detach
+from agent.foundation.errors import Busy, Malformed, NotFound, Refused
+from agent.foundation.ids import ID_BYTES, SiteId
+from agent.membership.member import REACHABLE
+from agent.membership.member_addresses import has_one_port
+from agent.site.connection_planning import ConnectionPlanner
+from agent.wire.home_messages import CallBack
+from agent.wire.membership_records import Address, Feature
 
-Port = Literal["mesh", "data"]
-PORTS: Final[tuple[Port, ...]] = get_args(Port)
-TO_PATH: Final = "/relay/1/to/{site}/{port}"
-WAIT_PATH: Final = "/relay/1/wait"
-COME_PATH: Final = "/relay/1/come/{number}"
-RELAYED_MAX: Final = 256
-"""Concurrent relayed connections, at most 128 KiB each; a refused member tries another relay."""
-WAITING_MAX: Final = 1024
-"""Members waiting for callers; a large mesh has enough other relays."""
-CONNECT_TIMEOUT_S: Final = 3.0
+NUMBER_DIGITS_MAX: Final = 15
+CALLER_SHARE: Final = 4
+"""One caller may have a quarter of a relay's connections."""
 
-Caller = Callable[[web.Request], Identity]
+Copy = Callable[[SiteId, SiteId, socket.socket, socket.socket], Awaitable[None]]
+"""Copies between the sockets of a caller and its target until they end, and closes them."""
+
+
+class RelayPlaces:
+    """Decides whether this site relays one more connection."""
+
+    def __init__(self, planner: ConnectionPlanner, connections_max: int) -> None:
+        self._planner, self._connections_max = planner, connections_max
+        self.in_use = Counter[SiteId]()
+        """Relayed connections by caller."""
+
+    def require_enabled(self) -> None:
+        """Raise ``Refused`` unless this site relays at all."""
+        if not self._planner.own().features & Feature.RELAY:
+            raise Refused("it does not relay: its [relay] is not enabled, or its link is metered")
+
+    @contextlib.contextmanager
+    def take(self, caller: SiteId, site: SiteId) -> Iterator[None]:
+        """Hold a place for a connection; raises as ``MemberHandler``."""
+        self.require_enabled()
+        member = self._planner.members.get(site)
+        if site == caller:
+            raise Malformed("name another site")
+        if member is None or member.state not in REACHABLE:
+            raise OSError("that is not a live member, as far as this relay knows")
+        if why := self._planner.refusal(self._planner.own().site, caller, site):
+            raise Refused(why)
+        most = self._connections_max
+        if self.in_use.total() >= most or self.in_use[caller] >= most // CALLER_SHARE:
+            raise Busy(
+                f"it relays at most {most} connections, and {most // CALLER_SHARE} for one site",
+                mend="send fewer requests at once, or add a site that others can call",
+            )
+        self.in_use[caller] += 1
+        try:
+            yield
+        finally:
+            self.in_use[caller] -= 1
+            if not self.in_use[caller]:
+                del self.in_use[caller]
 
 
 class RelayServer:
-    """The relay of one site."""
+    """The routes under ``/relay/2``."""
 
-    def __init__(self, where: Callable[[SiteId], Endpoint | None]) -> None:
-        """``where`` returns the address of a live member, else None."""
-        self._where = where
-        self._numbers = count(1)
-        self._relayed = 0
-        self._waiting: dict[SiteId, web.WebSocketResponse] = {}
-        self._coming: dict[int, tuple[SiteId, asyncio.Future[SocketLink]]] = {}
+    def __init__(
+        self,
+        planner: ConnectionPlanner,
+        dialer: Dialer,
+        homes: HomeConnections,
+        places: RelayPlaces,
+        copy: Copy,
+    ) -> None:
+        self._planner, self._dialer, self._homes = planner, dialer, homes
+        self._places, self._copy = places, copy
 
-    def is_waiting(self, site: SiteId) -> bool:
-        """Whether a member is waiting here for callers."""
-        return site in self._waiting
+    def handlers(self) -> dict[str, MemberHandler]:
+        """The handlers of members' GET requests, by path."""
+        return {
+            HOME_PATH: self._home, TO_PATH: self._to, ASK_PATH: self._ask, PUNCH_PATH: self._punch,
+            COME_PATH: self._come, FROM_PATH: self._from,
+        }  # fmt: skip
 
-    def routes(self, caller: Caller) -> list[web.RouteDef]:
-        """Return the routes for the mesh port; ``caller`` identifies the client or raises ``Refused``."""
+    async def _home(self, request: web.Request, sender: SiteId) -> web.StreamResponse:
+        self._places.require_enabled()
+        return await self._homes.serve_guest(request, sender)
 
-        def for_members(
-            answer: Callable[[web.Request, SiteId], Awaitable[web.StreamResponse]],
-        ) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
-            async def handle(request: web.Request) -> web.StreamResponse:
-                try:
-                    site = caller(request).site
-                except (Refused, Malformed) as error:
-                    return web.Response(status=403, text=str(error))
-                try:
-                    return await answer(request, site)
-                except ConnectionError:  # the caller has disconnected
-                    return web.Response(status=410, text="the caller is gone")
+    async def _to(self, request: web.Request, sender: SiteId) -> web.StreamResponse:
+        site = site_in(request, "site")
+        with self._places.take(sender, site):
+            if not has_one_port(self._planner.members[site].record):
+                raise Malformed("that site is of an older release: use /relay/1")
+            with await self._dialer.dial_for(sender, site) as far:
+                await self._copy(sender, site, await accept_detach(request), far)
+        return web.Response()
 
-            return handle
+    async def _ask(self, request: web.Request, sender: SiteId) -> web.StreamResponse:
+        guest, message = (
+            self._guest(request),
+            CallBack(number_in(request), sender, site_in(request, "caller")),
+        )
+        self._homes.call_back(guest, message)
+        (await accept_detach(request)).close()
+        return web.Response()
 
-        return [
-            web.get(TO_PATH, for_members(self._relay)),
-            web.get(WAIT_PATH, for_members(self._wait)),
-            web.get(COME_PATH, for_members(self._come)),
-        ]
-
-    async def open(self, site: SiteId, port: Port) -> SplicedConnection:
-        """Open a connection to a port of a member.
-
-        Raises:
-            Unreachable: this site cannot reach it either.
-        """
-        if (waiting := self._waiting.get(site)) is not None:
-            return await self._call_back(site, waiting, port)
-        where = self._where(site)
-        if where is None:
-            raise Unreachable(f"{short(site)} is not a live member, as far as this relay knows")
-        number = where.mesh_port if port == "mesh" else where.data_port
-        try:
-            async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                return StreamLink(*await asyncio.open_connection(where.host, number))
-        except OSError as error:  # a TimeoutError is one
-            raise Unreachable(f"{short(site)} cannot be reached", why=str(error)) from None
-
-    async def _call_back(
-        self, site: SiteId, waiting: web.WebSocketResponse, port: Port
-    ) -> SplicedConnection:
-        """Ask a waiting member to connect its own ``port`` to this site."""
-        number = next(self._numbers)
-        link: asyncio.Future[SocketLink] = asyncio.get_running_loop().create_future()
-        self._coming[number] = site, link
-        try:
-            async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                await waiting.send_str(f"{number} {port}")
-                return await link
-        except (OSError, RuntimeError) as error:  # it has just disconnected
-            raise Unreachable(f"{short(site)} does not connect back", why=str(error)) from None
-        finally:
-            del self._coming[number]
-
-    # --- what members ask ------------------------------------------------------------------------
-    async def _relay(self, request: web.Request, sender: SiteId) -> web.StreamResponse:
-        site, port = _site(request.match_info["site"]), request.match_info["port"]
-        if site is None or site == sender or port not in PORTS:
-            return web.Response(status=400, text="name another site, and mesh or data")
-        if self._relayed >= RELAYED_MAX:
-            return web.Response(status=503, text="this relay has too many connections")
-        self._relayed += 1
-        try:
-            far = await self.open(site, "mesh" if port == "mesh" else "data")
-            try:
-                socket = _socket()
-                await socket.prepare(request)
-            except BaseException:
-                await far.close()
-                raise
-            await splice(SocketLink(socket), far)
-        except Unreachable as error:
-            return web.Response(status=502, text=str(error))
-        finally:
-            self._relayed -= 1
-        return socket
-
-    async def _wait(self, request: web.Request, sender: SiteId) -> web.StreamResponse:
-        if len(self._waiting) >= WAITING_MAX and sender not in self._waiting:
-            return web.Response(status=503, text="too many members wait at this relay")
-        socket = _socket()
-        await socket.prepare(request)
-        self._waiting[sender] = socket
-        try:
-            async for _ in socket:
-                pass  # no messages are expected; ends when the member disconnects
-        finally:
-            if self._waiting.get(sender) is socket:
-                del self._waiting[sender]
-        return socket
+    async def _punch(self, request: web.Request, sender: SiteId) -> web.StreamResponse:
+        guest, transport = self._guest(request), request.transport
+        if transport is None:
+            raise ConnectionResetError
+        caller = _address(transport.get_extra_info("peername"))
+        async with asyncio.timeout(DETOUR_TIMEOUT_S):
+            with await self._dialer.call_back(guest, sender, caller) as far:
+                called = _address(far.getpeername())
+                (await accept_detach(request, f"{called.host} {called.port}")).close()
+        return web.Response()
 
     async def _come(self, request: web.Request, sender: SiteId) -> web.StreamResponse:
-        number = request.match_info["number"]
-        called = self._coming.get(int(number)) if number.isdecimal() and len(number) < 16 else None  # noqa: PLR2004 - digits
-        if called is None or called[0] != sender or called[1].done():
-            return web.Response(status=404, text="no caller waits for this connection")
-        socket = _socket()
-        await socket.prepare(request)
-        if called[1].done():  # the caller has given up meanwhile
-            await socket.close()
-            return socket
-        link = SocketLink(socket)
-        called[1].set_result(link)
-        await link.is_closed.wait()
-        return socket
+        number = number_in(request)
+        if not self._dialer.is_expected(sender, number):
+            raise NotFound("no caller waits for this connection")
+        self._dialer.came(sender, number, await accept_detach(request))
+        return web.Response()
+
+    async def _from(self, request: web.Request, sender: SiteId) -> web.StreamResponse:
+        caller, me = site_in(request, "caller"), self._planner.own().site
+        if caller != sender and (why := self._planner.refusal(sender, caller, me)):
+            raise Refused(why)
+        self._dialer.adopt(await accept_detach(request), None if caller == sender else sender)
+        return web.Response()
+
+    def _guest(self, request: web.Request) -> SiteId:
+        site = site_in(request, "site")
+        if site not in self._homes.guests:
+            raise NotFound("that site is no guest here")
+        return site
 
 
-def _socket() -> web.WebSocketResponse:
-    return web.WebSocketResponse(heartbeat=HEARTBEAT_S, compress=False, timeout=1.0)
+def site_in(request: web.Request, name: str) -> SiteId:
+    """The site id in a part of the path; ``Malformed`` if there is none."""
+    with contextlib.suppress(ValueError):
+        if len(found := bytes.fromhex(request.match_info[name])) == ID_BYTES:
+            return SiteId(found)
+    raise Malformed("a site is named by its id in hex")
 
 
-def _site(text: str) -> SiteId | None:
-    try:
-        found = bytes.fromhex(text)
-    except ValueError:
-        return None
-    return SiteId(found) if len(found) == ID_BYTES else None
+def number_in(request: web.Request) -> int:
+    """The number of a connection in the path; ``NotFound`` if there is none."""
+    text = request.match_info["number"]
+    if not (text.isascii() and text.isdecimal() and len(text) <= NUMBER_DIGITS_MAX):
+        raise NotFound("no caller waits for this connection")
+    return int(text)
+
+
+def _address(socket_name: tuple[str, int]) -> Address:
+    return Address(socket_name[0].removeprefix("::ffff:"), socket_name[1])

@@ -21,6 +21,8 @@ from agent.foundation.ids import SiteId, short
 from agent.identity.certificates import Identity, check_standing, read_verified_leaf
 
 ALPN = "atoll/1"
+DATA_ALPN = "atoll-data/1"
+"""Offered besides ``ALPN`` by a client that wants the gateway; it is never selected, and older sites ignore it."""
 NO_CHECK_TIME = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME (x509_vfy.h), which Python does not name."""
 
@@ -48,9 +50,11 @@ def server_context(keys: SiteKeys) -> ssl.SSLContext:
     return context
 
 
-def client_context(keys: SiteKeys) -> ssl.SSLContext:
-    """Return the context for calls to members: accepts only sites of this cluster."""
+def client_context(keys: SiteKeys, *, is_data: bool = False) -> ssl.SSLContext:
+    """Return the context for calls to members: accepts only sites of this cluster. ``is_data``: to their gateways."""
     context = _client(ssl.CERT_REQUIRED)
+    if is_data:
+        context.set_alpn_protocols([ALPN, DATA_ALPN])
     _trust(context, keys)
     return context
 

@@ -8,9 +8,13 @@ There are two classes. Connections from addresses of known members come first an
 strangers cannot delay them; a TCP source address cannot be forged without seeing the answers. Strangers
 (joining sites, sites with a new address, floods) share the rest at a limited rate. Within each class the
 busiest network is dropped first. A connection without a client certificate is closed after ``STRANGER_S``.
+
+The mesh port serves two processes. A client that wants the gateway says so in its ClientHello, which is read here
+without taking it from the socket; the bare socket then goes to the gateway.
 """
 
 import asyncio
+import contextlib
 import ipaddress
 import logging
 import socket
@@ -18,8 +22,12 @@ import ssl
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
+from typing import Protocol
+from weakref import WeakKeyDictionary
 
-from agent.drivers.connection_pool import set_link_options
+from agent.drivers.tcp_connect import set_link_options
+from agent.drivers.tls import DATA_ALPN
+from agent.foundation.ids import SiteId
 from agent.foundation.token_bucket import TokenBucket
 
 HANDSHAKE_TIMEOUT_S = 5.0
@@ -42,6 +50,10 @@ OUT_OF_FILES_PAUSE_S = 0.1
 ADDRESSES_CACHED_S = 1.0
 """Cache time of the members' addresses."""
 BACKLOG = 512
+HELLO_BYTES_MAX = 8192
+"""A ClientHello has 2 KB with post-quantum keys."""
+_RECORD_HEAD_BYTES, _HANDSHAKE = 5, 22
+_DATA_MARK = bytes((len(DATA_ALPN),)) + DATA_ALPN.encode()
 
 _log = logging.getLogger("atoll.mesh")
 
@@ -49,10 +61,20 @@ Factory = Callable[[], asyncio.Protocol]
 MemberAddresses = Callable[[], Collection[str]]
 
 
+class Divert(Protocol):
+    """Takes a connection that is meant for the gateway."""
+
+    def __call__(self, connection: socket.socket, relay: SiteId | None, *, is_member: bool) -> None:
+        """The callee closes the socket."""
+
+
 @dataclass(slots=True, eq=False)
 class _Pending:
     connection: socket.socket
     network: str
+    relay: SiteId | None = None
+    is_for_gateway: bool = False
+    awaited_bytes: int = 0
     is_ready: bool = False
     """True after its first bytes."""
     is_handed_over: bool = False
@@ -98,14 +120,33 @@ class HandshakeGate:
         self._anonymous: OrderedDict[asyncio.Transport, asyncio.TimerHandle] = OrderedDict()
         self._stranger_rate = TokenBucket(STRANGER_HANDSHAKES_AT_ONCE, STRANGER_HANDSHAKES_PER_S)
         self._retry: asyncio.TimerHandle | None = None
+        self._is_closed = False
+        self._relays: WeakKeyDictionary[asyncio.BaseProtocol, SiteId] = WeakKeyDictionary()
+        self.divert: Divert | None = None
         self.turned_away = 0
         """Connections closed before or during the handshake, or after their time limit."""
 
     @property
     def port(self) -> int:
-        """The bound port."""
-        assert self._listening is not None, "asked while open"
-        return int(self._listening.getsockname()[1])
+        """The bound port; 0 if there is none."""
+        return 0 if self._listening is None else int(self._listening.getsockname()[1])
+
+    def relay_of(self, protocol: asyncio.BaseProtocol) -> SiteId | None:
+        """The relay of an adopted connection."""
+        return self._relays.get(protocol)
+
+    def adopt(
+        self, connection: socket.socket, relay: SiteId | None = None, *, is_member: bool = True
+    ) -> None:
+        """Serve a connection that was not accepted here, such as one that this site has made for a caller."""
+        host = ""
+        with contextlib.suppress(OSError):  # then the handshake fails
+            if connection.family != socket.AF_UNIX:
+                host = connection.getpeername()[0].removeprefix("::ffff:")
+        if self._is_closed:
+            connection.close()
+        else:
+            self._queue(_Pending(connection, host and _network(host), relay), is_member=is_member)
 
     def open(self, host: str, port: int, listening: socket.socket | None = None) -> None:
         """Start to listen.
@@ -144,6 +185,7 @@ class HandshakeGate:
 
     def leave_connections(self) -> None:
         """Accept no more connections."""
+        self._is_closed = True
         if self._listening is not None:
             asyncio.get_running_loop().remove_reader(self._listening.fileno())
             self._listening.close()
@@ -194,13 +236,15 @@ class HandshakeGate:
             self.start()
 
     def _receive(self, connection: socket.socket, host: str) -> None:
-        loop = asyncio.get_running_loop()
         is_known = not self._is_rated and (self._is_for_all or host in self._known_addresses())
-        group = self._members if is_known else self._strangers
-        pending = _Pending(connection, _network(host))
+        self._queue(_Pending(connection, _network(host)), is_member=is_known)
+
+    def _queue(self, pending: _Pending, *, is_member: bool) -> None:
+        loop = asyncio.get_running_loop()
+        group = self._members if is_member else self._strangers
         group.waiting[pending] = None
         pending.timer = loop.call_later(HANDSHAKE_TIMEOUT_S, self._drop, group, pending)
-        loop.add_reader(connection.fileno(), self._ready, group, pending)
+        loop.add_reader(pending.connection.fileno(), self._ready, group, pending)
         if len(group.waiting) > WAITING_MAX:
             self._drop(group, _oldest_of_busiest(group))
 
@@ -213,6 +257,8 @@ class HandshakeGate:
 
     def _ready(self, group: _ConnectionClass, pending: _Pending) -> None:
         """Queue a connection whose first bytes (or end) have arrived."""
+        if self.divert is not None and not _has_whole_hello(pending):
+            return
         asyncio.get_running_loop().remove_reader(pending.connection.fileno())
         pending.is_ready = True
         group.turns.setdefault(pending.network, deque()).append(pending)
@@ -238,7 +284,7 @@ class HandshakeGate:
     # --- handshakes ------------------------------------------------------------------------------
     def _admit(self) -> None:
         """Start handshakes: first members', then strangers' within their limits."""
-        if self._listening is None:
+        if self._is_closed:
             return
         while self._members.turns and self._has_place(self._members):
             self._begin(self._members)
@@ -276,6 +322,9 @@ class HandshakeGate:
         else:
             del group.turns[network]
         self._take_out(group, pending)
+        if pending.is_for_gateway and self.divert is not None:
+            self.divert(pending.connection, pending.relay, is_member=group is self._members)
+            return
         task = asyncio.get_running_loop().create_task(self._handshake(pending))
         group.handshakes[task] = network
 
@@ -292,9 +341,16 @@ class HandshakeGate:
     async def _handshake(self, pending: _Pending) -> None:
         loop = asyncio.get_running_loop()
         pending.is_handed_over = True
+
+        def factory() -> asyncio.Protocol:
+            protocol = self._factory()
+            if pending.relay is not None and self.divert is None:
+                self._relays[protocol] = pending.relay
+            return protocol
+
         try:
             transport, _ = await loop.connect_accepted_socket(
-                self._factory, pending.connection, ssl=self._context,
+                factory, pending.connection, ssl=self._context,
                 ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S,
             )  # fmt: skip
         except OSError:  # TLS errors and time-outs are also OSErrors
@@ -319,6 +375,24 @@ class HandshakeGate:
 
     def _forget(self, transport: asyncio.Transport) -> None:
         self._anonymous.pop(transport).cancel()
+
+
+def _has_whole_hello(pending: _Pending) -> bool:
+    """Look at the first TLS record; if it is incomplete, have the kernel report the socket only when it is whole."""
+    connection = pending.connection
+    try:
+        data = connection.recv(HELLO_BYTES_MAX, socket.MSG_PEEK)
+        size = min(_RECORD_HEAD_BYTES + int.from_bytes(data[3:5]), HELLO_BYTES_MAX)
+        # Reported with less than was awaited: the connection has ended, or is no TCP socket.
+        is_waiting = data[:1] == bytes((_HANDSHAKE,)) and pending.awaited_bytes <= len(data) < size
+        if is_waiting or pending.awaited_bytes:
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size if is_waiting else 1)
+    except BlockingIOError:
+        return False
+    except OSError:
+        return True  # the handshake fails
+    pending.awaited_bytes, pending.is_for_gateway = size, _DATA_MARK in data
+    return not is_waiting
 
 
 def _network(host: str) -> str:

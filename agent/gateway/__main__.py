@@ -35,6 +35,7 @@ from agent.gateway.openai_api import OpenAiApi
 from agent.gateway.openapi import METRICS
 from agent.gateway.peer_calls import Callers, PeerClient
 from agent.gateway.peer_health_checks import HealthChecker
+from agent.gateway.relay_copying import RelayCopying
 from agent.gateway.request_bodies import BodyReader
 from agent.gateway.request_spans import RequestSpans
 from agent.gateway.shared_state import GatewayLimits, SiteState
@@ -77,7 +78,7 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--tokens", choices=("required", "optional"), default="required", help="of applications"
     )
-    parser.add_argument("--data-host", required=True)
+    parser.add_argument("--data-host", required=True, help="empty: no port for other sites")
     parser.add_argument("--data-port", type=int, default=7412, help="0 = any free one")
     parser.add_argument("--identity-dir", type=Path, required=True)
     parser.add_argument("--blob-dir", type=Path, required=True)
@@ -86,6 +87,7 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--trace-share", type=float, default=1.0)
     parser.add_argument("--recent-log", type=Path, help="keeps log records here, too")
     parser.add_argument("--blob-bytes-per-s", type=float, default=0.0)
+    parser.add_argument("--relay-bytes-per-s", type=float, default=0.0)
     parser.add_argument("--request-bytes-max", type=int, default=defaults.request_bytes_max)
     parser.add_argument("--server-name", default=defaults.server_name)
     parser.add_argument("--queue-max-s", type=float, default=defaults.queue_max_s)
@@ -112,9 +114,10 @@ async def serve(options: argparse.Namespace) -> None:  # noqa: PLR0915 - connect
     state = _new_state(options, keys.identity.claims.name)
     authorizer = Authorizer(state)
     callers = Callers(keys)
-    peers = PeerClient(keys, callers, options.request_bytes_max)
     channel = Channel.from_descriptor(options.channel_fd)
     control = ControlChannel(channel, state, options.audit_journal)
+    peers = PeerClient(keys, callers, options.request_bytes_max, control.dial, control.doubt)
+    relaying = RelayCopying(options.relay_bytes_per_s, control.relay_ended)
     inference = InferenceHandler(state, peers, control)
     server_metadata = ServerMetadata(state, inference.forwarding)
     repository = Repository(state, control)
@@ -168,6 +171,7 @@ async def serve(options: argparse.Namespace) -> None:  # noqa: PLR0915 - connect
         state.members_hosts,
         state.shutdown,
     )
+    control.on_adopt, control.on_relay = data.adopt, relaying.start
     if options.grpc_port >= 0:
         from agent.gateway.grpc_server import GrpcServer  # noqa: PLC0415 - 12 MiB that not every site needs
 
@@ -197,6 +201,7 @@ async def serve(options: argparse.Namespace) -> None:  # noqa: PLR0915 - connect
         for index in (*state.workers, *state.code.processes):
             state.detach(index)
         await peers.close()
+        await relaying.close()
         control.close()
 
 

@@ -14,15 +14,15 @@ from pathlib import Path
 from aiohttp import web
 
 from agent.distribution.chunk_availability import READERS_MAX, ChunkAvailability, encode_holding
-from agent.distribution.upload_rate_limit import UploadRateLimit
 from agent.drivers.blobs import BlobStore
 from agent.drivers.clock import monotonic_s
 from agent.foundation.errors import Corruption, NotFound, Refused, UsageError
 from agent.foundation.ids import ID_BYTES, Digest, SiteId, short
 from agent.gateway.control_channel import ControlChannel
-from agent.gateway.open_inference_http import CALLER
+from agent.gateway.open_inference_http import CALLER, RELAY
 from agent.gateway.peer_calls import Callers
 from agent.gateway.shared_state import SiteState
+from agent.gateway.upload_queue import UploadQueue
 from agent.wire.residency_matching import is_within
 
 READER_S = 10.0
@@ -34,14 +34,18 @@ READS_AT_ONCE = 8
 _BYTES = "application/octet-stream"
 
 
+_Reading = tuple[Digest, SiteId, SiteId | None]
+"""A blob, who reads it, and the relay."""
+
+
 class Readers:
     """The sites that read each blob now; both numbers are limited."""
 
     def __init__(self) -> None:
-        self._blobs: OrderedDict[Digest, dict[SiteId, float]] = OrderedDict()
+        self._blobs: OrderedDict[Digest, dict[bytes, float]] = OrderedDict()
         """When each site last asked for a part; the most recent blobs and sites come last."""
 
-    def note(self, digest: Digest, site: SiteId, now: float) -> None:
+    def note(self, digest: Digest, site: bytes, now: float) -> None:
         """Record that the site asks for a part of the blob."""
         readers = self._blobs.setdefault(digest, {})
         self._blobs.move_to_end(digest)
@@ -52,41 +56,15 @@ class Readers:
         if len(readers) > READERS_MAX:
             del readers[next(iter(readers))]
 
-    def is_reading(self, digest: Digest, site: SiteId, now: float) -> bool:
+    def is_reading(self, digest: Digest, site: bytes, now: float) -> bool:
         """Whether the site has asked for a part within ``READER_S``."""
         return self._blobs.get(digest, {}).get(site, -inf) > now - READER_S
 
-    def connections(self, digest: Digest, site: SiteId, now: float) -> tuple[int, int]:
+    def connections(self, digest: Digest, site: bytes, now: float) -> tuple[int, int]:
         """Return how many sites read the blob, always including ``site``, and the index of ``site`` among them."""
         others = [one for one in self._blobs.get(digest, {}) if self.is_reading(digest, one, now)]
         active = sorted({site, *others})
         return min(len(active), READERS_MAX), min(active.index(site), READERS_MAX - 1)
-
-
-class UploadQueue:
-    """Delays chunks so that uploads stay within their rate limit."""
-
-    def __init__(self, bytes_per_s: float) -> None:
-        """Needs a running loop when it is used."""
-        self._limit: UploadRateLimit[asyncio.Future[None]] = UploadRateLimit(bytes_per_s)
-        self._timer: asyncio.TimerHandle | None = None
-
-    async def turn(self, receiver: SiteId, size: int) -> None:
-        """Return when ``size`` bytes may go to ``receiver``; ``Busy`` if that would take long."""
-        mine: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._limit.ask(receiver, size, mine)
-        self._release()
-        await mine
-
-    def _release(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        loop = asyncio.get_running_loop()
-        for one in self._limit.ready(loop.time()):
-            if not one.done():  # else the receiver has hung up, and its share stays unused
-                one.set_result(None)
-        wake_at = self._limit.wake_at()
-        self._timer = loop.call_at(wake_at, self._release) if wake_at < inf else None
 
 
 class BlobEndpoints:
@@ -104,11 +82,13 @@ class BlobEndpoints:
         self._state = state
         self._uploads = UploadQueue(bytes_per_s) if bytes_per_s else None
         self._control = control
-        self._entries: dict[tuple[Digest, SiteId], asyncio.Task[None]] = {}
+        self._entries: dict[_Reading, asyncio.Task[None]] = {}
         """Audit entries that are being written; limited by the number of requests in progress."""
         self._callers = callers
         self._store = BlobStore(directory)
         self._readers = Readers()
+        self._ways = Readers()
+        """The same by ``_way``, because each relay needs an audit entry."""
         self._reads = asyncio.Semaphore(READS_AT_ONCE)
 
     def routes(self) -> list[web.RouteDef]:
@@ -169,27 +149,35 @@ class BlobEndpoints:
             why = f"it may be held in {', '.join(label)}, the site is in {place}"
             self._state.refusals.note(f"blob {short(digest)}", f"site {name}", why)
             raise Refused(f"blob {short(digest)} must not go to {name}", why=why)
-        await self._audit_reader(digest, identity.site, label)
+        relay = request.get(RELAY)
+        await self._audit_reader(digest, identity.site, label, relay)
         self._readers.note(digest, identity.site, monotonic_s())
+        self._ways.note(digest, _way(identity.site, relay), monotonic_s())
         return digest
 
-    async def _audit_reader(self, digest: Digest, site: SiteId, label: tuple[str, ...]) -> None:
-        """Make sure that the audit log says that the site reads this blob."""
-        if self._readers.is_reading(digest, site, monotonic_s()):
+    async def _audit_reader(
+        self, digest: Digest, site: SiteId, label: tuple[str, ...], relay: SiteId | None
+    ) -> None:
+        """Make sure that the audit log says that the site reads this blob, and through which relay."""
+        if self._ways.is_reading(digest, _way(site, relay), monotonic_s()):
             return
         try:
             manifest = await asyncio.to_thread(self._store.manifest, digest)
         except Corruption as error:  # as in ``chunk``
             self._control.blob_unreadable(digest)
             raise NotFound(f"blob {short(digest)} is not here") from error
-        key = (digest, site)
+        key = (digest, site, relay)
         if (entry := self._entries.get(key)) is None:
-            writing = self._control.blob(digest, site, label, manifest.bytes)
+            writing = self._control.blob(digest, site, label, manifest.bytes, relay)
             entry = self._entries[key] = asyncio.create_task(writing)
             entry.add_done_callback(partial(self._written, key))
         await asyncio.shield(entry)
 
-    def _written(self, key: tuple[Digest, SiteId], entry: "asyncio.Task[None]") -> None:
+    def _written(self, key: _Reading, entry: "asyncio.Task[None]") -> None:
         del self._entries[key]
         if not entry.cancelled():
             entry.exception()  # all callers may be gone: asyncio need not log the exception then
+
+
+def _way(site: SiteId, relay: SiteId | None) -> bytes:
+    return site + (relay or b"")

@@ -44,7 +44,7 @@ _log = logging.getLogger(__name__)
 class Connection(web.RequestHandler):
     """One client's connection. Invalid HTTP is answered with an error in the protocol's form."""
 
-    __slots__ = ("_connections",)
+    __slots__ = ("__weakref__", "_connections")
 
     def __init__(
         self, connections: "ConnectionLimits", server: web.Server, **settings: Any

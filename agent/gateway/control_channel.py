@@ -16,6 +16,7 @@ from agent.audit.write_ahead_journal_format import JournalEntry, decision_of
 from agent.drivers.audit_write_ahead_journal import AuditJournal
 from agent.drivers.blocking_channel import FRAME_BYTES_MAX
 from agent.drivers.clock import monotonic_s, wall_s
+from agent.drivers.connection_pool import Dialed, Target
 from agent.drivers.process_channel import Channel
 from agent.drivers.shared_memory import SharedSlots
 from agent.foundation.errors import Busy, Malformed, Unreachable
@@ -31,6 +32,7 @@ from agent.wire.gateway_control_messages import (
     FROM_GATEWAY,
     KNOWN_MAX,
     TO_GATEWAY,
+    Adopt,
     Applications,
     ApplicationsTaken,
     AttachWorker,
@@ -47,11 +49,16 @@ from agent.wire.gateway_control_messages import (
     ControlMetrics,
     Counted,
     DetachWorker,
+    DialAsked,
+    DialEnded,
     GatewayReady,
     KeyClaimed,
     KnownModel,
     MetricsAsked,
     ModelsUsed,
+    RelayDoubted,
+    RelayEnded,
+    RelayStarted,
     ReleaseKey,
     RepositoryAnswered,
     RepositoryAsked,
@@ -62,6 +69,7 @@ from agent.wire.gateway_control_messages import (
     WorkerHolds,
     WorkerStuck,
 )
+from agent.wire.membership_records import Address
 from agent.wire.worker_messages import LivenessCheck, Pong
 
 AUDIT_TIMEOUT_S = 5.0
@@ -120,6 +128,10 @@ class ControlChannel:
         """Answers the calls that the code of models makes to other models."""
         self.on_renewed: Callable[[], None] = lambda: None
         """Called when the identity folder has a renewed certificate."""
+        self._dials: dict[int, asyncio.Future[Dialed]] = {}
+        self.on_adopt: Callable[[socket.socket, Adopt], None] = lambda one, _: one.close()
+        """Serves a connection of another site that has come to the control process."""
+        self.on_relay: Callable[[RelayStarted, socket.socket, socket.socket], None] | None = None
 
     async def say_ready(
         self, http_port: int, data_port: int, grpc_port: int, metrics_port: int
@@ -133,13 +145,57 @@ class ControlChannel:
         with contextlib.suppress(Busy, Unreachable):
             self._channel.post(FROM_GATEWAY.pack(BlobUnreadable(digest)))
 
+    def relay_ended(self, message: RelayEnded) -> None:
+        """Report that a relayed connection is closed."""
+        with contextlib.suppress(Busy, Unreachable):
+            self._channel.post_later(FROM_GATEWAY.pack(message))
+
+    def doubt(self, relay: SiteId) -> None:
+        """Have a member probed now."""
+        with contextlib.suppress(Busy, Unreachable):
+            self._channel.post(FROM_GATEWAY.pack(RelayDoubted(relay)))
+
+    async def dial(self, target: Target, _: Address) -> Dialed:
+        """Have the site's dialer connect to a member; see ``connection_pool.Dial``."""
+        assert target.site is not None, "the gateway calls only members"
+        self._number += 1
+        call = self._number
+        dialed: asyncio.Future[Dialed] = asyncio.get_running_loop().create_future()
+        self._dials[call] = dialed
+        try:
+            self._channel.post(FROM_GATEWAY.pack(DialAsked(call, target.site)))
+            return await dialed
+        except (Busy, Unreachable) as error:
+            raise OSError(f"this site's control process does not answer: {error}") from None
+        except asyncio.CancelledError:
+            if dialed.done() and not dialed.cancelled() and dialed.exception() is None:
+                dialed.result().close()
+            raise
+        finally:
+            del self._dials[call]
+
+    def _dial_ended(self, message: DialEnded, sockets: list[socket.socket]) -> None:
+        waiting = self._dials.get(message.call)
+        if waiting is None or waiting.done():
+            for one in sockets:
+                one.close()
+        elif sockets:
+            waiting.set_result(Dialed(sockets[0], message.name, message.relay))
+        elif message.is_late:
+            waiting.set_exception(TimeoutError())
+        elif message.errno:
+            kind = socket.gaierror if message.errno < 0 else OSError
+            waiting.set_exception(kind(message.errno, message.error))
+        else:
+            waiting.set_exception(OSError(message.error))
+
     def close(self) -> None:
         """Close the channel and the audit journal."""
         self._channel.close()
         if self._journal is not None:
             self._journal.close()
 
-    async def serve(self) -> None:  # noqa: C901, PLR0912 - one case for each message
+    async def serve(self) -> None:  # noqa: C901, PLR0912, PLR0915 - one case for each message
         """Handle messages until the control process ends."""
         state = self._state
         while (frame := await self._channel.receive()) is not None:
@@ -153,6 +209,14 @@ class ControlChannel:
                 case Audited():
                     self._is_journal_used = not message.error
                     self._written(message.call, message.error)
+                case DialEnded():
+                    self._dial_ended(message, _sockets(descriptors))
+                case Adopt():
+                    self.on_adopt(_sockets(descriptors)[0], message)
+                case RelayStarted():
+                    assert self.on_relay is not None, "set before the first message"
+                    near, far = _sockets(descriptors)
+                    self.on_relay(message, near, far)
                 case KeyClaimed() | RepositoryAnswered():
                     _answer(self._calls.get(message.call), message)
                 case View():
@@ -230,6 +294,7 @@ class ControlChannel:
         label: tuple[str, ...],
         size: int,
         trace: str,
+        relay: SiteId | None = None,
     ) -> "asyncio.Future[None]":
         """Begin to write the audit entry of a forward, and return a future that is done when it is on disk.
 
@@ -238,12 +303,17 @@ class ControlChannel:
         entry = partial(
             AuditForward, request=request_id, model=f"{model.name}:{model.version}",
             receiver=receiver, label=label, bytes=size, trace=trace,
-            policy=self._state.rules_digest,
+            policy=self._state.rules_digest, relay=self._name(relay),
         )  # fmt: skip
         return self._write(entry, "the request")
 
     async def blob(
-        self, digest: Digest, receiver: SiteId, label: tuple[str, ...], size: int
+        self,
+        digest: Digest,
+        receiver: SiteId,
+        label: tuple[str, ...],
+        size: int,
+        relay: SiteId | None = None,
     ) -> None:
         """Return when the audit entry is on disk, before parts of a blob of ``size`` bytes go to a member.
 
@@ -253,9 +323,15 @@ class ControlChannel:
         """
         entry = partial(
             AuditBlob, blob=digest, receiver=receiver, label=label, bytes=size,
-            policy=self._state.rules_digest,
+            policy=self._state.rules_digest, relay=self._name(relay),
         )  # fmt: skip
         await self._write(entry, f"blob {short(digest)}")
+
+    def _name(self, relay: SiteId | None) -> str:
+        if relay is None:
+            return ""
+        remote = self._state.remote(relay)
+        return short(relay) if remote is None else remote.name
 
     def _write(
         self, entry: Callable[..., AuditForward | AuditBlob], what: str
@@ -443,6 +519,13 @@ class ControlChannel:
             token_times=tuple((key, *times) for key, times in state.token_times.items()),
             texts=tuple(state.texts.values()),
         )
+
+
+def _sockets(descriptors: list[int]) -> list[socket.socket]:
+    sockets = [socket.socket(fileno=one) for one in descriptors]
+    for one in sockets:
+        one.setblocking(False)
+    return sockets
 
 
 async def _no_calls(_: Call) -> InferenceResponse:

@@ -19,6 +19,7 @@ from typing import Any
 from aiohttp.hdrs import ACCEPT, RETRY_AFTER
 
 from agent.drivers.clock import monotonic_s
+from agent.drivers.connection_pool import PooledConnection
 from agent.drivers.unreachable_reason import NotConnected
 from agent.foundation.errors import AtollError, Busy, Unreachable
 from agent.foundation.ids import SiteId
@@ -44,7 +45,7 @@ from agent.gateway.peer_calls import (
     PeerClient,
     PeerResponse,
 )
-from agent.gateway.request_outcomes import RequestRecorder
+from agent.gateway.request_outcomes import Audited, RequestRecorder
 from agent.gateway.shared_state import SiteState
 from agent.routing.explain import no_site_error
 from agent.routing.policy_residency_labels import forwarded_label
@@ -102,18 +103,23 @@ class _AuditGate:
     """Keeps a request here until its audit entry is on disk, and notes when it leaves."""
 
     def __init__(
-        self, audited: "asyncio.Future[None] | None", on_open: Callable[[float], None]
+        self, audited: Audited | None, on_open: Callable[[float], None], *, may_be_relayed: bool
     ) -> None:
-        """``on_open`` is called with the monotonic time."""
-        self._audited, self._on_open = audited, on_open
+        """``on_open`` is called with the monotonic time.
+
+        ``may_be_relayed``: the entry names the relay, so it must wait for the connection. Else it is begun at once.
+        """
+        self._audited, self._on_open, self._may_be_relayed = audited, on_open, may_be_relayed
         self.opened_at: float | None = None
         """Monotonic seconds; None while the request is here."""
+        if audited is not None and not may_be_relayed:
+            audited(None)
 
-    async def await_entry(self) -> None:
-        """Return when the request may leave; called again if a stale connection has to be replaced."""
-        if self._audited is not None:
+    async def await_entry(self, connection: PooledConnection | None) -> None:
+        """See ``connection_pool.BEFORE_SENDING``; called again if a stale connection has to be replaced."""
+        if self._audited is not None and (connection is not None or not self._may_be_relayed):
             # without the shield, it would be cancelled with the request, and its outcome not recorded
-            await asyncio.shield(self._audited)
+            await asyncio.shield(self._audited(None if connection is None else connection.relay))
         if self.opened_at is None:
             self.opened_at = monotonic_s()
             self._on_open(self.opened_at)
@@ -448,7 +454,7 @@ class Forwarding:
         body: bytes | None,
         deadline: float,
         may_repeat: bool = True,
-        audited: "asyncio.Future[None] | None" = None,
+        audited: Audited | None = None,
         answers: ForwardedAnswers | None = None,
         text_until: float = 0.0,
         is_long: bool = False,
@@ -456,7 +462,7 @@ class Forwarding:
         """Call a site as ``PeerClient.call`` does, and learn from it how fast and reliable the site is.
 
         ``may_repeat``: the request may run twice, so it is sent again if the site has moved.
-        ``audited``: done when the audit entry is on disk; no byte leaves before.
+        ``audited`` writes the audit entry; no byte leaves before it is on disk.
         ``answers`` gets all answers but the last, if there are several.
         ``text_until``: see ``InferenceRequest``.
         ``is_long``: the answer may take minutes.
@@ -471,7 +477,9 @@ class Forwarding:
         expectation = expected(candidate, self._under_way[site, key])
         # The time for a text depends on what the model writes, and says little about the site.
         is_text = candidate.wait_us is not None
-        gate = _AuditGate(audited, partial(site_latency.sent, site))
+        gate = _AuditGate(
+            audited, partial(site_latency.sent, site), may_be_relayed=remote.may_be_relayed
+        )
         self._under_way[site, key] += 1
         try:
             async with self._state.peer_failures.watch(remote, may_repeat=may_repeat):

@@ -17,13 +17,15 @@ from aiohttp.typedefs import Handler, Middleware
 from agent.drivers.connection_pool import close_refused
 from agent.drivers.tls import Verify
 from agent.drivers.tls_handshake_limits import HandshakeGate, MemberAddresses
+from agent.foundation.ids import SiteId
 from agent.gateway.authorization import APPLICATION
 from agent.gateway.connection_limits import Connection, ConnectionLimits
 from agent.gateway.cross_origin_protection import let_page_read, local_names_only
-from agent.gateway.open_inference_http import CALLER, errors_as_json
+from agent.gateway.open_inference_http import CALLER, RELAY, errors_as_json
 from agent.gateway.peer_calls import Callers
 from agent.gateway.shutdown import Shutdown
 from agent.serving.error_responses import error_body
+from agent.wire.gateway_control_messages import Adopt
 
 IDLE_TIMEOUT_S = 30.0
 """Longest time between requests; longer than usual for clients, so that they close first."""
@@ -63,6 +65,11 @@ class Listener:
         handlers = self._runner.server
         assert handlers is not None, "set up when the port was opened"
         return close_refused((one.transport for one in handlers.connections), verify)
+
+    def adopt(self, connection: socket.socket, message: Adopt) -> None:
+        """Serve another site's connection that has not come to this port."""
+        assert isinstance(self._listening, HandshakeGate), "the listener for members"
+        self._listening.adopt(connection, message.relay, is_member=message.is_member)
 
     async def start(self) -> None:
         """Accept connections, if ``open_listener`` has left that for later."""
@@ -147,13 +154,17 @@ async def open_members_listener(
 ) -> Listener:
     """Listen for other sites over mutual TLS; ``member_addresses`` returns the addresses of known sites.
 
+    With an empty ``host``, only adopted connections are served.
+
     Raises:
         OSError: the address cannot be bound.
     """
-    runner, accept, connections = await _build_application(routes, _members_only(callers), shutdown)
+    members_only = _members_only(callers, lambda protocol: gate.relay_of(protocol))  # noqa: PLW0108 - made next
+    runner, accept, connections = await _build_application(routes, members_only, shutdown)
     gate = HandshakeGate(accept, context, member_addresses)
     try:
-        gate.open(host, port)
+        if host:
+            gate.open(host, port)
     except BaseException:
         await runner.cleanup()
         raise
@@ -206,11 +217,13 @@ async def _expect(request: web.Request) -> web.Response | None:
     return None
 
 
-def _members_only(callers: Callers) -> Middleware:
+def _members_only(
+    callers: Callers, relay_of: Callable[[asyncio.BaseProtocol], SiteId | None]
+) -> Middleware:
     @web.middleware
     async def identify(request: web.Request, handler: Handler) -> web.StreamResponse:
         identity = callers.identify(request.transport)
-        request[CALLER] = identity.site
+        request[CALLER], request[RELAY] = identity.site, relay_of(request.protocol)
         request[APPLICATION] = f"site {identity.claims.name}"
         return await handler(request)
 

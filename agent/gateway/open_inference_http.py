@@ -75,6 +75,8 @@ from agent.serving.request import HEADER_NAME
 
 CALLER: web.RequestKey[SiteId] = web.RequestKey("caller", SiteId)
 """The site that sent the request; not set for applications."""
+RELAY: web.RequestKey[SiteId | None] = web.RequestKey("relay")
+"""The site through which that site's connection passes, if any."""
 REPOSITORY_BODY_BYTES_MAX = 1 << 16
 
 PATHS_HINT = "GET /v2/openapi.json lists all paths, and clients of OpenAI's API need an address that ends with /v1"

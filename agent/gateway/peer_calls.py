@@ -8,7 +8,7 @@ import asyncio
 import errno
 import re
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import lru_cache, partial
@@ -18,10 +18,18 @@ from aiohttp.hdrs import CONTENT_TYPE
 from multidict import CIMultiDict
 
 from agent.drivers import clock, http_client, tls
-from agent.drivers.connection_pool import BEFORE_SENDING, IS_NEW_CONNECTION, BeforeSending, SitePool
+from agent.drivers.connection_pool import (
+    BEFORE_SENDING,
+    IS_NEW_CONNECTION,
+    BeforeSending,
+    Dial,
+    PooledConnection,
+    SitePool,
+    Target,
+    dial_directly,
+)
 from agent.drivers.http_client import ClosedBeforeSending, Response, Server
 from agent.drivers.keystore import SiteKeys
-from agent.drivers.tls_pinning import PinnedContext, server_name
 from agent.drivers.unreachable_reason import NotConnected, cause_of, cause_of_refusal
 from agent.drivers.uvloop_exceptions import is_closed_connection
 from agent.foundation.errors import Malformed, Refused, Unreachable
@@ -29,6 +37,7 @@ from agent.foundation.ids import SiteId, short
 from agent.gateway import forwarded_answer_framing
 from agent.gateway.forwarded_answer_framing import read_frame
 from agent.gateway.inference_dataclasses import extended_deadline
+from agent.gateway.relay_watch import RelayWatch
 from agent.identity.certificates import Identity, check_standing, read_verified_leaf
 from agent.serving.error_responses import FORBIDDEN, DeadlineExceeded, error_message
 from agent.serving.request import HEADER_NAME
@@ -36,6 +45,8 @@ from agent.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.gateway_control_messages import RemoteSite
 
 CONNECT_TIMEOUT_S = 3.0
+HIDDEN_CONNECT_TIMEOUT_S = 7.0
+"""For a site that is reached through its homes, which takes ten round trips."""
 CONNECTIONS_PER_SITE_MAX = 16
 """More requests at once would only queue at the site."""
 CONNECTIONS_MAX = 256
@@ -134,42 +145,56 @@ class Callers:
 class PeerClient:
     """Calls to other sites over pooled, pinned TLS connections."""
 
-    def __init__(self, keys: SiteKeys, callers: Callers, body_bytes_max: int) -> None:
-        """Needs a running loop. ``callers`` knows the revoked sites; ``body_bytes_max`` limits responses too."""
-        self._verify = tls.verifier(keys, lambda: callers.revoked, clock.wall)
-        self._pinned = PinnedContext(keys, self._verify)
+    def __init__(
+        self,
+        keys: SiteKeys,
+        callers: Callers,
+        body_bytes_max: int,
+        dial: Dial = dial_directly,
+        doubt: Callable[[SiteId], None] = lambda _: None,
+    ) -> None:
+        """Needs a running loop. ``callers`` knows the revoked sites; ``body_bytes_max`` limits responses too.
+
+        ``doubt``: see ``RelayWatch``.
+        """
+        verify = tls.verifier(keys, lambda: callers.revoked, clock.wall)
+        self._context = tls.client_context(keys, is_data=True)
         self._identity = keys.identity
         self._body_bytes_max = body_bytes_max
         self.under_way: dict[SiteId, int] = {}
         """How many requests each site has not answered yet."""
         self._hosts: dict[SiteId, str] = {}
         self._pool = SitePool(
+            verify,
+            dial,
             limit=CONNECTIONS_MAX,
             limit_per_host=CONNECTIONS_PER_SITE_MAX,
             keepalive_timeout=20,
             force_close=False,
         )
-        self._long_pool = SitePool(limit=0, keepalive_timeout=20, force_close=False)
+        self._long_pool = SitePool(verify, dial, limit=0, keepalive_timeout=20, force_close=False)
         """Limited by ``_long``."""
         self._long = Counter[SiteId]()
         """Long requests under way to each site."""
+        self._relays = RelayWatch((self._pool, self._long_pool), doubt)
 
     def close_refused(self) -> int:
         """Close connections to sites that have been revoked; return how many."""
-        return sum(pool.close_refused(self._verify) for pool in (self._pool, self._long_pool))
+        return sum(pool.close_refused() for pool in (self._pool, self._long_pool))
 
-    def follow(self, sites: Iterable[RemoteSite]) -> None:
-        """Close connections to the former addresses of sites; their requests are repeated if they may be."""
+    def follow(self, sites: Sequence[RemoteSite]) -> None:
+        """Close connections to former addresses and through failed relays; their requests are repeated if they may be."""
+        self._relays.follow(sites)
         hosts = {remote.site: remote.host for remote in sites}
         for site, host in hosts.items():
             if self._hosts.get(site, host) != host:
                 for pool in (self._pool, self._long_pool):
-                    pool.close_moved(server_name(site), host)
+                    pool.close_moved(site, host)
         self._hosts = hosts
 
     def renew(self, keys: SiteKeys) -> None:
         """Use the renewed certificate for new connections, and only those for requests from now on."""
-        self._pinned = PinnedContext(keys, self._verify)
+        self._context = tls.client_context(keys, is_data=True)
         self._identity = keys.identity
 
     async def call(
@@ -240,7 +265,7 @@ class PeerClient:
         may_repeat: bool,
     ) -> PeerResponse:
         """Call ``send``, once more if its connection was stale, and translate its errors."""
-        holding = BEFORE_SENDING.set(before_sending)
+        holding = BEFORE_SENDING.set(partial(self._before_sending, before_sending))
         self.under_way[remote.site] = self.under_way.get(remote.site, 0) + 1
         try:
             try:
@@ -269,13 +294,21 @@ class PeerClient:
             else:
                 del self.under_way[remote.site]
 
+    async def _before_sending(
+        self, wanted: BeforeSending | None, connection: PooledConnection | None
+    ) -> None:
+        if wanted is not None:
+            await wanted(connection)
+        if connection is not None and connection.relay is not None:
+            self._relays.request_relayed()
+
     def _no_connection(self, remote: RemoteSite) -> NotConnected:
         """Return the error for a request that got no connection in time; a site is not to blame for a full pool."""
         is_queued = self.under_way[remote.site] > CONNECTIONS_PER_SITE_MAX
-        if is_queued and self._pool.is_connected_to(server_name(remote.site)):
+        if is_queued and self._pool.is_connected_to(remote.site):
             return NoFreeConnection(
                 f"site {remote.name} is busy",
-                why=f"all {CONNECTIONS_PER_SITE_MAX} connections to it were in use for {CONNECT_TIMEOUT_S:g} s",
+                why=f"all {CONNECTIONS_PER_SITE_MAX} connections to it were in use for {connect_timeout_s(remote):g} s",
                 mend=FEWER_AT_ONCE,
             )
         return NotConnected(f"site {remote.name} cannot be reached", why="no connection in time")
@@ -298,6 +331,7 @@ class PeerClient:
 
     async def close(self) -> None:
         """Close all connections."""
+        self._relays.close()
         await self._pool.close()
         await self._long_pool.close()
 
@@ -315,7 +349,7 @@ class PeerClient:
     ) -> PeerResponse:
         left_s = max(deadline - clock.monotonic_s(), 0.001)
         server = Server(
-            remote.host, remote.data_port, self._pinned.context, server_name(remote.site)
+            remote.host, remote.data_port, self._context, Target(remote.site, is_data=True).key
         )
         limit = asyncio.timeout(left_s)
 
@@ -336,7 +370,7 @@ class PeerClient:
                     {**headers, DEADLINE_HEADER: str(round(left_s * 1000))},
                     body or b"",
                     partial(self._answered, take if on_answer and text_until else on_answer),
-                    min(CONNECT_TIMEOUT_S, left_s),
+                    min(connect_timeout_s(remote), left_s),
                 )
         except TimeoutError:
             if limit.expired():  # by the loop's clock, which may be a little ahead of ``deadline``
@@ -386,6 +420,11 @@ class PeerClient:
                     f"answer of more than {self._body_bytes_max} bytes"
                 )
         return chunks[0] if len(chunks) == 1 else b"".join(chunks)
+
+
+def connect_timeout_s(remote: RemoteSite) -> float:
+    """How long a request waits for a connection to the site."""
+    return HIDDEN_CONNECT_TIMEOUT_S if remote.homes else CONNECT_TIMEOUT_S
 
 
 _TLS_OBJECT = re.compile(r" ssl:<[^>]*>")

@@ -5,7 +5,7 @@ import os
 
 from agent.drivers.clock import monotonic_s
 from agent.foundation.errors import AtollError, Unreachable
-from agent.gateway.peer_calls import CONNECT_TIMEOUT_S, HOPS_HEADER, ID_HEADER, PeerClient
+from agent.gateway.peer_calls import HOPS_HEADER, ID_HEADER, PeerClient, connect_timeout_s
 from agent.gateway.shared_state import SiteState
 from agent.serving.error_responses import DeadlineExceeded
 from agent.wire.gateway_control_messages import RemoteSite
@@ -43,7 +43,7 @@ class HealthChecker:
 
     async def _check(self, remote: RemoteSite) -> None:
         checks, site_latency = self._state.checks, self._state.site_latency
-        deadline = monotonic_s() + CONNECT_TIMEOUT_S + ANSWER_S
+        deadline = monotonic_s() + connect_timeout_s(remote) + ANSWER_S
         headers = {ID_HEADER: os.urandom(8).hex(), HOPS_HEADER: "1"}
         try:
             await self._peers.call(

@@ -60,14 +60,16 @@ class RequestOutcome:
 
 
 Measurement = AbstractContextManager[RequestOutcome]
+Audited = Callable[[SiteId | None], "asyncio.Future[None]"]
+"""Takes the relay of a forward, and returns a future that is done when an audit entry that names it is on disk, or fails
+with ``Busy``."""
 
 
 @dataclass(frozen=True, slots=True)
 class Forward:
     """A request on its way to another site."""
 
-    written: "asyncio.Future[None]"
-    """Done when the audit entry is on disk; ``Busy`` if it cannot be written."""
+    written: Audited
     outcome: RequestOutcome
 
 
@@ -185,15 +187,20 @@ class RequestRecorder:
     def forward(
         self, request: InferenceRequest, receiver: SiteId, label: tuple[str, ...]
     ) -> Iterator[Forward]:
-        """Write an audit entry while the block prepares a forward, and note how the forward ended.
+        """Let the block write the audit entry of a forward, and note how the forward ended.
 
         The block must await ``Forward.written`` before the first byte leaves.
         """
         trace = "" if request.trace is None else request.trace.id
-        entry = self._audit.forward(
-            request.id, request.model, receiver, label, len(request.body), trace
-        )
-        written = asyncio.ensure_future(entry)
+        entries: dict[SiteId | None, asyncio.Future[None]] = {}
+        """By relay; there are several only if the way changes after the first entry."""
+
+        def written(relay: SiteId | None) -> asyncio.Future[None]:
+            if relay not in entries:
+                entries[relay] = self._audit.forward(
+                    request.id, request.model, receiver, label, len(request.body), trace, relay
+                )
+            return entries[relay]
 
         def record(outcome: RequestOutcome) -> None:
             text = outcome.error[:OUTCOME_CHARS_MAX] or str(outcome.status)
@@ -207,7 +214,8 @@ class RequestRecorder:
                     self._audit.outcome(request.id, receiver, label, outcome.answer_bytes, text)
 
             # If the entry is written already, this runs when the response is on its way.
-            written.add_done_callback(note)
+            if entries:
+                [*entries.values()][-1].add_done_callback(note)
 
         with _measured(record) as outcome:
             if request.trace is not None:

@@ -20,10 +20,17 @@ and returns it once. All other bytes raise ``Malformed`` and get no reply.
   3.4.3, in one integer). They only change when a packet has been authenticated.
 - Cheap checks come first: length, version, known sender, replay, then AES-GCM.
 
+A packet that a home forwards stays encrypted for its receiver. Each site on the way puts a header
+before it that only the next one accepts, so that strangers cannot have packets forwarded::
+
+    0x80 + sites so far (1) | own short id (8) | receiver's short id (8) | tag (12) | packet
+    tag = HMAC-SHA256(HKDF(the same secret, info = "atoll forward 1" | lower id | higher id), the rest)
+
 Gossip has no forward secrecy, because it only carries signed statements and no secrets. Data uses
 TLS.
 """
 
+import hmac
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -51,7 +58,26 @@ LINKS_MAX = MEMBERS_MAX
 COUNTER_MAX = 2**64 - 1
 COUNTER_START_MAX = 2**63
 
-_INFO = b"atoll gossip 1"
+FORWARDED = 0x80
+FORWARD_TAG_BYTES = 12
+FORWARD_BYTES = 1 + 2 * SHORT_ID_BYTES + FORWARD_TAG_BYTES
+"""With it, a packet still fits the smallest MTU of IPv6."""
+FORWARDS_MAX = 3
+"""Sites that may pass a packet on: its sender, the sender's home and the receiver's."""
+
+_INFO, _FORWARD_INFO = b"atoll gossip 1", b"atoll forward 1"
+
+
+@dataclass(frozen=True, slots=True)
+class Forwarded:
+    """A packet on its way through homes."""
+
+    by: SiteId
+    """The site that has passed it to this one."""
+    target: SiteId
+    count: int
+    """Sites that have passed it on."""
+    packet: bytes
 
 
 @dataclass(slots=True)
@@ -65,6 +91,7 @@ class _Link:
     public: bytes
     outgoing: bytes
     incoming: bytes
+    forwarding: bytes
 
 
 @dataclass(slots=True)
@@ -182,6 +209,32 @@ class Sealer:
         window.mark(counter)
         return sender, body
 
+    def wrap(self, next_site: SiteId, target: SiteId, count: int, packet: bytes) -> bytes:
+        """Have ``next_site`` forward a packet; ``count`` includes this site. ``NotFound`` as for ``seal``."""
+        link = self._link(next_site)
+        if link is None:
+            raise NotFound(
+                f"no gossip key of {short(next_site)}", mend="sync with it over TLS first"
+            )
+        head = bytes((FORWARDED + count,)) + self._me[:SHORT_ID_BYTES] + target[:SHORT_ID_BYTES]
+        return head + _forward_tag(link, head, packet) + packet
+
+    def unwrap(self, data: bytes) -> Forwarded:
+        """The inverse of ``wrap``; ``Malformed`` unless a member has made it for this site."""
+        if not FORWARD_BYTES + OVERHEAD_BYTES <= len(data) <= FORWARD_BYTES + PACKET_BYTES_MAX:
+            raise Malformed(f"forwarded packet of {len(data)} bytes")
+        head, packet = data[: FORWARD_BYTES - FORWARD_TAG_BYTES], data[FORWARD_BYTES:]
+        count, by, wanted = head[0] - FORWARDED, self._resolve(head[1:9]), head[9:]
+        target = self._me if self._me.startswith(wanted) else self._resolve(wanted)
+        link = None if by is None or by == self._me else self._link(by)
+        if by is None or link is None or target is None or not 1 <= count <= FORWARDS_MAX:
+            raise Malformed("forwarded packet of an unknown sender, or for an unknown receiver")
+        if not hmac.compare_digest(
+            data[len(head) : FORWARD_BYTES], _forward_tag(link, head, packet)
+        ):
+            raise Malformed(f"forwarded packet of {short(by)} is not authentic")
+        return Forwarded(by, target, count, packet)
+
     def _new_window(self, sender: SiteId, boot_epoch: int) -> _Window:
         if sender not in self._windows and len(self._windows) >= LINKS_MAX:
             # Only drop the window of a site that is no longer accepted; else it could be replayed.
@@ -205,15 +258,24 @@ class Sealer:
             shared = self._private.exchange(X25519PublicKey.from_public_bytes(public))
         except ValueError:  # a point of small order: the certificate holds no usable key
             return None
-        link = _Link(public, _key(shared, self._me, site), _key(shared, site, self._me))
+        link = _Link(
+            public,
+            _key(shared, _INFO + self._me + site),
+            _key(shared, _INFO + site + self._me),
+            _key(shared, _FORWARD_INFO + min(site, self._me) + max(site, self._me)),
+        )
         self._links[site] = link
         if len(self._links) > LINKS_MAX:
             self._links.popitem(last=False)
         return link
 
 
-def _key(shared: bytes, sender: SiteId, receiver: SiteId) -> bytes:
-    return HKDF(SHA256(), length=32, salt=None, info=_INFO + sender + receiver).derive(shared)
+def _key(shared: bytes, info: bytes) -> bytes:
+    return HKDF(SHA256(), length=32, salt=None, info=info).derive(shared)
+
+
+def _forward_tag(link: _Link, head: bytes, packet: bytes) -> bytes:
+    return hmac.digest(link.forwarding, head + packet, "sha256")[:FORWARD_TAG_BYTES]
 
 
 def _u32(number: int) -> bytes:

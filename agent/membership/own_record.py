@@ -110,10 +110,12 @@ class OwnRecord:
         if len(STATEMENTS.pack(record)) > RUMOR_BYTES_MAX:  # a few dozen language models
             plain = [Served(one.key, one.service_us, one.is_refused) for one in record.serving]
             record = replace(record, serving=tuple(plain))
-        self.inventory.update(self._serving if is_long(self._serving) else ())
-        if is_long(self._serving):
-            room = RUMOR_BYTES_MAX - len(STATEMENTS.pack(replace(record, inventory=_NO_CHANGES)))
-            record = replace(record, inventory=self.inventory.head(room - LENGTH_BYTES))
+        is_cut = is_long(self._serving) or len(STATEMENTS.pack(record)) > RUMOR_BYTES_MAX
+        self.inventory.update(self._serving if is_cut else ())
+        if is_cut:
+            while (room := _room(record)) < 0 and record.serving:  # long addresses leave less
+                record = replace(record, serving=record.serving[:-1])
+            record = replace(record, inventory=self.inventory.head(room))
         self.serving = self._serving
         self.record = self._wanted = record
         self.signed = self._sign(record)
@@ -148,6 +150,12 @@ class OwnRecord:
     def _is_slower_or_faster(self, published: Served, current: Served) -> bool:
         change = abs(current.service_us - published.service_us)
         return change > self._settings.service_step * max(1, published.service_us)
+
+
+def _room(record: SiteRecord) -> int:
+    """Bytes that are left for the latest changes of the model list."""
+    size = len(STATEMENTS.pack(replace(record, inventory=_NO_CHANGES)))
+    return RUMOR_BYTES_MAX - size - LENGTH_BYTES
 
 
 def is_quiet(before: SiteRecord, after: SiteRecord) -> bool:

@@ -22,6 +22,7 @@ from agent.foundation.signer_interface import Signer
 from agent.foundation.state_machine_interface import NEVER
 from agent.membership.events import MemberChanged, RecordChanged, RememberPeer, SwimEffect
 from agent.membership.member import REACHABLE, Member, Peer, State
+from agent.membership.member_addresses import is_hidden
 from agent.membership.settings import Settings
 from agent.membership.suspicion import Suspicion
 from agent.wire.limits import MEMBERS_MAX
@@ -61,6 +62,8 @@ class Roster:
         self._reachable: tuple[SiteId, ...] | None = ()
         self._unmetered: tuple[SiteId, ...] = ()
         self._unmetered_of: tuple[SiteId, ...] | None = None
+        self._callable: tuple[SiteId, ...] = ()
+        self._callable_of: tuple[SiteId, ...] | None = None
         self._metered = 0
         """Number of members on metered links, in any state."""
         self._counts: dict[State, int] = {"alive": 0, "suspect": 0, "dead": 0, "left": 0}
@@ -104,6 +107,16 @@ class Roster:
                 site for site in reachable if not self._peers[site].record.is_metered
             )
         return self._unmetered
+
+    def callable(self) -> tuple[SiteId, ...]:
+        """Those of ``unmetered`` that are not hidden."""
+        unmetered = self.unmetered()
+        if self._callable_of is not unmetered:
+            self._callable_of = unmetered
+            self._callable = tuple(
+                one for one in unmetered if not is_hidden(self._peers[one].record)
+            )
+        return self._callable
 
     def metered(self) -> tuple[SiteId, ...]:
         """Reachable members on metered links."""
@@ -155,6 +168,8 @@ class Roster:
         if before.is_metered != record.is_metered:
             self._metered += 1 if record.is_metered else -1
             self._reachable = None
+        if before.closed != record.closed:
+            self._callable_of = None
         _take_inventory(peer, apply_changes(peer.inventory, before, record))
         peer.coordinate = record.coordinate or peer.coordinate
         has_moved = before.endpoint != record.endpoint

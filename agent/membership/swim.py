@@ -45,6 +45,7 @@ from agent.membership.events import (
 from agent.membership.isolation import Isolation
 from agent.membership.lost_member_retry import LostMemberRetry
 from agent.membership.member import Member, Peer
+from agent.membership.member_addresses import is_hidden
 from agent.membership.own_record import OwnRecord
 from agent.membership.packet_building import PacketBuilder
 from agent.membership.records_and_accusations import Accusations, Read, read_statement
@@ -201,6 +202,11 @@ class Swim:
         """Whether a reachable member's model list is missing here."""
         peer = self._roster.get(site)
         return peer is not None and peer.lacks_inventory and peer.is_reachable
+
+    def heard_at(self, site: SiteId) -> float | None:
+        """When a member's last packet came; None if none has since the start."""
+        peer = self._roster.get(site)
+        return None if peer is None else peer.heard_at
 
     def accusations_of(self, site: SiteId) -> tuple[Signed, ...]:
         """The accusations counted against a suspect or dead member; else empty."""
@@ -385,7 +391,7 @@ class Swim:
         if self._roster.members:
             unmetered = self._roster.unmetered()
             self._syncs.run_periodic(
-                unmetered or self._roster.reachable(),
+                self._roster.callable() or unmetered or self._roster.reachable(),
                 self._roster.sites,
                 now,
                 least_s=self._sync_pause_s(now) if unmetered else METERED_SYNC_S,
@@ -558,6 +564,8 @@ class Swim:
             for site in self._roster.reachable()
             if (peer := self._roster.get(site)) is not None and peer.record.catalog != mine
         ]
+        if is_hidden(self._own.record):  # a sync with another hidden site would need a relay
+            differing = [peer for peer in differing if not is_hidden(peer.record)] or differing
         newest = [peer.site for peer in differing if peer.record.catalog == self._catalog_seen]
         return newest or [peer.site for peer in differing]
 

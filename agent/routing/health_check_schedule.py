@@ -6,7 +6,8 @@ certificate or a wrong clock may block, possibly in one direction only. So each 
 - After a failed connection the site is checked at once, then with growing pauses until it answers. Meanwhile no
   request is sent to it.
 - A site whose record says that it cannot be called is skipped until a check succeeds.
-- All other sites are checked in turn, one at a time, to find new problems before a request does.
+- All other sites are checked in turn, one at a time, to find new problems before a request does. Those that need
+  a relay are left out: it would have to connect every pair of its guests.
 
 Pure: time (monotonic seconds) and randomness are passed in.
 """
@@ -57,6 +58,8 @@ class _Path:
 
     def is_routine(self, now_s: float) -> bool:
         """Whether a routine check is worth its traffic."""
+        if self.remote.needs_relay:
+            return False
         is_new = self.checked_at < 0
         return is_new or not self.remote.is_metered or now_s - self.checked_at >= METERED_S
 

@@ -5,7 +5,8 @@ from itertools import islice
 
 from agent.foundation.ids import SiteId
 from agent.hardware.load_shedding import ALL
-from agent.site.inbound_reachability import closed_reason
+from agent.membership.member_addresses import has_one_port, is_hidden
+from agent.site.inbound_reachability import closed_reason, unreachable_reason
 from agent.site.site import Site
 from agent.wire.catalog_documents import Policy
 from agent.wire.gateway_control_messages import (
@@ -17,7 +18,7 @@ from agent.wire.gateway_control_messages import (
     View,
     model_key,
 )
-from agent.wire.membership_records import Closed
+from agent.wire.membership_records import Closed, SiteRecord
 
 RTT_MS_UNKNOWN = 1000.0
 """Assumed for a member without a measured or estimated round trip, so that it sorts last."""
@@ -81,6 +82,14 @@ def known_models(site: Site) -> tuple[KnownModel, ...]:
     return tuple(found)
 
 
+def _closed(record: SiteRecord) -> str:
+    if has_one_port(record):
+        return unreachable_reason(record)
+    return closed_reason(
+        record.closed & ~Closed.MESH, record.endpoint
+    )  # it is called at its data port
+
+
 def _sites(site: Site) -> tuple[RemoteSite, ...]:
     found: list[RemoteSite] = []
     if site.duplicates.state == "left":
@@ -92,6 +101,7 @@ def _sites(site: Site) -> tuple[RemoteSite, ...]:
         record, claims = member.record, identity.claims
         distance_s = site.swim.distance_s(member.site)
         rtt_ms = RTT_MS_UNKNOWN if distance_s is None else _rounded_rtt_ms(1000.0 * distance_s)
+        homes, way = record.homes if is_hidden(record) else (), site.planner.way_in_use(member.site)
         found.append(
             RemoteSite(
                 member.site, claims.name, claims.region, claims.tier, claims.jurisdiction,
@@ -99,8 +109,10 @@ def _sites(site: Site) -> tuple[RemoteSite, ...]:
                 "suspect" if member.state == "suspect" else "alive",
                 record.status != "alive", rtt_ms, record.load,
                 () if member.inventory else record.serving, member.inventory,
-                closed_reason(record.closed & ~Closed.MESH, record.endpoint),
-                record.is_metered or site.swim.is_metered,
+                _closed(record), record.is_metered or site.swim.is_metered, homes,
+                needs_relay=bool(homes) and is_hidden(site.swim.record),
+                is_unrelayed=way is not None and way.kind != "relayed",
+                may_be_relayed=is_hidden(record) or (way is not None and way.kind == "relayed"),
             )
         )  # fmt: skip
     return tuple(sorted(found, key=lambda remote: remote.site))

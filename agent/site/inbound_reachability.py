@@ -1,19 +1,29 @@
 """Finds out whether other sites can call this one, by asking a few of them to try.
 
-A site behind address translation or a firewall can call others and hears gossip, so only others can
-tell that its ports are closed. The majority's finding goes into this site's record. Then nobody
-places a replica here or makes a committee or round depend on this site. A caller that does reach it
-may still use it (``routing.health_check_schedule``). A wrong clock or certificate counts as closed too.
+A site behind address translation or a firewall can call others, so only others can tell that its
+ports are closed. The majority's finding goes into this site's record, and the site then keeps
+connections to homes (``membership.home_selection``). A wrong clock or certificate counts as closed too.
+
+Members with public addresses are asked if there are any: neighbours in the same LAN say nothing
+about the rest of the cluster. A site that has only private addresses presumes their answer.
 """
 
 from collections.abc import Callable
 from typing import Final
 
+from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import NEVER
+from agent.membership.member_addresses import (
+    addresses_of,
+    has_one_port,
+    is_hidden,
+    is_private,
+    is_reachable,
+)
 from agent.membership.swim import Swim
 from agent.site.site_events_and_effects import AskSite, CallEnded
-from agent.wire.membership_records import Closed, Endpoint
+from agent.wire.membership_records import Closed, Endpoint, SiteRecord
 from agent.wire.mesh_calls import DialBack, DialedBack
 
 ASKED: Final = 3
@@ -25,12 +35,13 @@ CLOSED_PAUSE_S: Final = 10.0
 """Time to the next check; short, so that an opened port is noticed soon."""
 SETTLED_CHECKS: Final = 10
 SETTLED_PAUSE_S: Final = 300.0
-"""After ``SETTLED_CHECKS`` good results in a row the pause is longer and only one site is asked, because each costs
-some fifteen kilobytes. If it finds a port closed, the others are asked at once."""
+"""After ``SETTLED_CHECKS`` equal results in a row the pause is longer and only one site is asked, because each costs
+some fifteen kilobytes. If it finds something else, the others are asked at once."""
 METERED_PAUSE_S: Final = 6 * 3600.0
 """The same for a site on a metered link: a check costs some twenty kilobytes."""
 SOON_S: Final = 1.0
 """Delay after a network change, because the rest of the network needs a moment too."""
+NOT_LISTENING: Final = Closed.MESH | Closed.DATA | Closed.BY_CHOICE
 _PORTS = (Closed.MESH, Closed.DATA)
 
 
@@ -38,15 +49,21 @@ class InboundReachability:
     """Result of the latest check from outside."""
 
     def __init__(
-        self, swim: Swim, rng: Rng, ask: AskSite, changed: Callable[[Closed, float], None]
+        self,
+        swim: Swim,
+        rng: Rng,
+        ask: AskSite,
+        changed: Callable[[Closed, float], None],
+        is_public: Callable[[SiteId], bool] = lambda _: False,
     ) -> None:
-        """``changed`` is called with each new result."""
+        """``changed`` is called with each new result; ``is_public``: see ``ConnectionPlanner``."""
+        self._is_public, self._is_decided = is_public, bool(swim.record.closed)
         self._swim, self._rng, self._ask, self._changed = swim, rng, ask, changed
         self._next_at = NEVER
         self._waiting = 0
         self._votes: list[Closed] = []
-        self._is_costly, self._good_results = False, 0
-        self._ports = Closed(0)
+        self._is_costly, self._equal_results = False, 0
+        self._ports = Closed(swim.record.closed)
         self._is_clock_wrong = False
         self.evidence: tuple[str, ...] = ()
         """Reports of the sites that could not connect, each a sentence."""
@@ -62,12 +79,22 @@ class InboundReachability:
 
     def ports_opened(self, now: float) -> None:
         """All ports are open: start checking."""
-        if self._next_at == NEVER and not self._waiting:
+        if self._next_at == NEVER and not self._waiting and self._ports != NOT_LISTENING:
             self._next_at = now + SOON_S
+
+    def members_changed(self, now: float) -> None:
+        """Before the first result, presume it: waiting for a connection that fails takes longer than a suspicion."""
+        if self._is_decided or not all(
+            is_private(one.host) for one in addresses_of(self._swim.record)
+        ):
+            return
+        if any(map(self._is_public, self._swim.members())):
+            self._is_decided, self._ports = True, Closed.MESH | Closed.DATA
+            self._changed(self.closed, now)
 
     def network_changed(self, now: float) -> None:
         """This site's network changed: check again soon."""
-        self._good_results = 0
+        self._equal_results = 0
         if self._next_at != NEVER:
             self._next_at = min(self._next_at, now + SOON_S)
 
@@ -83,11 +110,13 @@ class InboundReachability:
             return
         alive = [one for one in self._swim.members().values() if one.state == "alive"]
         alive = [one for one in alive if not one.record.is_metered] or alive
+        alive = [one for one in alive if not is_hidden(one.record)] or alive
+        alive = [one for one in alive if self._is_public(one.site)] or alive
         is_costly = self._swim.is_metered or all(one.record.is_metered for one in alive)
         self._is_costly = is_costly
         self._next_at = now + (METERED_PAUSE_S / 12 if is_costly else CLOSED_PAUSE_S)
         self._votes, self.evidence = [], self.evidence if alive else ()
-        count = 1 if self._good_results >= SETTLED_CHECKS else ASKED
+        count = 1 if self._equal_results >= SETTLED_CHECKS else ASKED
         for member in self._rng.sample(alive, min(count, len(alive))):
             self._waiting += 1
             self._ask(member.site, member.record.endpoint, DialBack(), TIMEOUT_S, self._answered)
@@ -111,17 +140,17 @@ class InboundReachability:
         for port in _PORTS:
             if 2 * sum(port in vote for vote in self._votes) > count:
                 found |= port
-        if found and self._good_results >= SETTLED_CHECKS:
-            self._good_results, self._next_at = 0, now
+        self._is_decided = True
+        if found != self._ports and self._equal_results >= SETTLED_CHECKS:
+            self._equal_results, self._next_at = 0, now
             return
-        if not found:
-            self._good_results += 1
-            pause_s = OPEN_PAUSE_S if self._good_results < SETTLED_CHECKS else SETTLED_PAUSE_S
-            if self._is_costly:
-                pause_s = METERED_PAUSE_S
-            self._next_at = now + pause_s * self._rng.uniform(0.8, 1.2)
-        else:
-            self._good_results = 0
+        self._equal_results = self._equal_results + 1 if found == self._ports else 1
+        pause_s = CLOSED_PAUSE_S if found else OPEN_PAUSE_S
+        if self._is_costly:
+            pause_s = METERED_PAUSE_S
+        elif self._equal_results >= SETTLED_CHECKS:
+            pause_s = SETTLED_PAUSE_S
+        self._next_at = now + pause_s * self._rng.uniform(0.8, 1.2)
         if found != self._ports:
             self._ports = found
             self._changed(self.closed, now)
@@ -137,6 +166,17 @@ def closed_reason(closed: int, endpoint: Endpoint) -> str:
         for flag, port in ((Closed.MESH, endpoint.mesh_port), (Closed.DATA, endpoint.data_port))
         if closed & flag
     ]
-    if ports:
+    if closed & Closed.BY_CHOICE:
+        found.append("it listens at no port for other sites")
+    elif ports:
         found.append(f"other sites cannot connect to its TCP port {' and '.join(ports)}")
     return "; ".join(found) or ("it says that others cannot call it" if closed else "")
+
+
+def unreachable_reason(record: SiteRecord) -> str:
+    """Why this site's release cannot reach a site at all, by its record; empty if it can."""
+    if is_reachable(record):
+        return ""
+    reason = closed_reason(record.closed, record.endpoint)
+    is_homeless = has_one_port(record) and not record.closed & Closed.CLOCK
+    return f"{reason}, and it has no home" if is_homeless else reason

@@ -23,12 +23,14 @@ from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.identity.certificates import Identity
 from agent.identity.known_identities import KnownIdentities
+from agent.membership.member_addresses import is_hidden, is_reachable
 from agent.membership.swim import Swim
 from agent.site.blocked_port_detection import Reachability
 from agent.site.code_permission import CodePermission
 from agent.site.restored_state import JOBS_KEPT, SiteCapabilities
 from agent.site.unreachable_reason_codes import NO_ANSWER
 from agent.wire.catalog_documents import Job
+from agent.wire.membership_records import SiteRecord
 from agent.wire.residency_matching import covers, is_within
 
 JOBS_MAX = 10_000
@@ -47,6 +49,10 @@ def without_data(dataset: str, known: Collection[str]) -> str:
     return (
         f"this site has no data set '{dataset}'{rather}; the job waits for sites that have bound it"
     )
+
+
+HIDDEN_SHARE = 1e-9
+"""Of its capacity; so little that chance never puts a hidden site before another."""
 
 
 class SiteJobContext:
@@ -76,14 +82,14 @@ class SiteJobContext:
         """Why this site does not train for a while; empty if it does."""
 
     def alive(self) -> Mapping[SiteId, float]:
-        """Capacity by site id, of the living sites that are not draining."""
+        """Weight in the election of an aggregator by site id, of the living sites that are not draining."""
         found = {
-            site: member.record.capacity
+            site: _weight(member.record)
             for site, member in self._swim.members().items()
             if member.state in ("alive", "suspect") and member.record.status == "alive"
         }
         if not self.is_draining:
-            found[self._me] = self._settings.capacity
+            found[self._me] = _weight(self._swim.record)
         return dict(sorted(found.items()))
 
     def is_callable(self, site: SiteId) -> bool:
@@ -146,7 +152,7 @@ class SiteJobContext:
     def can_aggregate(self) -> bool:
         """Whether this site may run rounds."""
         is_free = not (self.is_draining or self.is_double or self.resting_because)
-        return self._settings.can_train and is_free and not self._swim.record.closed
+        return self._settings.can_train and is_free and is_reachable(self._swim.record)
 
     def may_run(self, job: Job) -> bool:
         """Whether the operator allows the job's code here; a site without the data set requires approval."""
@@ -428,3 +434,8 @@ class SiteJobs:
     def wake_at(self) -> float:
         """When the next job's timer is due."""
         return min(self._wakes.values(), default=NEVER)
+
+
+def _weight(record: SiteRecord) -> float:
+    """A hidden site aggregates only if no other does, because its rounds would depend on its homes."""
+    return record.capacity * (HIDDEN_SHARE if is_hidden(record) else 1.0)

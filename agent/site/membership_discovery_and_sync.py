@@ -19,13 +19,17 @@ from agent.foundation.ids import SiteId
 from agent.foundation.signer_interface import Signer
 from agent.foundation.state_machine_interface import Woke
 from agent.identity.certificates import Identity
+from agent.identity.claims import Claims
 from agent.identity.known_identities import KnownIdentities
 from agent.identity.trust_log import TrustLog
 from agent.membership import events as swim_events
+from agent.membership.gossip_paths import GossipPaths
 from agent.membership.member import Member
+from agent.membership.member_addresses import addresses_of, is_hidden
 from agent.membership.settings import Settings as SwimSettings
 from agent.membership.swim import Swim
 from agent.site.blocked_port_detection import Reachability
+from agent.site.connection_planning import ConnectionPlanner
 from agent.site.duplicate_identities import COPIED, DuplicateIdentities
 from agent.site.inbound_reachability import InboundReachability, closed_reason
 from agent.site.model_list_fetch import ModelListFetch
@@ -131,7 +135,7 @@ class SiteMembership:
         """``record`` is this site's first record since its start."""
         self.me = me = record.site
         self._host, self._rng, self._identities = host, rng, identities
-        self._emit = host.emit
+        self._emit, self._own_claims = host.emit, identity.claims
         self.duplicates = DuplicateIdentities(me, record.boot_epoch, record.mark)
         self.swim = Swim(record=record, signer=signer, settings=settings, rng=rng, now=now)
         self.discovery, self.reachability = Discovery(rng), Reachability()
@@ -140,10 +144,19 @@ class SiteMembership:
             me, passport, identities, self.swim, catalog, clock, trust, history
         )
         self.inventories = ModelListFetch(self.swim, rng, host.ask, self.step)
-        self.inbound = InboundReachability(self.swim, rng, host.ask, self._inbound_changed)
+        self.gossip_paths = GossipPaths(lambda: self.swim.record, self.swim.members())
+        self.planner = ConnectionPlanner(
+            lambda: self.swim.record, self.swim.members(), self._claims, lambda: identities.groups,
+            self.discovery.found_at,
+        )  # fmt: skip
+        self.inbound = InboundReachability(
+            self.swim, rng, host.ask, self._inbound_changed, self.planner.is_public
+        )
         self.state_sync.recertified(passport, identity)
         identities.learn_retired(identity)
         self.is_isolated = False
+        self._homes: tuple[SiteId, ...] = ()
+        """As last announced; with homes, a hidden site takes replicas."""
         self.clocks = Clocks()
         self._forgets_at = now + FORGET_EVERY_S
         self._warned_refusals: dict[SiteId, str] = {}
@@ -177,8 +190,13 @@ class SiteMembership:
 
     def _inbound_changed(self, closed: Closed, now: float) -> None:
         """Others can call this site, or no longer can; tell them in this site's record."""
-        if why := closed_reason(closed, self.swim.record.endpoint):
+        if closed & Closed.CLOCK:
+            why = closed_reason(closed, self.swim.record.endpoint)
             self._emit(Noted(f"other sites cannot call this one: {why}", is_warning=True))
+        elif closed & Closed.MESH:
+            self._emit(
+                Noted("other sites cannot call this one, so it keeps connections to two homes")
+            )
         else:
             self._emit(Noted("other sites can call this one"))
         self.step(swim_events.LocalChanged(closed=int(closed)), now)
@@ -249,7 +267,8 @@ class SiteMembership:
                 case swim_events.RecordChanged(site, record, has_other_address):
                     if has_other_address:
                         self._emit(MemberMoved(site, record.endpoint.host))
-                    has_record = has_record or site != self.me
+                    has_record = has_record or site != self.me or record.homes != self._homes
+                    self._homes = self.swim.record.homes
                     self.inventories.changed(site, now)
                     self.check_duplicate(record, now, is_live=False)
                     self._emit(GatewayChanged())
@@ -269,6 +288,7 @@ class SiteMembership:
         if has_moved:
             self._emit(GatewayChanged())
             self._host.members_changed(now)
+            self.inbound.members_changed(now)
         if has_record:
             self._host.records_changed(now)
 
@@ -341,6 +361,12 @@ class SiteMembership:
             self.step(swim_events.Revoked(gone), now)
             self._host.members_changed(now)
 
+    def _claims(self, site: SiteId) -> Claims | None:
+        if site == self.me:
+            return self._own_claims
+        identity = self._identities.get(site)
+        return None if identity is None else identity.claims
+
     def _name(self, site: SiteId) -> str:
         identity = self._identities.get(site)
         return identity.claims.name if identity is not None else site.hex()[:8]
@@ -353,8 +379,14 @@ class SiteMembership:
         alive = {site: one for site, one in self.swim.members().items() if one.state == "alive"}
         if self.is_isolated:
             alive = {}  # nobody answers any more; a call shows the reason
-        endpoints = [one.record.endpoint for one in alive.values()]
-        addresses = {(one.host, one.mesh_port) for one in (*endpoints, self.swim.record.endpoint)}
+        # The private address of a hidden site elsewhere may be that of a new one in this network.
+        records = [
+            one.record for one in alive.values() if not (is_hidden(one.record) and one.record.homes)
+        ]
+        own = self.swim.record.endpoint
+        addresses = {(one.host, one.port) for record in records for one in addresses_of(record)}
+        addresses |= {(one.endpoint.host, one.endpoint.mesh_port) for one in records}
+        addresses.add((own.host, own.mesh_port))
         known = set(alive)
         for hint in self.discovery.take_due(now, addresses, known | {self.me}):
             self._sync(None, hint.endpoint, hint.timeout_s)
@@ -377,6 +409,7 @@ class SiteMembership:
                 endpoint, error, who, at, cause=ended.cause, is_me=who == self.me
             )
             if site is None:
+                self.inbound.members_changed(at)  # a member may be known at a public address now
                 self.contact_candidates(at)  # a slot is free for the next address
             target = who if who is not None else site
             if target is not None:

@@ -19,6 +19,7 @@ from agent.catalog.replica_placement import Lingering
 from agent.foundation.ids import SiteId
 from agent.identity.claims import Claims
 from agent.identity.known_identities import KnownIdentities
+from agent.membership.member_addresses import has_older, is_reachable
 from agent.membership.swim import Swim
 from agent.site.jobs import SiteJobs
 from agent.site.model_lifecycle import SiteModels
@@ -27,6 +28,7 @@ from agent.site.rollouts import RolloutCatalog, Rollouts
 from agent.site.trained_model_versions import Published, newest, published, stamp_of
 from agent.wire.catalog_documents import Deployment, Key, ModelVersion, Stamp
 from agent.wire.gateway_control_messages import model_key
+from agent.wire.membership_records import SiteRecord
 from agent.wire.residency_matching import is_within
 
 
@@ -99,7 +101,8 @@ class ModelVersions:
         ``as_written``: use the deployment's version even if its rollout has not reached this site.
         """
         record = self._swim.record
-        is_taking = record.status == "alive" and not record.closed
+        is_mixed = self.has_replicas and self._is_mixed()
+        is_taking = _takes_replicas(record, is_mixed=is_mixed)
         me = PlacementCandidate(record.site, place_of(self._claims), record.capacity, is_taking)
         others = list(self._others()) if self.has_replicas else []
         catalog = self._catalog if as_written else RolloutCatalog(self._catalog, self._rollouts)
@@ -114,12 +117,17 @@ class ModelVersions:
         """When to check versions again that are kept until other replicas are ready."""
         return self._lingering.wake_at()
 
+    def _is_mixed(self) -> bool:
+        """Older sites place no replicas at hidden ones, and all sites must compute the same placement."""
+        return has_older(self._swim.members().values())
+
     def _others(self) -> Iterator[PlacementCandidate]:
+        is_mixed = self._is_mixed()
         for member in self._swim.members().values():
             identity, record = self._identities.get(member.site), member.record
             if identity is None or member.state not in ("alive", "suspect"):
                 continue
-            is_taking = record.status == "alive" and not record.closed
+            is_taking = _takes_replicas(record, is_mixed=is_mixed)
             yield PlacementCandidate(
                 member.site, place_of(identity.claims), record.capacity, is_taking,
                 member.ready, member.refused,
@@ -252,3 +260,7 @@ class ModelVersions:
             is_served = not numbers or any(one == number for _, one in numbers)
             found[name] = number if is_served else max(numbers)[1]
         return found
+
+
+def _takes_replicas(record: SiteRecord, *, is_mixed: bool) -> bool:
+    return record.status == "alive" and (not record.closed if is_mixed else is_reachable(record))

@@ -15,7 +15,7 @@ from random import Random
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.site.unreachable_reason_codes import REACHED, UnreachableReason
-from agent.wire.membership_records import Endpoint
+from agent.wire.membership_records import Address, Endpoint
 
 UNTRUSTED_MAX, ANSWERED_MAX = 48, 16
 """Addresses from multicast DNS: 64 in all. Members that answered are in the peer book too."""
@@ -58,6 +58,8 @@ class Hint:
     """When it was last announced."""
     has_answered: bool = False
     """A member of this cluster has answered there."""
+    answered_by: SiteId | None = None
+    """The member that answered last, also if later attempts have failed."""
     attempts: int = 0
     failures: int = 0
     """Consecutive failures."""
@@ -109,6 +111,14 @@ class Discovery:
     def hints(self) -> list[Hint]:
         """All addresses, for ``atoll peers --why``."""
         return list(self._hints.values())
+
+    def found_at(self, site: SiteId) -> list[Address]:
+        """The seeds and the token's addresses at which a member has answered; its record may name only a private one."""
+        return [
+            Address(hint.endpoint.host, hint.endpoint.mesh_port)
+            for hint in self._hints.values()
+            if hint.answered_by == site and not hint.mechanisms.isdisjoint(("seed", "token"))
+        ]
 
     def learn(
         self,
@@ -254,7 +264,7 @@ class Discovery:
         if error:
             hint.has_answered = False
         elif site is not None:
-            hint.site, hint.has_answered = site, True
+            hint.site, hint.has_answered, hint.answered_by = site, True, site
             self._limit_answered()
         wait_s = min(RETRY_MIN_S * 2.0 ** min(hint.failures, 10), RETRY_MAX_S)
         hint.next_at = now + (wait_s if error else RETRY_MAX_S) * self._rng.uniform(0.7, 1.0)

@@ -108,3 +108,8 @@ class SiteCapabilities:
     program: Program = Program()
     sends_alerts: bool = False
     """Whether the operator gets messages from here."""
+    listens: bool = True
+    """False: it has no port for other sites."""
+    relays: bool = True
+    relay_in: tuple[str, ...] = ()
+    """See ``SiteRecord``."""

@@ -29,9 +29,11 @@ from agent.identity.certificates import BACKDATE, Identity
 from agent.identity.known_identities import KnownIdentities
 from agent.identity.trust_log import TrustLog
 from agent.membership import events as swim_events
+from agent.membership.member_addresses import addresses_of, is_hidden
 from agent.membership.settings import Settings as SwimSettings
 from agent.site.blob_garbage_collection import BlobRetention
 from agent.site.code_permission import CodePermission, not_run
+from agent.site.inbound_reachability import NOT_LISTENING
 from agent.site.jobs import SiteJobContext, SiteJobs
 from agent.site.membership_discovery_and_sync import SiteMembership, record_of
 from agent.site.model_and_blob_reconciliation import SiteBlobs
@@ -52,6 +54,7 @@ from agent.site.site_events_and_effects import (
     DrainRequested,
     GatewayChanged,
     GatewayViewInUse,
+    HomesChanged,
     InstallerReported,
     JobEventReceived,
     LeaveRequested,
@@ -96,7 +99,7 @@ from agent.wire.catalog_documents import (
     Submitter,
     UnknownDocument,
 )
-from agent.wire.membership_records import Address, Endpoint, Passport, SiteRecord
+from agent.wire.membership_records import Address, Endpoint, Feature, Passport, SiteRecord
 from agent.wire.mesh_calls import (
     Call,
     Declined,
@@ -151,11 +154,13 @@ class Site:
         self._wall_offset_s = wall_offset_s
         self.catalog, self._clock = Catalog(), HybridClock()
         start = boot_epoch << 32
+        may_relay = settings.relays and settings.listens and not swim_settings.is_metered
         record = SiteRecord(
             me, start, boot_epoch, start, "alive", endpoint, 0.0, settings.capacity, (),
             digest8(self.catalog, trust), stored.coordinate, mark,
             is_metered=swim_settings.is_metered, sends_alerts=settings.sends_alerts,
-            addresses=addresses,
+            closed=0 if settings.listens else int(NOT_LISTENING), addresses=addresses, relay_in=settings.relay_in,
+            features=int(Feature.ONE_PORT | (Feature.RELAY if may_relay else 0)),
         )  # fmt: skip
         self._outbox: list[SiteEffect] = []
         self._members = members = SiteMembership(
@@ -166,6 +171,7 @@ class Site:
         self.swim, self.discovery = members.swim, members.discovery
         self.state_sync, self.duplicates = members.state_sync, members.duplicates
         self.reachability, self.inbound = members.reachability, members.inbound
+        self.planner, self.gossip_paths = members.planner, members.gossip_paths
         self.held: set[Digest] = set(stored.blobs)
         self.throttled = Throttled(0, "")
         self.code_permission = CodePermission(
@@ -223,8 +229,11 @@ class Site:
                 | swim_events.SendFailed()
                 | swim_events.PortRefused()
                 | swim_events.LoopLagged()
+                | swim_events.Doubted()
             ):
                 self._members.step(event, now)
+            case HomesChanged(homes):
+                self._members.step(swim_events.LocalChanged(homes=homes), now)
             case CallReceived():
                 self._call_received(event, now)
             case CallEnded():
@@ -238,6 +247,7 @@ class Site:
                 moved = swim_events.LocalChanged(endpoint=endpoint, addresses=addresses)
                 self._members.step(moved, now)
                 self.inbound.network_changed(now)
+                self.planner.forget()
                 self.discovery.retry_soon(now)
                 self._members.contact_candidates(now)
             case WallClock(offset_s):
@@ -419,7 +429,9 @@ class Site:
         """See ``MembersHost``."""
         call = self._number()
         self._waiting[call] = then
-        self._outbox.append(Ask(call, site, endpoint, message, timeout_s))
+        # A sync can go to any other member, and its failure shows the operator a blocked port.
+        may_detour = not isinstance(message, SyncRequest | Push | DialBack)
+        self._outbox.append(Ask(call, site, endpoint, message, timeout_s, may_detour))
 
     def members_changed(self, now: float) -> None:
         """See ``MembersHost``."""
@@ -451,7 +463,10 @@ class Site:
             # call shows who is at that address today.
             record = record_of(peer)
             if record is not None and record.site not in {self.me, *self.identities.retired()}:
-                self.discovery.learn(record.endpoint, "book", record.site, now)
+                # Hidden sites would take the places of those through which the others are found.
+                for one in () if is_hidden(record) and record.homes else addresses_of(record):
+                    where = Endpoint(one.host, one.port, record.endpoint.data_port)
+                    self.discovery.learn(where, "book", record.site, now)
         for _, body in self.state_sync.restore(stored.documents):
             if isinstance(body, Job):
                 self.site_jobs.open(body, now)
@@ -631,10 +646,7 @@ class Site:
                     if member is None:
                         queue.extend(self.site_jobs.replied(job.Replied(call, None), now) or ())
                         continue
-                    endpoint = member.record.endpoint
-                    self._outbox.append(
-                        Ask(call, site, endpoint, message, timeout_s, may_detour=True)
-                    )
+                    self._outbox.append(Ask(call, site, member.record.endpoint, message, timeout_s))
                 case job.FetchBlob(digest, sources, bytes_max):
                     self.site_blobs.fetch(digest, sources, bytes_max)
                 case job.Label():

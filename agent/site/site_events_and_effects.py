@@ -80,6 +80,13 @@ class NetworkChanged:
 
 
 @dataclass(frozen=True, slots=True)
+class HomesChanged:
+    """This site is connected to these homes now."""
+
+    homes: tuple[SiteId, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class WallClock:
     """Unix time is ``now + offset_s``; only display, stamps and certificates use it."""
 
@@ -280,7 +287,7 @@ SiteEvent = (
     | BlobLoaded | JobEventReceived | ModelReady | ModelFailed | ModelReleased | ModelOverridden | CodeDecided
     | WorkerUp | WorkerDown | LoadMeasured | GatewayViewInUse | PowerMeasured | Throttled
     | InstallerReported | DrainRequested | Recertified | StopAnnounced | LeaveRequested | swim.Heard | swim.SendFailed | swim.PortRefused
-    | swim.LoopLagged | job.Persisted | Woke
+    | swim.LoopLagged | swim.Doubted | HomesChanged | job.Persisted | Woke
 )  # fmt: skip
 
 
@@ -294,8 +301,8 @@ class Ask:
     endpoint: Endpoint
     message: Call
     timeout_s: float
-    may_detour: bool = False
-    """Use a relay if there is no direct connection."""
+    may_detour: bool = True
+    """See ``ConnectionPlanner.ways``."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -108,6 +108,14 @@ class RemoteSite:
     """Why others cannot call it, by its own record; empty if they can."""
     is_metered: bool = False
     """It or this site pays for the traffic between them."""
+    homes: tuple[Site, ...] = ()
+    """Its homes if it is hidden; a connection may then take longer, and pass a relay."""
+    needs_relay: bool = False
+    """Both it and this site are hidden, so every connection costs a third site something."""
+    is_unrelayed: bool = False
+    """The last connection to it was made without a relay."""
+    may_be_relayed: bool = False
+    """It is hidden, or the last connection to it was relayed."""
 
     def served(self, key: bytes) -> Served | None:
         """Its entry for a model; None if it does not serve it."""
@@ -262,17 +270,75 @@ class StopServing:
     """Another gateway takes over the socket for applications: leave new connections to it, and refuse nobody."""
 
 
+@dataclass(frozen=True, slots=True)
+class DialEnded:
+    """Answers ``DialAsked``: with the socket as its descriptor, or else with the error."""
+
+    call: Counter
+    errno: Annotated[int, Range(-1000, 1000)] = 0
+    """Negative for a name that does not resolve; 0 if the error has no number."""
+    error: Text = ""
+    is_late: bool = False
+    """Nobody has answered in time."""
+    name: Text = ""
+    """The DNS name that led to the site."""
+    relay: Site | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Adopt:
+    """Serve a connection as if the data port had accepted it. Descriptors: [its socket]."""
+
+    is_member: bool
+    """It is known to come from a member, so the limits for strangers do not apply."""
+    relay: Site | None
+
+
+@dataclass(frozen=True, slots=True)
+class RelayStarted:
+    """Copy between two sockets, then answer ``RelayEnded``. Descriptors: [the caller's, its target's]."""
+
+    number: Counter
+    caller: Site
+    site: Site
+
+
 # --- gateway -> control --------------------------------------------------------------------------
 @dataclass(frozen=True, slots=True)
 class GatewayReady:
     """All listeners are bound."""
 
     http_port: Port
-    data_port: Port
+    data_port: Annotated[int, Range(0, 65_535)]
+    """0: the site listens at no port for others."""
     grpc_port: Annotated[int, Range(0, 65_535)] = 0
     """0: no gRPC."""
     metrics_port: Annotated[int, Range(0, 65_535)] = 0
     """0: metrics are on the applications' port only."""
+
+
+@dataclass(frozen=True, slots=True)
+class DialAsked:
+    """Connect to the gateway of a member; answered with ``DialEnded``."""
+
+    call: Counter
+    site: Site
+
+
+@dataclass(frozen=True, slots=True)
+class RelayEnded:
+    """The connection of ``RelayStarted`` is closed."""
+
+    number: Counter
+    bytes_there: Counter
+    bytes_back: Counter
+
+
+@dataclass(frozen=True, slots=True)
+class RelayDoubted:
+    """A request hears nothing through this relay: probe it now."""
+
+    site: Site
 
 
 @dataclass(frozen=True, slots=True)
@@ -292,6 +358,8 @@ class AuditForward:
     journaled: Counter = 0
     """Number of the record in the audit journal (``audit.write_ahead_journal_format``): the reply is ``Chained``, as no
     request waits for it. 0: the record is not from the journal."""
+    relay: Name = ""
+    """Name of the site that relays it; empty if none does."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -321,6 +389,7 @@ class AuditBlob:
     """Size of the whole blob."""
     policy: RulesDigest = b""
     journaled: Counter = 0
+    relay: Name = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -502,6 +571,9 @@ TO_GATEWAY = Tagged(
         12: LivenessCheck,
         13: StopServing,
         14: Chained,
+        15: DialEnded,
+        16: Adopt,
+        17: RelayStarted,
     }
 )
 FROM_GATEWAY = Tagged(
@@ -522,6 +594,9 @@ FROM_GATEWAY = Tagged(
         14: ModelsUsed,
         15: AuditRefusal,
         16: ViewInUse,
+        17: DialAsked,
+        18: RelayEnded,
+        19: RelayDoubted,
     }
 )
 

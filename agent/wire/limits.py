@@ -39,8 +39,8 @@ ADDRESSES_MAX = 4
 HOMES_MAX = 2
 """Relays to which a hidden site stays connected, so that one of them may fail."""
 
-RELAY_PLACES_MAX = 4
-"""Foreign jurisdictions whose relays a site allows; a group counts as one."""
+RELAY_PLACES_MAX, RELAY_PLACE_CHARS_MAX = 4, 16
+"""Foreign jurisdictions whose relays a site allows; a group counts as one. They must fit into its record."""
 
 DOCUMENT_BYTES_MAX = 32 << 10
 """Documents hold decisions; data is stored in blobs."""

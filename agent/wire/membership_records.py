@@ -152,6 +152,8 @@ class Closed(IntFlag):
     """Its data port, for requests and blobs, accepts no connections."""
     CLOCK = 4
     """Its clock or its certificate is wrong."""
+    BY_CHOICE = 8
+    """It listens at no port for other sites; ``MESH`` and ``DATA`` are set as well."""
 
 
 class Feature(IntFlag):

@@ -1,0 +1,117 @@
+"""Chooses the homes of a site that calls or gossip do not reach.
+
+It takes the two nearest relays that may carry its traffic, in different regions if it can. A home is kept until it
+fails, or until another one has been clearly better for a minute, because each move changes the site's record.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from agent.foundation.ids import SiteId
+from agent.foundation.randomness import Rng
+from agent.foundation.state_machine_interface import NEVER
+from agent.wire.limits import HOMES_MAX
+
+MOVE_SHARE, MOVE_GAIN_S, MOVE_AFTER_S = 0.7, 0.005, 60.0
+"""Another relay replaces a home if its round trip stays below this share of the home's, and shorter by this much."""
+RETRY_MIN_S, RETRY_MAX_S, METERED_RETRY_MAX_S = 0.4, 10.0, 600.0
+"""First and longest pause before a relay is tried again. It is random, because all guests lose a home at once."""
+STABLE_S: Final = 10.0
+"""A connection that ends sooner counts as a failed attempt."""
+
+
+@dataclass(frozen=True, slots=True)
+class HomeCandidate:
+    """A member that can be a home."""
+
+    site: SiteId
+    region: str
+    rtt_s: float
+    is_alive: bool
+    """False while it is suspected."""
+    is_public: bool
+    """It has an address that is not private, so more sites can call it."""
+    may_carry: bool
+    """Residency lets it relay this site's connections; any home may carry gossip."""
+
+    @property
+    def drawbacks(self) -> tuple[bool, bool]:
+        """What counts before the round trip; less is better."""
+        return not self.is_public, not self.may_carry
+
+
+class HomeSelection:
+    """The homes that one site wants."""
+
+    def __init__(self, rng: Rng, *, is_metered: bool) -> None:
+        """``is_metered``: each attempt costs money, so failed ones are repeated rarely."""
+        self._rng = rng
+        self._retry_max_s = METERED_RETRY_MAX_S if is_metered else RETRY_MAX_S
+        self._chosen: dict[SiteId, float] = {}
+        """The homes, and when each was chosen."""
+        self._retries: dict[SiteId, tuple[float, float]] = {}
+        """Next attempt and last pause of relays that have failed."""
+        self._better_since = NEVER
+        self.wake_at = NEVER
+        """When ``choose`` may give another result for the same candidates."""
+
+    def failed(self, site: SiteId, now: float) -> None:
+        """The connection to a home has ended, or could not be made."""
+        was_stable = now - self._chosen.pop(site, now) >= STABLE_S
+        pause_s = 0.0 if was_stable else self._retries.get(site, (0.0, 0.0))[1]
+        pause_s = min(max(RETRY_MIN_S, 2 * pause_s), self._retry_max_s)
+        self._retries[site] = now + pause_s * self._rng.uniform(0.25, 1.0), pause_s
+
+    def retry_now(self) -> None:
+        """Forget all failures, because this site's network has changed."""
+        self._retries.clear()
+
+    def choose(self, candidates: Sequence[HomeCandidate], now: float) -> tuple[SiteId, ...]:
+        """The homes to be connected to now; without candidates none."""
+        known = {one.site: one for one in candidates}
+        self._retries = {site: one for site, one in self._retries.items() if site in known}
+        homes = [known[site] for site in self._chosen if site in known]
+        ready = [one for one in candidates if self._retries.get(one.site, (now, 0.0))[0] <= now]
+        while len(homes) < HOMES_MAX and (best := _best(ready, homes)) is not None:
+            homes.append(best)
+        homes = self._improved(homes, ready, now)
+        self._chosen = {one.site: self._chosen.get(one.site, now) for one in homes}
+        retries = [at for at, _ in self._retries.values() if at > now]
+        self.wake_at = min([self._better_since + MOVE_AFTER_S, *retries])
+        return tuple(self._chosen)
+
+    def _improved(
+        self, homes: list[HomeCandidate], ready: Sequence[HomeCandidate], now: float
+    ) -> list[HomeCandidate]:
+        """The homes, with the worst one replaced if that is due."""
+        if homes:
+            *kept, worst = sorted(homes, key=lambda one: (one.drawbacks, one.rtt_s))
+            best = _best([one for one in ready if one.is_alive], kept)
+            if best is not None and _is_clearly_better(best, worst, kept):
+                self._better_since = min(self._better_since, now)
+                if best.drawbacks == worst.drawbacks and now < self._better_since + MOVE_AFTER_S:
+                    return homes
+                homes = [*kept, best]
+        self._better_since = NEVER
+        return homes
+
+
+def _rank(one: HomeCandidate, homes: Sequence[HomeCandidate]) -> tuple[bool, ...]:
+    return *one.drawbacks, any(home.region == one.region for home in homes)
+
+
+def _best(ready: Sequence[HomeCandidate], homes: Sequence[HomeCandidate]) -> HomeCandidate | None:
+    return min(
+        (one for one in ready if one not in homes),
+        key=lambda one: (not one.is_alive, _rank(one, homes), one.rtt_s),
+        default=None,
+    )
+
+
+def _is_clearly_better(
+    one: HomeCandidate, home: HomeCandidate, kept: Sequence[HomeCandidate]
+) -> bool:
+    if _rank(one, kept) != _rank(home, kept):
+        return _rank(one, kept) < _rank(home, kept)
+    return one.rtt_s < min(MOVE_SHARE * home.rtt_s, home.rtt_s - MOVE_GAIN_S)

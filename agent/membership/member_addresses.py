@@ -1,0 +1,95 @@
+"""What a member's record says about how it can be reached.
+
+A *hidden* site accepts no connections from outside, usually because it is behind NAT. It keeps connections to two
+*homes* instead, which carry its gossip and set up its calls.
+"""
+
+from collections.abc import Iterable
+from functools import lru_cache
+from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from typing import Final
+
+from agent.membership.member import REACHABLE, Member
+from agent.wire.limits import MEMBERS_MAX
+from agent.wire.membership_records import Address, Closed, Feature, SiteRecord
+
+_PRIVATE: Final = tuple(
+    map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"))
+)
+"""RFC 1918, 6598 and 4193. Python's ``is_private`` leaves out carrier NAT, and includes ranges that no LAN uses."""
+_PORTS: Final = int(Closed.MESH | Closed.DATA | Closed.BY_CHOICE)
+_MESH, _BY_CHOICE, _ONE_PORT, _RELAY = map(
+    int, (Closed.MESH, Closed.BY_CHOICE, Feature.ONE_PORT, Feature.RELAY)
+)
+"""Plain numbers, because arithmetic with flags is slow and these are tested for each packet."""
+
+
+@lru_cache(MEMBERS_MAX)
+def ip_of(host: str) -> IPv4Address | IPv6Address | None:
+    """The IP address that ``host`` spells; None for a name."""
+    try:
+        address = ip_address(host)
+    except ValueError:
+        return None
+    return getattr(address, "ipv4_mapped", None) or address
+
+
+@lru_cache(MEMBERS_MAX)
+def is_private(host: str) -> bool:
+    """Whether the address may mean another machine in each network; False for a name."""
+    address = ip_of(host)
+    if address is None:
+        return False
+    return address.is_loopback or address.is_link_local or any(address in one for one in _PRIVATE)
+
+
+def is_off_limits(host: str, own_host: str) -> bool:
+    """Whether a site at ``own_host`` must not connect to this IP address at a member's request.
+
+    Services at loopback and link-local addresses trust whoever can reach them. A cluster that itself runs on such
+    addresses is exempt.
+    """
+    address, own = ip_of(host), ip_of(own_host)
+    if address is None:
+        return False
+    if address.is_loopback:
+        return own is None or not own.is_loopback
+    if address.is_link_local:
+        return own is None or not own.is_link_local
+    return address.is_unspecified or address.is_multicast
+
+
+def addresses_of(record: SiteRecord) -> tuple[Address, ...]:
+    """Where the site says that its mesh port is, the best first."""
+    if record.closed & _BY_CHOICE:
+        return ()
+    return record.addresses or (Address(record.endpoint.host, record.endpoint.mesh_port),)
+
+
+def has_one_port(record: SiteRecord) -> bool:
+    """Whether the site has ``Feature.ONE_PORT``; one without it is called *older* here."""
+    return bool(record.features & _ONE_PORT)
+
+
+def is_hidden(record: SiteRecord) -> bool:
+    """Whether others cannot connect to the site's mesh port."""
+    return bool(record.closed & _MESH)
+
+
+def can_relay(record: SiteRecord) -> bool:
+    """Whether the site can be a home, and relay for sites that are not older."""
+    return bool(record.features & _RELAY) and not is_hidden(record) and not record.is_metered
+
+
+def is_reachable(record: SiteRecord) -> bool:
+    """Whether sites that are not older can call the site, directly or through its homes."""
+    if not record.closed:
+        return True
+    if record.closed & ~_PORTS or not has_one_port(record):
+        return False
+    return bool(record.homes) or not is_hidden(record)
+
+
+def has_older(members: Iterable[Member]) -> bool:
+    """Whether a living member knows neither homes nor one port."""
+    return any(one.state in REACHABLE and not has_one_port(one.record) for one in members)

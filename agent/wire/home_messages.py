@@ -1,0 +1,25 @@
+"""What a home tells a guest on their WebSocket, besides gossip packets."""
+
+from dataclasses import dataclass
+from typing import Final
+
+from agent.wire.membership_records import Address, Counter, Site
+from agent.wire.messagepack_codec import Tagged
+
+MESSAGE_MARK: Final = b"\0"
+"""Precedes these messages; no gossip packet starts with it."""
+
+
+@dataclass(frozen=True, slots=True)
+class CallBack:
+    """A member wants a connection: connect to ``to`` and name ``number``."""
+
+    number: Counter
+    to: Site
+    caller: Site
+    """If it is not ``to``, that site is the relay."""
+    punch: Address | None = None
+    """The caller as the home sees it. Afterwards connect there, from the same local port."""
+
+
+HOME_MESSAGES = Tagged({1: CallBack})
