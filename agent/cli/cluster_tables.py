@@ -24,7 +24,9 @@ def members(args: argparse.Namespace) -> int:
             "status",
             "rtt ms",
             "load",
-            "endpoint",
+            "connection",
+            "address",
+            "heard",
             "serving",
         ),
         [
@@ -37,7 +39,9 @@ def members(args: argparse.Namespace) -> int:
                 "unreachable" if _is_unreachable(row) else row["status"],
                 ("~" if row["rtt_is_estimated"] else "") + rounded(row["rtt_ms"], 1),
                 rounded(row["load"], 2),
-                row["endpoint"],
+                _connection(row),
+                row.get("address") or row["endpoint"],
+                _heard(row),
                 row["serving"],
             )
             for row in answer["members"]
@@ -51,6 +55,20 @@ def members(args: argparse.Namespace) -> int:
         if row.get("away"):
             print(f"{clean(row['name'])}: {clean(row['away'])}")
     return 0
+
+
+def _connection(row: dict[str, Any]) -> str:
+    """The agent may be of an older release, which does not report it."""
+    if row["self"] and row.get("homes"):
+        return f"homes: {', '.join(row['homes'])}"
+    if row["status"] in ("dead", "left"):
+        return ""
+    return f"relayed by {row['via']}" if row.get("via") else str(row.get("connection", ""))
+
+
+def _heard(row: dict[str, Any]) -> str:
+    at = row.get("last_heard_at")
+    return "" if at is None else f"{span(max(wall_s() - at, 0.0))} ago"
 
 
 def peers(args: argparse.Namespace) -> int:

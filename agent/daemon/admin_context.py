@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from agent.daemon.admin_application_tokens import AdminApplications
 from agent.daemon.admin_job_results import AdminJobResults
 from agent.daemon.admin_model_loading import AdminModels
+from agent.daemon.admin_network import AdminNetwork
 from agent.daemon.admin_reachability import obstacles
 from agent.daemon.admin_trust import AdminTrust
 from agent.daemon.audit_witnessing import AuditWitnessing
@@ -13,7 +14,6 @@ from agent.daemon.certificate_renewal import CertificateRenewal
 from agent.daemon.effect_runner import EffectRunner
 from agent.daemon.join_server import JoinServer
 from agent.daemon.machine_sensors import MachineSensors
-from agent.daemon.mesh_network import MeshNetwork
 from agent.daemon.monthly_traffic import MonthlyTraffic
 from agent.daemon.serving_supervisor import GatewayProcess
 from agent.daemon.state_machine_driver import Driver
@@ -54,7 +54,7 @@ class AdminContext:
     sensors: MachineSensors
     traffic: MonthlyTraffic
     mesh: MeshClient
-    network: MeshNetwork
+    network: AdminNetwork
     results: AdminJobResults
     http: str
     stop: Callable[[], None]

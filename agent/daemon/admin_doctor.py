@@ -8,8 +8,7 @@ from agent.admin_api.json_bodies import Json, answer
 from agent.catalog.hybrid_clock import DIFFERS_MS
 from agent.daemon import admin_limit_usage
 from agent.daemon.admin_context import AdminContext
-from agent.daemon.admin_reachability import NAMED_MAX, Check, udp_check
-from agent.daemon.admin_reachability import checks as reachability_checks
+from agent.daemon.admin_reachability import NAMED_MAX, Check, outbound_check
 from agent.daemon.site_names import name_of
 from agent.drivers.clock import monotonic_s
 
@@ -47,8 +46,7 @@ class AdminDoctor:
              f"{parts.site.clock_ahead_s:+.0f} s from the median of {parts.site.clocks_heard} members",
              "set it here or there: documents stamped 300 s ahead are refused; timedatectl status"),
         ]  # fmt: skip
-        checks += reachability_checks(parts.site, parts.obstacles())
-        checks += [udp_check(parts.site, now), parts.models.check()]
+        checks += [outbound_check(parts.site, parts.obstacles()), parts.models.check()]
         checks.append(self._blobs_check())
         checks += [parts.site.duplicates.check(monotonic_s()), *parts.renewing.checks()]
         checks += [*parts.admin_trust.checks(), *parts.applications.checks()]
@@ -67,6 +65,10 @@ class AdminDoctor:
         found = [
             {"check": name, "ok": ok, "evidence": evidence, "mend": "" if ok else mend}
             for name, ok, evidence, mend in checks
+        ]
+        found += [
+            {"check": name, "ok": ok, "evidence": evidence, "mend": mend}
+            for name, ok, evidence, mend in parts.network.findings(now)
         ]
         found += [
             {"check": name, "ok": True, "evidence": text, "mend": mend}

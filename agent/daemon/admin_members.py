@@ -6,6 +6,7 @@ from aiohttp import web
 
 from agent.admin_api.json_bodies import Json, answer
 from agent.daemon.admin_context import AdminContext
+from agent.daemon.admin_network import NO_CONNECTION
 from agent.daemon.admin_peer_listing import peer_rows
 from agent.daemon.listen_checks import host_port
 from agent.drivers.clock import monotonic_s, wall, wall_s
@@ -14,10 +15,11 @@ from agent.foundation.ids import short
 from agent.identity.certificates import Identity
 from agent.identity.expired_certificate_instructions import expiry_note
 from agent.membership.member import Member
+from agent.membership.member_addresses import is_hidden
 from agent.membership.roster import LOST
 from agent.site.gateway_view import view_of
-from agent.site.inbound_reachability import closed_reason
-from agent.wire.membership_records import Endpoint, Served
+from agent.site.inbound_reachability import unreachable_reason
+from agent.wire.membership_records import Endpoint, Served, SiteRecord
 
 
 class AdminMembers:
@@ -34,7 +36,8 @@ class AdminMembers:
         rtt_is_estimated (by coordinates, not measured), estimated_rtt_ms (by coordinates in any
         case; float or None), load, endpoint "host:port",
         serving [str "model:version"], incarnation, self (bool), unreachable (why no request of
-        this site gets there, of itself why others cannot call it; empty if all is well).
+        this site gets there, of itself why others cannot call it; empty if all is well), hidden
+        (bool: it accepts no connections), homes [name], and those of ``AdminNetwork.connection``.
         """
         site = self._parts.site
         claims, record = site.identity.claims, site.swim.record
@@ -43,7 +46,7 @@ class AdminMembers:
             "site": site.me.hex(), "name": claims.name, "tier": claims.tier,
             "region": claims.region, "jurisdiction": folded(claims.jurisdiction),
             "status": "draining" if site.is_draining else "alive", "rtt_ms": 0.0,
-            "unreachable": closed_reason(record.closed, record.endpoint),
+            "unreachable": unreachable_reason(record), **NO_CONNECTION, **self._homes(record),
             "rtt_is_estimated": False, "estimated_rtt_ms": 0.0,
             "load": record.load, "endpoint": host_port(record.endpoint.host, record.endpoint.mesh_port),
             "serving": _serving(site.swim.serving, models), "incarnation": record.incarnation,
@@ -66,6 +69,7 @@ class AdminMembers:
             "rtt_ms": None, "rtt_is_estimated": False, "estimated_rtt_ms": None, "load": 0.0,
             "endpoint": host_port(endpoint.host, endpoint.mesh_port), "serving": [], "incarnation": 0,
             "self": False, "relayed": False, "unreachable": "", "away": expiry_note(identity, wall()),
+            **NO_CONNECTION, "hidden": False, "homes": [],
         }  # fmt: skip
 
     def _member(self, member: Member, models: Mapping[bytes, str]) -> Json:
@@ -73,7 +77,7 @@ class AdminMembers:
         claims = identity.claims if identity is not None else None
         record = member.record
         is_draining = member.state == "alive" and record.status == "draining"
-        swim = self._parts.site.swim
+        swim, now = self._parts.site.swim, monotonic_s()
         rtt_s, placed_s = swim.distance_s(member.site), swim.estimated_s(member.site)
         return {
             "site": member.site.hex(), "name": claims.name if claims else short(member.site),
@@ -85,9 +89,14 @@ class AdminMembers:
             "estimated_rtt_ms": None if placed_s is None else round(placed_s * 1000, 3),
             "load": record.load, "endpoint": host_port(record.endpoint.host, record.endpoint.mesh_port),
             "serving": _serving(member.serving, models), "incarnation": record.incarnation,
-            "self": False, "relayed": member.is_relayed,
+            "self": False, "relayed": member.is_relayed, **self._homes(record),
+            **self._parts.network.connection(member.site, now, wall_s() - now),
             "away": expiry_note(identity, wall()) if identity and member.state in LOST else "",
         }  # fmt: skip
+
+    def _homes(self, record: SiteRecord) -> Json:
+        homes = [self._parts.site.planner.name(one) for one in record.homes]
+        return {"hidden": is_hidden(record), "homes": homes}
 
     def peers(self) -> list[Json]:
         """Every attempt to find other sites, with its last outcome.

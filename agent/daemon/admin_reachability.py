@@ -7,7 +7,7 @@ says.
 from agent.catalog.hybrid_clock import DIFFERS_MS
 from agent.daemon.site_names import name_of
 from agent.foundation.ids import SiteId
-from agent.site.inbound_reachability import closed_reason
+from agent.site.inbound_reachability import unreachable_reason
 from agent.site.site import Site
 from agent.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.gateway_control_messages import Traffic
@@ -26,12 +26,14 @@ def obstacles(site: Site, traffic: Traffic | None, now: float) -> dict[SiteId, s
             continue
         where, fault = member.record.endpoint, site.reachability.fault(member, now)
         reason = reported.get(member.site, "")
+        reason = site.planner.obstacle(member.site) or reason
         if not reason and fault is UnreachableReason.TLS_BLOCKED:
-            reason = f"TCP port {where.mesh_port} does not answer"
+            is_detoured = member.record.homes or site.planner.way_in_use(member.site)
+            reason = "" if is_detoured else f"TCP port {where.mesh_port} does not answer"
         elif not reason and fault not in (None, UnreachableReason.UDP_BLOCKED):
             reason = str(fault)
         elif not reason and not site.reachability.is_reachable(member.site):
-            reason = closed_reason(member.record.closed, where)
+            reason = unreachable_reason(member.record)
         if reason:
             found[member.site] = reason
     return found
@@ -39,7 +41,7 @@ def obstacles(site: Site, traffic: Traffic | None, now: float) -> dict[SiteId, s
 
 def own_reasons(site: Site) -> list[str]:
     """For ``atoll status``: why others cannot call this site, and whether its clock is wrong."""
-    reason = closed_reason(site.inbound.closed, site.swim.record.endpoint)
+    reason = unreachable_reason(site.swim.record)
     found = [f"other sites do not use this one: {reason}"] if reason else []
     ahead_s, heard = site.clock_ahead_s, site.clocks_heard
     if abs(ahead_s) >= DIFFERS_MS / 1000:
@@ -51,46 +53,15 @@ def own_reasons(site: Site) -> list[str]:
     return found
 
 
-def checks(site: Site, found: dict[SiteId, str]) -> list[Check]:
-    """For ``atoll doctor``."""
-    where = site.swim.record.endpoint
-    reason = closed_reason(site.inbound.closed, where)
-    inbound = (
-        "; ".join([reason, *site.inbound.evidence]) if reason else "other sites can call this one"
-    )
-    mend = (
-        f"open TCP {where.mesh_port} and {where.data_port} and UDP {where.mesh_port} to {where.host} in"
-        " the firewall, or forward them there; if the clock is named, set it (timedatectl status)"
-    )
+def outbound_check(site: Site, found: dict[SiteId, str]) -> Check:
+    """For ``atoll doctor``; ``found``: the result of ``obstacles``."""
     named = [f"{name_of(site, member)}: {why}" for member, why in list(found.items())[:NAMED_MAX]]
     if len(found) > NAMED_MAX:
         named.append(f"and {len(found) - NAMED_MAX} more")
     outbound = "; ".join(named) or "every living member can be called"
-    return [
-        ("inbound calls", not reason, inbound, mend),
-        (
-            "outbound calls",
-            not found,
-            outbound,
-            "see atoll peers --why here, and atoll doctor there",
-        ),
-    ]
-
-
-def udp_check(site: Site, now: float) -> Check:
-    """For ``atoll doctor``: whether UDP packets of most members come back."""
-    living = [one for one in site.swim.members().values() if one.state in ("alive", "suspect")]
-    blocked = [
-        one.site
-        for one in living
-        if site.reachability.fault(one, now) is UnreachableReason.UDP_BLOCKED
-    ]
-    port = site.swim.record.endpoint.mesh_port
     return (
-        "gossip",
-        2 * len(blocked) <= len(living) or not blocked,
-        f"UDP does not come back from {len(blocked)} of {len(living)} members, though TCP does"
-        if blocked
-        else "UDP comes back from every member",
-        f"open UDP port {port} in both directions, here and in firewalls on the way",
+        "outbound calls",
+        not found,
+        outbound,
+        "see atoll peers --why here, and atoll doctor there",
     )

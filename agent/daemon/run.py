@@ -46,6 +46,7 @@ from agent.daemon.admin_job_results import AdminJobResults
 from agent.daemon.admin_jobs import AdminJobs
 from agent.daemon.admin_members import AdminMembers
 from agent.daemon.admin_model_loading import AdminModels
+from agent.daemon.admin_network import AdminNetwork
 from agent.daemon.admin_page import AdminPage
 from agent.daemon.admin_publish_preflight import AdminPublishing
 from agent.daemon.admin_rollout_status import AdminRollouts
@@ -353,7 +354,7 @@ class _Daemon:
             renewing=renewing, admin_trust=AdminTrust(trust, driver, effect_runner, mesh, issuing),
             models=AdminModels(driver, effect_runner, inference),
             applications=tokens, audit=audit, witnessing=witnessing, hardware=hardware, sensors=sensors, traffic=traffic, mdns=mdns,
-            mesh=mesh, network=network, results=AdminJobResults(driver, blobs, mesh, trainers, settings.datasets), stop=self._stop,
+            mesh=mesh, network=AdminNetwork(site, network), results=AdminJobResults(driver, blobs, mesh, trainers, settings.datasets), stop=self._stop,
             started_at=started_at,
             http=listen_checks.host_port(settings.listen.http_host, settings.listen.http_port),
             why_not_ready=lambda: self._not_ready,
@@ -534,6 +535,7 @@ class _Daemon:
             + rollouts.metrics()
             + blobs.room.render()
             + render_site(driver.site, settings.state_dir)
+            + AdminNetwork(driver.site, self._network).metrics()
             + machine_metrics()
         )
         return inference
