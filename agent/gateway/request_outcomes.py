@@ -197,9 +197,10 @@ class RequestRecorder:
 
         def written(relay: SiteId | None) -> asyncio.Future[None]:
             if relay not in entries:
-                entries[relay] = self._audit.forward(
+                entry = self._audit.forward(
                     request.id, request.model, receiver, label, len(request.body), trace, relay
                 )
+                entries[relay] = asyncio.ensure_future(entry)
             return entries[relay]
 
         def record(outcome: RequestOutcome) -> None:

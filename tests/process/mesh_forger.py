@@ -38,6 +38,7 @@ from agent.identity.trust_log import TrustLog
 from agent.identity.trust_log_entries import Genesis
 from agent.identity.trust_log_signing import sign_entry
 from agent.membership.events import Heard, Introduced, SendGossip, SwimEvent, SyncEnded, SyncWith
+from agent.membership.gossip_paths import GossipPaths
 from agent.membership.settings import Settings
 from agent.membership.swim import Swim
 from agent.wire.gossip import GOSSIP, GossipMessage
@@ -353,7 +354,11 @@ async def over_udp(victim: Townsman, packets: Iterator[bytes], number: int) -> D
     """Send ``number`` of ``packets`` to a gossip socket of ``victim`` on this machine."""
     heard: list[SiteId] = []
     listening = GossipSocket(
-        victim.sealer, lambda sender, _: heard.append(sender), heard.append, heard.append
+        victim.sealer,
+        GossipPaths(lambda: victim.swim.record, {}),
+        lambda sender, _: heard.append(sender),
+        heard.append,
+        heard.append,
     )
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as attacker:
         attacker.bind(("127.0.0.1", 0))

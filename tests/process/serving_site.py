@@ -27,6 +27,7 @@ from preloaded import Process, preloaded
 from agent.drivers import keystore
 from agent.drivers.blocking_channel import BlockingChannel, pair
 from agent.drivers.shared_memory import SharedSlots, doorbell_pair
+from agent.drivers.tcp_connect import set_link_options
 from agent.foundation.errors import Unreachable
 from agent.identity.certificates import issue_site
 from agent.identity.claims import Claims
@@ -41,6 +42,8 @@ from agent.wire.gateway_control_messages import (
     ClaimKey,
     ControlMetrics,
     DetachWorker,
+    DialAsked,
+    DialEnded,
     GatewayReady,
     KeyClaimed,
     KnownModel,
@@ -232,6 +235,8 @@ class ServingSite:
         elif isinstance(message, AuditBlob):
             self.blob_audits.append(message)
             self.send(Audited(message.call, self.audit_error))
+        elif isinstance(message, DialAsked):
+            threading.Thread(target=self._dial, args=(message,), daemon=True).start()
         elif isinstance(message, ClaimKey):
             self.send(KeyClaimed(message.call, message.key not in self.once_keys, ""))
             self.once_keys.add(message.key)
@@ -246,6 +251,17 @@ class ServingSite:
             self.traffic.append(message)
         elif isinstance(message, Pong):
             self.gateway.messages.put(message)
+
+    def _dial(self, asked: DialAsked) -> None:
+        remote = next(one for one in self.view.sites if one.site == asked.site)
+        try:
+            with socket.create_connection((remote.host, remote.data_port), 3) as connection:
+                set_link_options(connection)
+                self.send(DialEnded(asked.call), [connection.fileno()])
+        except OSError as error:
+            self.send(
+                DialEnded(asked.call, error.errno or 0, str(error), isinstance(error, TimeoutError))
+            )
 
     def send(self, message: Any, descriptors: list[int] | None = None) -> None:
         with contextlib.suppress(Unreachable):

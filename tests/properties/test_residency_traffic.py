@@ -131,7 +131,7 @@ class World:
         before_sending: Any,
         **__: Any,
     ) -> PeerResponse:
-        await before_sending()
+        await before_sending(None)
         if not self.is_filter_off:
             passed_on = headers.get("Atoll-Residency", "")
             self.check_passed_on(tuple(passed_on.split(",")) if passed_on else ())

@@ -6,13 +6,14 @@ from typing import Any
 
 import pytest
 
-from agent.daemon.admin_reachability import checks, obstacles, own_reasons
+from agent.daemon.admin_reachability import obstacles, outbound_check, own_reasons
 from agent.foundation.ids import SiteId
 from agent.membership.member import Member
 from agent.site.blocked_port_detection import Reachability
+from agent.site.connection_planning import ConnectionPlanner
 from agent.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.gateway_control_messages import PeerKnown, Traffic
-from agent.wire.membership_records import Closed, Endpoint, Signed, SiteRecord
+from agent.wire.membership_records import Closed, Endpoint, Feature, Signed, SiteRecord
 
 ROME = SiteId(b"r" * 32)
 WHERE = Endpoint("10.0.0.2", 7411, 7412)
@@ -32,7 +33,7 @@ def site() -> Any:
             known={ROME: SimpleNamespace(claims=SimpleNamespace(name="rome"))}.get
         ),
         swim=SimpleNamespace(members=lambda: members, record=RECORD),
-        inbound=SimpleNamespace(closed=Closed(0), evidence=()),
+        planner=ConnectionPlanner(lambda: RECORD, members, lambda _: None),
         clock_ahead_s=0.0,
         clocks_heard=2,
     )
@@ -41,7 +42,7 @@ def site() -> Any:
 def test_a_site_that_can_be_called_has_none(site: Any) -> None:
     assert obstacles(site, None, 100.0) == {}
     assert obstacles(site, TRAFFIC, 100.0) == {}
-    assert all(is_ok for _, is_ok, _, _ in checks(site, {}))
+    assert outbound_check(site, {})[1]
     assert own_reasons(site) == []
 
 
@@ -68,13 +69,9 @@ def test_dead_sites_are_no_matter_of_ports(site: Any) -> None:
 
 
 def test_doctor_and_status_say_what_to_do_at_both_ends(site: Any) -> None:
-    site.inbound = SimpleNamespace(closed=Closed.DATA, evidence=("berlin cannot connect",))
-    inbound, outbound = checks(site, {ROME: "no answer"})
-    assert inbound[1] is False
-    assert "berlin cannot connect" in inbound[2]
-    assert "TCP 7411 and 7412" in inbound[3]
-    assert outbound[2] == "rome: no answer"
+    site.swim.record = replace(RECORD, closed=int(Closed.MESH), features=int(Feature.ONE_PORT))
+    assert outbound_check(site, {ROME: "no answer"})[1:3] == (False, "rome: no answer")
     site.clock_ahead_s = -3_456_000.0
     ports, clock = own_reasons(site)
-    assert "TCP port 7412" in ports
+    assert "TCP port 7411, and it has no home" in ports
     assert "3456000 s behind the median of 2 other sites" in clock

@@ -12,6 +12,7 @@ import pytest
 from agent.audit.hash_chain import Decision
 from agent.daemon import serving_supervisor as inference_module
 from agent.daemon.dedicated_model_workers import CodePlan, ProcessKind
+from agent.daemon.gateway_connections import GatewayConnections
 from agent.daemon.model_workers import WorkerPlan
 from agent.daemon.serving_supervisor import GatewayProcess
 from agent.drivers.blobs import BlobStore
@@ -73,7 +74,7 @@ class Rig:
         self.tasks: set[asyncio.Task[Any]] = set()
         self.inference = GatewayProcess(
             gateway_arguments=(), plan=PLAN, code=CODE, blobs=BlobStore(folder, reserve_bytes=0),
-            audit=self.audit, once_keys=self.once_keys, view=self._view, applications=lambda: self.tokens,
+            audit=self.audit, once_keys=self.once_keys, connections=GatewayConnections(None, None), view=self._view, applications=lambda: self.tokens,
             feed=self.events.append, spawn=self._spawn,
         )  # fmt: skip
         self.to_gateway: list[Any] = []

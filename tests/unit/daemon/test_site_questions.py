@@ -49,8 +49,7 @@ def connected() -> SiteQuestions:
     """Rome, whose calls paris answers."""
     handle = made(PARIS, "paris").wrap(AsyncMock())
 
-    async def call(site, _endpoint, message, _timeout_s, *, may_detour):
-        assert may_detour
+    async def call(site, _endpoint, message, _timeout_s):
         return site, await handle(ROME, message)
 
     return made(call=call)

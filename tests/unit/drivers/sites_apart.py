@@ -1,102 +1,152 @@
-"""Three sites on loopback: two without a direct way to each other, and one that reaches both."""
+"""Sites on loopback with real dialers, relays and TLS; a hidden one has no port."""
 
 import asyncio
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
 from cluster_of_site_keys import founded, joined
 
 from agent.drivers import tls
-from agent.drivers.keystore import SiteKeys
+from agent.drivers.dialer import Dialer
+from agent.drivers.home_connections import HOME_PATH, HomeConnections
 from agent.drivers.mesh_client import MeshClient
 from agent.drivers.mesh_server import MeshServer
+from agent.drivers.older_relay import OlderRelay
+from agent.drivers.relay_server import RelayPlaces, RelayServer
 from agent.foundation.errors import Refused
-from agent.foundation.ids import SiteId
-from agent.wire.membership_records import Endpoint
-from agent.wire.mesh_calls import Call, Done, Reply
+from agent.gateway.relay_copying import RelayCopying
+from agent.membership.member import Member
+from agent.site.connection_planning import ConnectionPlanner
+from agent.wire.gateway_control_messages import RelayStarted
+from agent.wire.membership_records import Closed, Endpoint, Feature, Signed, SiteRecord
+from agent.wire.mesh_calls import Done, Have
 
 NOWHERE = Endpoint("127.0.0.1", 1, 1)
-
-
-@dataclass
-class Around:
-    """A site's knowledge of the others."""
-
-    known: dict[SiteId, Endpoint] = field(default_factory=dict)
-    closed: set[SiteId] = field(default_factory=set)
-    by: list[tuple[SiteId, Endpoint]] = field(default_factory=list)
-
-    def relays(self, _: SiteId) -> Sequence[tuple[SiteId, Endpoint]]:
-        return self.by
-
-    def is_closed(self, site: SiteId) -> bool:
-        return site in self.closed
-
-    def where(self, site: SiteId) -> Endpoint | None:
-        return self.known.get(site)
+ASKED = Have(())
+HIDDEN = int(Closed.MESH | Closed.DATA)
 
 
 class Site:
-    """Listens and calls."""
+    def __init__(self, keys, cluster, connections_max):
+        self.keys, self.me, self.cluster = keys, keys.site, cluster
+        self.record = SiteRecord(
+            self.me, 1, 1, 1, "alive", NOWHERE, 0.0, 1.0, (), bytes(8),
+            features=int(Feature.ONE_PORT | Feature.RELAY),
+        )  # fmt: skip
+        self.members, self.heard, self.for_gateway, self.relayed, self.tasks = {}, [], [], [], []
+        verify = tls.verifier(keys, lambda: cluster.revoked, lambda: datetime.now(UTC))
+        self.planner = ConnectionPlanner(lambda: self.record, self.members, cluster.claims.get)
+        self.homes = HomeConnections(set(), 10)
+        self.dialer = Dialer(keys, verify, self.planner, self.homes)
+        self.client = MeshClient(keys, verify, self.dialer)
+        self.places = RelayPlaces(self.planner, connections_max)
+        self.older = OlderRelay(self.planner, self.dialer, self.places, self.open_socket)
+        self.dialer.through_older = self.older.connect
+        self.planner.waits_here = self.older.is_waiting
+        relay = RelayServer(self.planner, self.dialer, self.homes, self.places, self._copy)
+        handlers = relay.handlers() | self.older.handlers()
+        self.server = MeshServer(keys, verify, self._handle, b"chain", self._join, relay=handlers)
 
-    def __init__(self, keys: SiteKeys, revoked: set[bytes]) -> None:
-        self.keys, self.me, self.around = keys, keys.site, Around()
-        verify = tls.verifier(keys, lambda: revoked, lambda: datetime.now(UTC))
-        self.client = MeshClient(keys, verify, self.around)
-        self.heard: list[tuple[SiteId, Call]] = []
-        self.server = MeshServer(
-            keys, verify, self._handle, b"chain", self._join, relay=self.client.relay
+    async def start(self, *, is_hidden):
+        await self.server.start("" if is_hidden else "127.0.0.1", 0, self._divert)
+        self.dialer.adopt = self.server.gate.adopt
+        port = self.server.gate.port
+        if is_hidden:
+            self.announce(
+                closed=HIDDEN, endpoint=Endpoint(f"127.0.1.{len(self.cluster.sites)}", 1, 1)
+            )
+        else:
+            self.announce(endpoint=Endpoint("127.0.0.1", port, port))
+
+    def announce(self, state="alive", **changes):
+        """Change the record, as all others see it too."""
+        self.record = replace(self.record, **changes)
+        for other in self.cluster.sites:
+            if other is not self:
+                other.see(self, state)
+
+    def see(self, other, state="alive", **changes):
+        record = replace(other.record, **changes)
+        self.members[other.me] = Member(
+            other.me, state, record, Signed(b"", bytes(64)), 0.001, 0.0, is_relayed=False
         )
 
-    async def start(self) -> None:
-        await self.server.start("127.0.0.1", 0)
+    async def move_in(self, home):
+        connection = await self.open_socket(home.me, HOME_PATH)
+        self.tasks.append(asyncio.create_task(self.homes.stay_at(home.me, connection)))
+        await until(lambda: self.me in home.homes.guests and home.me in self.homes.homes)
+        self.announce(homes=(*self.record.homes, home.me))
 
-    async def stop(self) -> None:
-        await self.client.close()
+    async def open_socket(self, site, path):
+        return await self.client.open_socket(site, self.members[site].record.endpoint, path)
+
+    async def call(self, other, **options):
+        where = self.members[other.me].record.endpoint
+        return await self.client.call(other.me, where, ASKED, 20, **options)
+
+    async def stop(self):
+        for task in self.tasks:
+            task.cancel()
+        await asyncio.gather(*self.tasks, return_exceptions=True)
+        for part in (self.dialer, self.older, self.client):
+            await part.close()
         await self.server.stop()
 
-    @property
-    def where(self) -> Endpoint:
-        assert self.server.gate is not None
-        return Endpoint("127.0.0.1", self.server.gate.port, self.server.gate.port)
+    async def _copy(self, caller, site, near, far):
+        ended = asyncio.Event()
+        copying = RelayCopying(0, lambda _: ended.set())
+        self.relayed.append((caller, site))
+        copying.start(RelayStarted(1, caller, site), near, far)
+        try:
+            await ended.wait()
+        finally:
+            await copying.close()
 
-    async def _handle(self, sender: SiteId, message: Call) -> Reply:
-        self.heard.append((sender, message))
+    def _divert(self, connection, relay, *, is_member):
+        self.for_gateway.append((relay, is_member))
+        connection.close()
+
+    async def _handle(self, sender, _):
+        self.heard.append(sender)
         return Done()
 
-    async def _join(self, _: bytes) -> bytes:
+    async def _join(self, _):
         raise Refused("nobody joins here")
 
 
-@dataclass
-class Three:
-    one: Site
-    other: Site
-    between: Site
-    revoked: set[bytes]
+class Cluster:
+    def __init__(self, folder: Path):
+        self.folder, self.sites, self.claims, self.revoked = folder, [], {}, set()
+        self._founder = founded(folder / "founder")
 
-    async def stop(self) -> None:
-        await asyncio.gather(*(site.stop() for site in (self.one, self.other, self.between)))
+    async def add(self, name, *, is_hidden=False, jurisdiction="DE", connections_max=100):
+        keys = joined(self._founder, self.folder / name, jurisdiction=jurisdiction)
+        site = Site(keys, self, connections_max)
+        self.claims[site.me] = keys.identity.claims
+        for other in self.sites:
+            site.see(other)
+        self.sites.append(site)
+        await site.start(is_hidden=is_hidden)
+        return site
+
+    async def hub_and_shops(self, jurisdiction="DE", **hub_options):
+        hub = await self.add("hub", **hub_options)
+        shops = [
+            await self.add(name, is_hidden=True, jurisdiction=jurisdiction)
+            for name in ("one", "other")
+        ]
+        for shop in shops:
+            await shop.move_in(hub)
+        return hub, *shops
+
+    async def stop(self):
+        await asyncio.gather(*(site.stop() for site in self.sites))
+        await asyncio.sleep(0.01)  # sockets of aborted transports close in the next turns
 
 
 async def until(ask: Callable[[], bool]) -> None:
     """Give the loop its turns until ``ask`` is true; the test's own time limit ends it."""
-    while True:
-        if ask():
-            return
-        await asyncio.sleep(0)
-
-
-async def three_sites(folder: Path) -> Three:
-    """``one`` and ``other`` know no way to each other; ``between`` knows both."""
-    hub, revoked = founded(folder / "hub"), set[bytes]()
-    keys = (joined(hub, folder / "one"), joined(hub, folder / "other"), hub)
-    made = Three(*(Site(one, revoked) for one in keys), revoked)
-    for site in (made.one, made.other, made.between):
-        await site.start()
-    for site in (made.one, made.other):
-        site.around.by.append((made.between.me, made.between.where))
-        made.between.around.known[site.me] = site.where
-    return made
+    while not ask():  # noqa: ASYNC110 - the tests look into other objects
+        await asyncio.sleep(0.001)

@@ -131,7 +131,7 @@ async def test_a_call_from_an_address_that_this_machine_has_left_ends_at_once(
 
 async def test_a_way_that_swallows_packets_is_noticed_within_seconds(members: Members) -> None:
     await members.call(0)
-    (transport,) = members.clients[0]._pool._open()
+    ((transport, _),) = members.clients[0]._pool._open()
     door = members.listener.server.gate
     assert door is not None
     assert door._listening is not None

@@ -5,6 +5,7 @@ import errno
 import os
 import socket
 from collections.abc import AsyncIterator
+from types import SimpleNamespace
 
 import pytest
 
@@ -12,6 +13,7 @@ from agent.drivers.gossip_transport import GossipSocket
 from agent.foundation.errors import ConfigError, Malformed, NotFound
 from agent.foundation.ids import SiteId
 from agent.foundation.token_bucket import SenderBuckets
+from agent.membership.gossip_paths import GossipPaths
 from agent.wire.gossip import Ack, GossipMessage, Ping
 from agent.wire.membership_records import Endpoint
 
@@ -43,6 +45,7 @@ class End:
         self.refused: asyncio.Queue[SiteId] = asyncio.Queue()
         self.socket = GossipSocket(
             Seal(me),
+            GossipPaths(lambda: SimpleNamespace(site=me), {}),
             lambda sender, message: self.heard.put_nowait((sender, message)),
             self.failed.append,
             self.refused.put_nowait,

@@ -8,7 +8,8 @@ import aiohttp
 import pytest
 
 from agent.drivers import tls
-from agent.drivers.connection_pool import SitePool
+from agent.drivers.clock import wall
+from agent.drivers.connection_pool import SitePool, Target
 from agent.drivers.http_client import Response, Server, send
 from tests.unit.drivers.cluster_of_site_keys import founded
 
@@ -21,10 +22,12 @@ class Scripted:
         self.heard: list[bytes] = []
         self.connections = 0
 
-    async def open(self, context: object, client: object) -> None:
+    async def open(self, context: object, client: object, verify: tls.Verify) -> None:
         self.server = await asyncio.start_server(self._serve, "127.0.0.1", 0, ssl=context)
-        self.asked = Server("127.0.0.1", self.server.sockets[0].getsockname()[1], client, "site")
-        self.pool = SitePool()
+        self.asked = Server(
+            "127.0.0.1", self.server.sockets[0].getsockname()[1], client, Target(None).key
+        )
+        self.pool = SitePool(verify)
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.connections += 1
@@ -51,7 +54,9 @@ class Scripted:
 async def scripted(tmp_path: Path) -> AsyncIterator[Scripted]:
     keys = founded(tmp_path / "hub")
     made = Scripted()
-    await made.open(tls.server_context(keys), tls.client_context(keys))
+    await made.open(
+        tls.server_context(keys), tls.client_context(keys), tls.verifier(keys, set, wall)
+    )
     yield made
     await made.pool.close()
     made.server.close()

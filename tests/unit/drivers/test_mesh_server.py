@@ -12,6 +12,7 @@ import pytest
 from cluster_of_site_keys import founded, joined
 
 from agent.drivers import mesh_server, tls, tls_handshake_limits
+from agent.drivers.connection_pool import Target
 from agent.drivers.keystore import SiteKeys
 from agent.drivers.mesh_client import MeshClient, RemoteBlobs
 from agent.drivers.mesh_routes import CALL_PATH, CHAIN_PATH, JOIN_PATH
@@ -212,8 +213,8 @@ async def test_noise_from_a_member_is_refused_and_counted(two: Two) -> None:
     async with two.client._session.post(
         url,
         data=b"noise",
-        server_hostname=server_name(two.hub.site),
-        ssl=two.client._pinned.context,
+        server_hostname=Target(two.hub.site).key,
+        ssl=two.client._context,
     ) as response:
         assert response.status == 400
     assert two.server.refused == 1

@@ -1,125 +1,93 @@
-"""Connections that a site makes for others, and those that it declines."""
+"""What a relay refuses, and its limits."""
 
 import asyncio
-from collections.abc import AsyncIterator
-from pathlib import Path
 
 import pytest
-from sites_apart import Site, Three, three_sites, until
+from sites_apart import Cluster, until
 
-from agent.drivers import relay_server
-from agent.drivers.relay_server import COME_PATH, TO_PATH, WAIT_PATH, RelayServer
-from agent.drivers.splice import SocketLink
+from agent.drivers.dialer import ASK_PATH, COME_PATH, PUNCH_PATH, TO_PATH
+from agent.drivers.home_connections import HOME_PATH
+from agent.drivers.tls_detach import Declined
 from agent.foundation.errors import Unreachable
-from agent.foundation.ids import SiteId
+from agent.wire.membership_records import Feature
 
 
 @pytest.fixture
-async def three(tmp_path: Path) -> AsyncIterator[Three]:
-    made = await three_sites(tmp_path)
+async def cluster(tmp_path):
+    made = Cluster(tmp_path)
     yield made
     await made.stop()
 
 
-def relay_of(site: Site) -> RelayServer:
-    assert site.client.relay is not None
-    return site.client.relay
+async def ask(site, relay, path):
+    made = await site.dialer.connect_directly(relay.me)
+    await site.dialer._detach(made, relay.me, path)
+    return made.socket
 
 
-async def declined(three: Three, path: str) -> str:
-    """Why ``between`` does not open what ``one`` asks for."""
-    with pytest.raises(Unreachable) as caught:
-        await three.one.client.open_socket(three.between.me, three.between.where, path)
-    return str(caught.value)
+async def test_it_connects_to_other_members_only(cluster):
+    hub, one, _ = await cluster.hub_and_shops()
+    for path, why in (
+        (TO_PATH.format(site=one.me.hex()), "name another site"),
+        (TO_PATH.format(site="00"), "id in hex"),
+        (TO_PATH.format(site="07" * 32), "not a live member"),
+        (ASK_PATH.format(site="07" * 32, number=1, caller=one.me.hex()), "no guest here"),
+        (PUNCH_PATH.format(site="07" * 32), "no guest here"),
+        (COME_PATH.format(number=1), "no caller waits"),
+        (COME_PATH.format(number="x"), "no caller waits"),
+    ):
+        with pytest.raises(Declined, match=why):
+            await ask(one, hub, path)
 
 
-async def test_it_connects_to_ports_of_other_members_only(three: Three) -> None:
-    other = three.other.me.hex()
-    for site, port in (
-        (three.one.me.hex(), "mesh"), (other, "22"), ("00", "mesh"), ("no-hex", "mesh"),
-    ):  # fmt: skip
-        assert "400" in await declined(three, TO_PATH.format(site=site, port=port))
-    stranger = SiteId(b"\7" * 32).hex()
-    assert "502" in await declined(three, TO_PATH.format(site=stranger, port="mesh"))
+async def test_only_the_site_that_was_asked_may_call_back(cluster):
+    hub, one, other = await cluster.hub_and_shops()
+    asked = asyncio.Queue()
+    other.homes.on_call_back = lambda _, message: asked.put_nowait(message)
+    calling = asyncio.create_task(hub.dialer.call_back(other.me, hub.me))
+    path = COME_PATH.format(number=(await asked.get()).number)
+    with pytest.raises(Declined, match="no caller waits"):
+        await ask(one, hub, path)
+    with await ask(other, hub, path) as here, await calling as there:
+        here.send(b"hello")
+        assert await asyncio.get_running_loop().sock_recv(there, 100) == b"hello"
 
 
-async def test_it_connects_so_many_and_no_more(
-    three: Three, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(relay_server, "RELAYED_MAX", 0)
-    monkeypatch.setattr(relay_server, "WAITING_MAX", 0)
-    path = TO_PATH.format(site=three.other.me.hex(), port="mesh")
-    assert "503" in await declined(three, path)
-    assert "503" in await declined(three, WAIT_PATH)
+async def test_one_caller_gets_a_quarter_of_the_connections(cluster):
+    hub, one, other = await cluster.hub_and_shops(connections_max=8)
+    to_one, to_other = (TO_PATH.format(site=site.me.hex()) for site in (one, other))
+    with await ask(one, hub, to_other), await ask(one, hub, to_other):
+        with pytest.raises(Declined, match="at most 8 connections, and 2 for one site"):
+            await ask(one, hub, to_other)
+        (await ask(other, hub, to_one)).close()
+    await until(lambda: not hub.places.in_use)
+    (await ask(one, hub, to_other)).close()
 
 
-async def test_who_is_revoked_is_turned_away(three: Three) -> None:
-    path = TO_PATH.format(site=three.other.me.hex(), port="mesh")
-    waiting = await three.one.client.open_socket(three.between.me, three.between.where, WAIT_PATH)
-    three.revoked.add(three.one.me)
-    assert "403" in await declined(three, path)
-    await waiting.close()
+async def test_a_full_home_says_so_but_takes_a_guest_that_reconnects(cluster):
+    hub, one, _ = await cluster.hub_and_shops()
+    hub.homes.guests_max = 2
+    third = await cluster.add("third", is_hidden=True)
+    with pytest.raises(
+        Unreachable, match=r"home of 2 sites, the most that its \[relay\] sites_max allows"
+    ):
+        await third.move_in(hub)
+    await one.move_in(hub)
 
 
-async def test_a_member_that_waits_is_called_and_nobody_else_may_come(three: Three) -> None:
-    between, other = three.between, three.other
-    waiting = await other.client.open_socket(between.me, between.where, WAIT_PATH)
-    await until(lambda: relay_of(between).is_waiting(other.me))
-    opening = asyncio.create_task(relay_of(between).open(other.me, "data"))
-    number, port = (await waiting.receive_str()).split()
-    assert port == "data"
-    path = COME_PATH.format(number=number)
-    assert "404" in await declined(three, path)
-    assert "404" in await declined(three, COME_PATH.format(number="x"))
-    here = SocketLink(await other.client.open_socket(between.me, between.where, path))
-    there = await opening
-    await here.send(b"hello")
-    assert await there.receive() == b"hello"
-    await there.close()
-    assert await here.receive() == b""
-    await waiting.close()
-    await until(lambda: not relay_of(between).is_waiting(other.me))
+async def test_a_site_that_does_not_relay_says_so(cluster):
+    hub, one, other = await cluster.hub_and_shops()
+    hub.announce(features=int(Feature.ONE_PORT))
+    with pytest.raises(Unreachable, match=r"\[relay\] is not enabled"):
+        await one.open_socket(hub.me, HOME_PATH)
+    with pytest.raises(Declined, match=r"\[relay\] is not enabled"):
+        await ask(one, hub, TO_PATH.format(site=other.me.hex()))
 
 
-async def test_a_member_that_waits_and_does_not_come_is_not_waited_for(
-    three: Three, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(relay_server, "CONNECT_TIMEOUT_S", 0.01)
-    between, other = three.between, three.other
-    waiting = await other.client.open_socket(between.me, between.where, WAIT_PATH)
-    await until(lambda: relay_of(between).is_waiting(other.me))
-    with pytest.raises(Unreachable, match="does not connect back"):
-        await relay_of(between).open(other.me, "mesh")
-    await waiting.close()
-
-
-async def test_a_caller_that_another_site_has_connected_meanwhile_is_no_error(
-    three: Three, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    asked, gate, closed = asyncio.Event(), asyncio.Event(), asyncio.Event()
-
-    class Far:
-        async def close(self) -> None:
-            closed.set()
-
-    async def slow(*_: object) -> Far:
-        asked.set()
-        await gate.wait()
-        return Far()
-
-    monkeypatch.setattr(relay_of(three.between), "open", slow)
-    path = TO_PATH.format(site=three.other.me.hex(), port="mesh")
-    calling = asyncio.create_task(
-        three.one.client.open_socket(three.between.me, three.between.where, path)
-    )
-    await asked.wait()
-    calling.cancel()
-    await asyncio.gather(calling, return_exceptions=True)
-    server = three.between.server._runner
-    assert server is not None
-    assert server.server is not None
-    await until(lambda: all(one.transport is None for one in server.server.connections))
-    gate.set()
-    await closed.wait()
-    await asyncio.sleep(0)
-    assert [one for one in caplog.records if one.levelname == "ERROR"] == []
+async def test_a_revoked_site_is_refused_and_loses_its_home(cluster):
+    hub, one, other = await cluster.hub_and_shops()
+    cluster.revoked.add(one.me)
+    with pytest.raises(Declined, match="is revoked"):
+        await ask(one, hub, TO_PATH.format(site=other.me.hex()))
+    hub.server.close_refused()
+    await until(lambda: set(hub.homes.guests) == {other.me})

@@ -52,7 +52,7 @@ class World:
     async def _call(
         self, remote: Any, *_: Any, headers: Any, before_sending: Any, on_answer: Any, **__: Any
     ) -> PeerResponse:
-        await before_sending()
+        await before_sending(None)
         assert headers["Accept"] == CONTENT_TYPE
         assert remote.site in self.audited
         try:

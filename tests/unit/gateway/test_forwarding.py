@@ -230,7 +230,7 @@ def member(**act: Any) -> Callable[..., Any]:
     answer = AsyncMock(**act)
 
     async def send(*_: object, before_sending: Any, **__: object) -> Any:
-        await before_sending()
+        await before_sending(None)
         return await answer()
 
     return send
@@ -277,7 +277,7 @@ async def test_the_time_that_a_new_connection_took_is_not_held_against_a_site(
 
     async def slow(*_: object, before_sending: Any, **__: object) -> PeerResponse:
         nonlocal now_s
-        await before_sending()
+        await before_sending(None)
         now_s += 0.5
         return PeerResponse(200, {}, b"", is_cold)
 

@@ -123,7 +123,7 @@ class Site:
         self.doorbell.send(AnswerRing(ring.number, ring.slot, status, 2, len(body)).pack())
 
     async def _other_site(self, *call: Any, before_sending: Any, **options: Any) -> PeerResponse:
-        await before_sending()
+        await before_sending(None)
         self.sent.append((call[2], options["headers"], options["body"]))
         return PeerResponse(200, {}, b"{}")
 

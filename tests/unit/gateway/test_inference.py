@@ -69,7 +69,7 @@ def peers_that(**act: Any) -> Mock:
     members.answer = AsyncMock(**act)
 
     async def call(*arguments: Any, before_sending: Any, **options: Any) -> Any:
-        await before_sending()
+        await before_sending(None)
         return await members.answer(*arguments, **options)
 
     members.call = call

@@ -113,13 +113,15 @@ async def test_nothing_is_sent_before_the_caller_allows_it(keys, peers) -> None:
         connections += 1
         writer.close()
 
-    async def refuse() -> None:
+    async def refuse(_) -> None:
         raise Busy("the disk is full")
 
     async with raw_site(keys, accept, has_tls=False) as remote:
         with pytest.raises(Busy, match="the disk is full"):
             await call(peers, remote, body=b"x", before_sending=refuse)
-        calling = asyncio.create_task(call(peers, remote, body=b"x", before_sending=allowed.wait))
+        calling = asyncio.create_task(
+            call(peers, remote, body=b"x", before_sending=lambda _: allowed.wait())
+        )
         await asyncio.sleep(0.05)
         assert connections == 0
         allowed.set()
@@ -323,7 +325,7 @@ async def test_a_connection_that_closes_before_the_request_leaves_is_replaced(ke
         transports.append(request.transport)
         return web.Response(text="here")
 
-    async def lose_connection() -> None:
+    async def lose_connection(_) -> None:
         if len(transports) == 1 and not transports[0].is_closing():
             transports[0].abort()
             await asyncio.sleep(0.05)
