@@ -13,6 +13,7 @@ from agent.config.proxy_settings import proxy_of
 from agent.config.settings import SiteSettings
 from agent.drivers.clock import monotonic_s
 from agent.drivers.http_proxy import Proxy, ProxyRefused, authority
+from agent.foundation.private_addresses import is_private
 
 LOOK_UP_S = 10.0
 """Time for looking up all seeds; the rest are skipped. A name server that is down takes seconds for each."""
@@ -40,6 +41,11 @@ def address_finding(settings: SiteSettings) -> Finding:
             evidence,
             "no other site can reach this one now: check cable and address (ip addr), and"
             " discovery.deny_interfaces",
+        )
+    if plan.bound == "auto" and is_private(host := settings.listen.mesh_host):
+        return fine(
+            f"{evidence}, not {host}, so it listens at all its addresses",
+            f"unless a router forwards {host} to this machine, correct [listen] mesh_host",
         )
     if unknown := [name for name in plan.names if name not in resolved]:
         return fine(

@@ -94,8 +94,9 @@ class AddressPlan:
 def plan_addresses(settings: SiteSettings) -> AddressPlan:
     """Read ``mesh_host`` and ``announce``; takes up to ``LOOK_UP_S`` if the former is a name."""
     listen = settings.listen
-    host, port = listen.mesh_host, listen.mesh_port
-    configured = [Address(*(split_host_port(one) or (one, port))) for one in listen.announce]
+    host, port = _normal(listen.mesh_host), listen.mesh_port
+    pairs = (split_host_port(one) or (one, port) for one in listen.announce)
+    configured = [Address(_normal(name), number) for name, number in pairs]
     bound = host if host == "auto" else _bound(host)
     if host != bound and not is_loopback(host):
         configured.append(Address(host, port))
@@ -147,6 +148,11 @@ def _is_own(address: str) -> bool:
     except OSError:
         return False
     return True
+
+
+def _normal(host: str) -> str:
+    """One spelling for each host, as addresses are compared as text."""
+    return host.lower() if _is_name(host) else str(ip_address(host))
 
 
 def _is_name(host: str) -> bool:

@@ -14,10 +14,13 @@ without a word, and carries no multicast.
 """
 
 import contextlib
+import ctypes
 import os
 import shutil
+import socket
 import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
@@ -26,6 +29,7 @@ from typing import Self
 import pytest
 from daemon_cluster import make_founder, scratch, token_for, wait_for
 from namespaces import MUST_RUN, Machine, Site, ip, tool, why_not
+from preloaded import CLONE_NEWNET
 
 WHY_NOT = why_not("nft", "tc", "tinyproxy")
 NEEDS_ROUTERS = [
@@ -55,6 +59,24 @@ class Firewall:
 
 ORDINARY = Firewall()
 SHUT = Firewall(tcp_ports=())
+
+
+def tinyproxy(address: str, log: Path, *ports: int) -> tuple[str, ...]:
+    """The command of a proxy that wants a password, and allows CONNECT to these ports or to all."""
+    settings = log.with_suffix(".conf")
+    lines = [
+        f"Listen {address}", f"Port {PROXY_PORT}", "Timeout 600", "MaxClients 200", "LogLevel Connect",
+        f'LogFile "{log}"', f"BasicAuth {PROXY_USER} {PROXY_PASSWORD}", *(f"ConnectPort {port}" for port in ports),
+    ]  # fmt: skip
+    settings.write_text("".join(f"{line}\n" for line in lines))
+    return tool("tinyproxy"), "-d", "-c", str(settings)
+
+
+def proxy_settings(address: str, password_file: Path) -> str:
+    return (
+        f'[network]\nproxy = "http://{address}:{PROXY_PORT}"\n'
+        f'proxy_user = "{PROXY_USER}"\nproxy_password_file = "{password_file}"\n'
+    )
 
 
 class Host(Machine):
@@ -93,6 +115,17 @@ class Host(Machine):
 
     def nft(self, rules: str) -> None:
         self.run(tool("nft"), rules)
+
+    def new_socket(self, kind: socket.SocketKind = socket.SOCK_STREAM) -> socket.socket:
+        """An IPv4 socket of this machine, for the test's own use."""
+
+        def create() -> socket.socket:
+            with Path("/run/netns", self.space).open() as space:
+                assert ctypes.CDLL(None).setns(space.fileno(), CLONE_NEWNET) == 0
+            return socket.socket(socket.AF_INET, kind)
+
+        with ThreadPoolExecutor(1) as thread:  # which stays in the namespace
+            return self.net.stack.enter_context(thread.submit(create).result())
 
     def listening(self) -> set[str]:
         """Its open ports, such as ``tcp 7411``."""
@@ -189,15 +222,10 @@ class Router(Host):
 
     def start_proxy(self, *ports: int) -> str:
         """Run tinyproxy with a password, for CONNECT to these ports or to all; return its URL."""
-        settings = self.proxy_log.with_suffix(".conf")
-        lines = [
-            f"Listen {self.inside}", f"Port {PROXY_PORT}", "Timeout 600", "MaxClients 200", "LogLevel Connect",
-            f'LogFile "{self.proxy_log}"', f"BasicAuth {PROXY_USER} {PROXY_PASSWORD}",
-            *(f"ConnectPort {port}" for port in ports),
-        ]  # fmt: skip
-        settings.write_text("".join(f"{line}\n" for line in lines))
         self.serve(
-            PROXY_PORT, settings.with_suffix(".out"), tool("tinyproxy"), "-d", "-c", str(settings)
+            PROXY_PORT,
+            self.proxy_log.with_suffix(".out"),
+            *tinyproxy(self.inside, self.proxy_log, *ports),
         )
         self._has_proxy = True
         return f"http://{self.inside}:{PROXY_PORT}"
@@ -206,10 +234,7 @@ class Router(Host):
         """The ``[network]`` of a site that uses its proxy."""
         file = self.net.folder / "proxy.password"
         file.write_text(f"{PROXY_PASSWORD}\n")
-        return (
-            f'[network]\nproxy = "http://{self.inside}:{PROXY_PORT}"\n'
-            f'proxy_user = "{PROXY_USER}"\nproxy_password_file = "{file}"\n'
-        )
+        return proxy_settings(self.inside, file)
 
 
 class NetworkSite(Site):

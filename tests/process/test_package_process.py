@@ -22,6 +22,7 @@ from booted_upgrades import ASKING, OTHER, begin, ended, here, present
 from daemon_cluster import PATIENCE, ROOT, wait_for
 from namespace_client import Ask, ask_within
 from namespaces import MUST_RUN, lan, why_not
+from nat_networks import PROXY_PASSWORD, proxy_settings, tinyproxy
 from operators_manual import Manual
 
 from agent.foundation.errors import AtollError
@@ -41,8 +42,8 @@ ANSWERING_S = 60.0
 OLDER, NEWER = version(), "99.0.0"
 SECRET = "correct horse battery"
 FOUNDING = {
-    "Name": "berlin", "Region": "north", "Tier": "", "Country": "DE", "assphrase": SECRET,
-    "Again": SECRET,
+    "Name": "berlin", "Region": "north", "Tier": "", "Country": "DE", "Others reach": "10.99.0.1",
+    "assphrase": SECRET, "Again": SECRET,
 }  # fmt: skip
 """Answers to the questions of ``atoll init``."""
 ELSEWHERE = (
@@ -190,6 +191,29 @@ def test_two_new_machines_answer_each_other_after_two_commands_each(systems, pac
     assert "not: landlock" not in systems[0].run("atoll", "status"), "the unit allows the sandbox"
 
 
+def test_only_the_control_process_may_listen_at_port_443(systems):
+    berlin, shop = systems
+    config = berlin.root / "etc/atoll/atoll.toml"
+    before = config.read_text()
+    assert '\nannounce = ["10.99.0.1"]\n' in before, "the answer to atoll init"
+    config.write_text(before.replace("#mesh_port = 7411", "mesh_port = 443"))
+    berlin.run("systemctl", "stop", "atoll")
+    assert "PROBLEM  ports" not in berlin.attempt("atoll", "doctor").stdout
+    berlin.run("systemctl", "start", "atoll")
+    listening = berlin.run("ss", "-Hlntu", "sport = 443")
+    assert {line.split()[0] for line in listening.splitlines()} == {"tcp", "udp"}
+    wait_for(lambda: serves(shop, "at-berlin"), 60, "the other site follows")
+    main = berlin.run("systemctl", "show", "--value", "--property=MainPID", "atoll").strip()
+    children = berlin.run("pgrep", "--parent", main).split()
+    assert len(children) >= 2, "the gateway and a model worker"
+    for child in children:
+        status = berlin.run("cat", f"/proc/{child}/status")
+        assert re.findall(r"Cap(?:Prm|Eff|Amb):\s+(\w+)", status) == ["0" * 16] * 3
+    config.write_text(before)
+    berlin.run("systemctl", "restart", "atoll")
+    wait_for(lambda: serves(shop, "at-berlin") and serves(berlin, "at-shop-7"), 60, "both answer")
+
+
 def test_others_are_let_in(systems):
     berlin, shop = systems
     berlin.type(MANUAL.step("atoll issuer add", NAME="shop-7"), {"assphrase": SECRET})
@@ -283,12 +307,28 @@ def test_a_site_that_was_away_for_too_long_joins_anew(systems):
     shop.run(*MANUAL.step("rm -r").split())
 
 
-def test_a_machine_joins_on_its_own_once_its_token_is_good(systems, packages):
+@pytest.fixture
+def proxy(systems, tmp_path) -> Iterator[Path]:
+    """The log of a proxy at the address of the first system."""
+    log = tmp_path / "proxy.log"
+    process = systems[0].machine.popen(*tinyproxy("10.99.0.1", log))
+    yield log
+    process.kill()
+    process.wait()
+
+
+def test_a_machine_joins_on_its_own_once_its_token_is_good(systems, packages, proxy):
     berlin, rome = systems
     rome.type(MANUAL.step("atoll leave"))
     remove_everything(rome)
     install(rome, packages[OLDER])
     (parameter,) = re.findall(r"`(atoll.token=)TOKEN`", MANUAL.text)
+    password = rome.root / "etc/atoll/proxy.password"
+    password.touch(0o600)
+    password.write_text(PROXY_PASSWORD)
+    password.with_name("atoll.toml").write_text(
+        proxy_settings("10.99.0.1", Path("/etc/atoll/proxy.password"))
+    )
     rome.cut_power()
     rome.boot(f"{parameter}atoll1-wrong")
 
@@ -303,6 +343,7 @@ def test_a_machine_joins_on_its_own_once_its_token_is_good(systems, packages):
     file.write_text(token(berlin, "rome"))
     wait_for(lambda: is_running(rome), 60, "it joins")
     wait_for(lambda: not file.exists(), 10, "the token is deleted")
+    assert "CONNECT 10.99.0.1:7411" in proxy.read_text()
     wait_for(lambda: "rome" in berlin.run("atoll", "members"), 20, "berlin knows its name")
     berlin.type(MANUAL.step("atoll site revoke", NAME="rome"))
     wait_for(lambda: "revoked" in rome.attempt("atoll", "status").stdout, 20, "it is refused")

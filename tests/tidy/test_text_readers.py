@@ -18,6 +18,7 @@ READERS = {
     "cli/doctor_site_offline.py": {"_applications"},
     "cli/gateway_request.py": {"_endpoint"},
     "config/read.py": {"load"},
+    "config/proxy_settings.py": {"_password"},
     "drivers/keystore.py": {"_read"},
     "drivers/gateway_certificate.py": {"_content"},
     "hardware/machine_type_profiles.py": {"_content"},
@@ -63,6 +64,7 @@ MACHINES = {
     "drivers/training_worker_process.py": {"_last_line"},
     "gateway/grpc_message_classes.py": {"_load"},
     "page/server.py": {"_read_files"},  # its own static files
+    "cli/new_site_files.py": {"add_settings"},  # changes a file only if it is plain UTF-8
     "config/initial_config_file.py": {"render"},  # the shipped file
     "workers/tensors_kept_between_rounds.py": {"KeptTensors.newest"},
     "workers/checkpoints.py": {"Checkpoints._write"},

@@ -215,3 +215,9 @@ def test_spans_without_their_packages_are_a_problem(
     assert look(settings)["tracing"].evidence == "spans go to http://127.0.0.1:4318"
     monkeypatch.setattr(doctor_site_offline, "version_of", lambda _: None)
     assert "atoll-agent[tracing]" in look(settings)["tracing"].mend
+
+
+def test_a_private_mesh_host_that_the_machine_lacks_may_be_a_mistake(settings, look):
+    moved = replace(settings, listen=replace(settings.listen, mesh_host="172.31.254.253"))
+    assert "172.31.254.253:" in look(moved)["announced address"].evidence
+    assert "correct [listen] mesh_host" in look(moved)["announced address"].mend

@@ -85,7 +85,7 @@ def test_a_private_mesh_host_of_this_machine_is_all_that_is_bound(host, bound, a
 
 
 def test_announced_ports_are_kept_and_at_most_four_addresses_are_announced():
-    text = "[listen]\nmesh_port = 7000\nannounce = ['2001:db8::9', 'hub.example.org:443', '[2001:db8::8]:1']"
+    text = "[listen]\nmesh_port = 7000\nannounce = ['2001:DB8:0::9', 'Hub.example.org:443', '[2001:db8::8]:1']"
     location, _ = located(text, "10.0.0.4", "2001:db8::4")
     assert location.endpoint == Endpoint("203.0.113.7", 443, 7412)
     assert location.seeds == (
