@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from agent.daemon.admin_application_tokens import AdminApplications
 from agent.daemon.admin_job_results import AdminJobResults
 from agent.daemon.admin_model_loading import AdminModels
+from agent.daemon.admin_network import AdminNetwork
 from agent.daemon.admin_reachability import obstacles
 from agent.daemon.admin_trust import AdminTrust
 from agent.daemon.audit_witnessing import AuditWitnessing
@@ -53,6 +54,7 @@ class AdminContext:
     sensors: MachineSensors
     traffic: MonthlyTraffic
     mesh: MeshClient
+    network: AdminNetwork
     results: AdminJobResults
     http: str
     stop: Callable[[], None]
