@@ -55,6 +55,7 @@ from agent.identity.renewal_protocol import (
     with_trust,
 )
 from agent.identity.trust_log import TrustLog
+from agent.membership.member_addresses import is_hidden
 from agent.site.site import Site
 from agent.site.site_events_and_effects import Recertified, TrustFetched
 from agent.wire.membership_records import STATEMENTS, Closed, Endpoint, SiteRecord
@@ -388,7 +389,22 @@ class CertificateRenewal:
                 f"its certificate ends {end:%Y-%m-%d}",
                 "certify an issuer key again with the root key (atoll issuer add)",
             ))  # fmt: skip
+        if self._are_issuers_hidden():
+            found.append((
+                "issuers", False,
+                "no issuer can be called, so sites in other networks can neither join nor renew their certificates",
+                "make a site that others can call an issuer: atoll issuer add NAME",
+            ))  # fmt: skip
         return found
+
+    def _are_issuers_hidden(self) -> bool:
+        """Renewal uses no relay, because it must work without a valid certificate."""
+        if self._site is None:
+            return False
+        records = {site: one.record for site, one in self._site.swim.members().items()}
+        records[self._site.me] = self._site.swim.record
+        issuers = [records.get(SiteId(site)) for site in self._holders()]
+        return bool(issuers) and all(one is not None and is_hidden(one) for one in issuers)
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""
@@ -404,9 +420,11 @@ def _endpoints(record: SiteRecord) -> list[Endpoint]:
 
     A site in the same network has that address from its token, its seeds or multicast DNS.
     """
+    if record.closed & Closed.BY_CHOICE:
+        return []
     last = record.endpoint
     every = [*(Endpoint(one.host, one.port, last.data_port) for one in record.addresses), last]
-    return [one for one in every if not (record.closed & Closed.MESH and is_private(one.host))]
+    return [one for one in every if not (is_hidden(record) and is_private(one.host))]
 
 
 def _book(book: Sequence[Introduction], root: bytes) -> tuple[tuple[Identity, SiteRecord], ...]:

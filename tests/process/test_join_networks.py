@@ -1,6 +1,7 @@
 """Joining and renewing across real NAT, firewalls and a proxy. The sites of this file share one hub in a cloud."""
 
 import json
+import socket
 import stat
 import sys
 from pathlib import Path
@@ -199,3 +200,17 @@ def test_tokens_and_renewals_follow_the_hubs_name_to_a_new_address(net, hub):
     net.renumber(hub.machine)
     net.site("late", net.shop("late")).cli("join", token)
     assert renews(early)
+
+
+def test_an_issuer_that_listens_nowhere_creates_no_token_and_needs_no_free_port(net):
+    machine = net.shop("closed")
+    for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
+        machine.new_socket(kind).bind(("0.0.0.0", 7411))
+    site = net.site("closed", machine, "[network]\ninbound = false", "metrics_port = 0")
+    assert "note" not in init(site)
+    site.start().wait_ready()
+    place = ("--name", "new", "--region", "main", "--tier", "edge", "--jurisdiction", "DE")
+    assert "nobody could use a token" in site.cli("token", "create", *place, ok=False).stderr
+    assert "no issuer can be called" in finding(site, "issuers")["evidence"]
+    wait_for(lambda: "browsing on eth0" in site.log(), 10, "mDNS only browses", [site])
+    site.stop()
