@@ -24,7 +24,7 @@ from agent.drivers.relay_server import RelayPlaces, RelayServer
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
 from agent.membership.home_selection import HomeSelection
-from agent.membership.member_addresses import has_older, is_hidden
+from agent.membership.member_addresses import has_older
 from agent.site.relay_selection import WAITING_RELAYS, relays
 from agent.site.site import Site
 from agent.site.site_events_and_effects import HomesChanged, SiteEvent
@@ -126,14 +126,16 @@ class MeshNetwork:
         site, now = self._site, monotonic_s()
         record, members = site.swim.record, site.swim.members()
         is_in_mesh = site.duplicates.state != "left"
-        needs_homes = is_in_mesh and (is_hidden(record) or site.gossip_paths.is_udp_blocked(now))
-        candidates = site.planner.home_candidates(site.swim.distance_s) if needs_homes else ()
-        chosen = self._selection.choose(candidates, now)
+        chosen, homes = self._selection.update(
+            record,
+            site.gossip_paths,
+            lambda: site.planner.home_candidates(site.swim.distance_s) if is_in_mesh else (),
+            self.homes.homes,
+            now,
+        )
         _keep_running(self._stays, chosen, self._stay_at)
-        # While no home answers, the record keeps the last ones: the site probably returns to them.
-        connected = tuple(sorted(one for one in chosen if one in self.homes.homes))
-        if connected != record.homes and (connected or not needs_homes):
-            feed(HomesChanged(connected))
+        if homes != record.homes:
+            feed(HomesChanged(homes))
         older: Iterable[SiteId] = ()
         if (
             is_in_mesh

@@ -4,14 +4,17 @@ It takes the two nearest relays that may carry its traffic, in different regions
 fails, or until another one has been clearly better for a minute, because each move changes the site's record.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import NEVER
+from agent.membership.gossip_paths import GossipPaths
+from agent.membership.member_addresses import is_hidden
 from agent.wire.limits import HOMES_MAX
+from agent.wire.membership_records import SiteRecord
 
 MOVE_SHARE, MOVE_GAIN_S, MOVE_AFTER_S = 0.7, 0.005, 60.0
 """Another relay replaces a home if its round trip stays below this share of the home's, and shorter by this much."""
@@ -67,34 +70,62 @@ class HomeSelection:
         """Forget all failures, because this site's network has changed."""
         self._retries.clear()
 
-    def choose(self, candidates: Sequence[HomeCandidate], now: float) -> tuple[SiteId, ...]:
-        """The homes to be connected to now; without candidates none."""
+    def update(
+        self,
+        record: SiteRecord,
+        paths: GossipPaths,
+        candidates: Callable[[], Sequence[HomeCandidate]],
+        connected: Collection[SiteId],
+        now: float,
+    ) -> tuple[tuple[SiteId, ...], tuple[SiteId, ...]]:
+        """The relays to be connected to now, and the homes for this site's ``record``."""
+        needs_homes = is_hidden(record) or paths.is_udp_blocked(now)
+        chosen = self.choose(candidates() if needs_homes else (), connected, now)
+        homes = tuple(sorted(one for one in chosen if one in connected))
+        # While no home answers, the record keeps the last ones: the site probably returns to them.
+        return chosen, record.homes if needs_homes and not homes else homes
+
+    def choose(
+        self, candidates: Sequence[HomeCandidate], connected: Collection[SiteId], now: float
+    ) -> tuple[SiteId, ...]:
+        """The relays to be connected to now: the homes, and perhaps a better one that is being tried."""
         known = {one.site: one for one in candidates}
         self._retries = {site: one for site, one in self._retries.items() if site in known}
         homes = [known[site] for site in self._chosen if site in known]
         ready = [one for one in candidates if self._retries.get(one.site, (now, 0.0))[0] <= now]
         while len(homes) < HOMES_MAX and (best := _best(ready, homes)) is not None:
             homes.append(best)
-        homes = self._improved(homes, ready, now)
+        if len(homes) < HOMES_MAX or not all(one.site in connected for one in homes):
+            self._better_since = NEVER
+        elif len(homes) > HOMES_MAX:
+            homes.remove(max(homes[:HOMES_MAX], key=_badness))
+        elif (better := self._better(homes, ready, now)) is not None:
+            homes.append(better)  # the worst one is kept meanwhile, because this one may refuse
         self._chosen = {one.site: self._chosen.get(one.site, now) for one in homes}
         retries = [at for at, _ in self._retries.values() if at > now]
         self.wake_at = min([self._better_since + MOVE_AFTER_S, *retries])
         return tuple(self._chosen)
 
-    def _improved(
-        self, homes: list[HomeCandidate], ready: Sequence[HomeCandidate], now: float
-    ) -> list[HomeCandidate]:
-        """The homes, with the worst one replaced if that is due."""
-        if homes:
-            *kept, worst = sorted(homes, key=lambda one: (one.drawbacks, one.rtt_s))
-            best = _best([one for one in ready if one.is_alive], kept)
-            if best is not None and _is_clearly_better(best, worst, kept):
-                self._better_since = min(self._better_since, now)
-                if best.drawbacks == worst.drawbacks and now < self._better_since + MOVE_AFTER_S:
-                    return homes
-                homes = [*kept, best]
+    def _better(
+        self, homes: Sequence[HomeCandidate], ready: Sequence[HomeCandidate], now: float
+    ) -> HomeCandidate | None:
+        """The relay that is to replace the worst home now."""
+        worst = max(homes, key=_badness)
+        kept = [one for one in homes if one != worst]
+        best = _best([one for one in ready if one.is_alive], kept)
+        if best is None or best == worst or not _is_clearly_better(best, worst, kept):
+            self._better_since = NEVER
+            return None
+        self._better_since = min(self._better_since, now)
+        is_urgent = best.drawbacks != worst.drawbacks and best.site not in self._retries
+        if not is_urgent and now < self._better_since + MOVE_AFTER_S:
+            return None
         self._better_since = NEVER
-        return homes
+        return best
+
+
+def _badness(one: HomeCandidate) -> tuple[tuple[bool, bool], float]:
+    return one.drawbacks, one.rtt_s
 
 
 def _rank(one: HomeCandidate, homes: Sequence[HomeCandidate]) -> tuple[bool, ...]:

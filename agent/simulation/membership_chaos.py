@@ -207,9 +207,12 @@ class Chaos:
             if swim.is_isolated or all(one.state == "left" for one in swim.members().values()):
                 self._greet(me)
 
+    def _seeds(self) -> list[SiteId]:
+        return self.rng.sample(self.ids, len(self.ids))
+
     def _greet(self, me: SiteId) -> None:
         world = self.world
-        for other in self.rng.sample(self.ids, len(self.ids)):
+        for other in self._seeds():
             if other in self._standing() and other != me and world.network.is_connected(me, other):
                 world.sites[me].known.add(other)
                 world.step(me, Introduced((world.swim(other).signed,)))
@@ -254,17 +257,24 @@ class Chaos:
             site
             for site in self.ids
             if self.world.sites[site].swim is None and site not in self._revoked()
-            and self.world.hosts.get(self.world.sites[site].endpoint.host) == site
+            and self.world.has_address(site)
         ]  # fmt: skip
 
     def _may_lose_one(self) -> list[SiteId]:
         standing = self._standing()
         return standing if len(standing) > (self.sites + 1) // 2 + 1 else []
 
+    def _replaceable(self, sites: list[SiteId]) -> list[SiteId]:
+        """Return those that may lose their identity, or give their address to another."""
+        return sites
+
     # --- actions ---------------------------------------------------------------------------------
     def _new_host(self) -> str:
         self._next_host += 1
         return f"10.0.{self._next_host >> 8}.{self._next_host & 255}"
+
+    def _host_for(self, site: SiteId) -> str:  # noqa: ARG002 - a hub stays at public addresses
+        return self._new_host()
 
     def _install(self, host: str, seeds: list[SiteId]) -> None:
         index = len(self.ids)
@@ -284,7 +294,7 @@ class Chaos:
             if is_bookless:
                 self.world.forget_peers(site)
             if self.rng.random() < 0.2:  # noqa: PLR2004 - one in five
-                self.world.move(site, self._new_host())
+                self.world.move(site, self._host_for(site))
             self.world.network.pause(site, 0.0)
             self.world.start(site)
             if is_bookless:
@@ -370,12 +380,12 @@ class Chaos:
     def _move(self) -> None:
         if free := self._free():
             site = self.rng.choice(free)
-            self._moved(site, self._new_host())
+            self._moved(site, self._host_for(site))
 
     def _swap(self) -> None:
-        if len(free := self._free()) > 1:
+        if len(free := self._replaceable(self._free())) > 1:
             one, other = self.rng.sample(free, 2)
-            hosts = [self.world.sites[site].endpoint.host for site in (one, other)]
+            hosts = [self.world.addresses[site] for site in (one, other)]
             self._moved(one, self._new_host())
             self._moved(other, hosts[0])
             self._moved(one, hosts[1])
@@ -387,9 +397,9 @@ class Chaos:
 
     def _wipe(self) -> None:
         """Let a stopped site lose its disk and return with a new identity at the same address."""
-        if (stopped := self._stopped()) and len(self.ids) < 2 * self.sites:
+        if (stopped := self._replaceable(self._stopped())) and len(self.ids) < 2 * self.sites:
             site = self.rng.choice(stopped)
-            host = self.world.sites[site].endpoint.host
+            host = self.world.addresses[site]
             self._install(host, [])
             self._greet(self.ids[-1])
             self._log(f"{self.names[site]} has lost its disk and returns as s{len(self.ids) - 1}")
@@ -405,7 +415,7 @@ class Chaos:
 
     def _revoke(self) -> None:
         traitor = self.attacker.traitor
-        victims = self._may_lose_one()
+        victims = self._replaceable(self._may_lose_one())
         victim = traitor if traitor in victims else (self.rng.choice(victims) if victims else None)
         knowing = [site for site in self._free() if site != victim]
         if victim is not None and knowing and len(self._revoked()) < self.sites // 4:

@@ -26,7 +26,6 @@ from agent.membership.events import (
     Revoked,
     SendFailed,
     SendGossip,
-    SwimEffect,
     SyncEnded,
     SyncWith,
 )
@@ -66,6 +65,10 @@ def gossip_private(site: SiteId) -> X25519PrivateKey:
 def gossip_public(site: SiteId) -> bytes:
     """What its certificate says."""
     return gossip_private(site).public_key().public_bytes_raw()
+
+
+def _endpoint(host: str) -> Endpoint:
+    return Endpoint(host.rpartition("/")[2], 7411, 7412)
 
 
 class LinkedSealer(Sealer):
@@ -125,7 +128,9 @@ class SealedWorld(MembershipWorld):
         super().__init__(seed=seed, settings=settings, faults=faults, machine=machine)
         self.checks = FleetChecks(self.made)
         self.hosts: dict[str, SiteId] = {}
-        """The current site at each address."""
+        """The current site at each address. Behind a router that is ``ROUTER/PRIVATE ADDRESS``."""
+        self.addresses: dict[SiteId, str] = {}
+        """The last address of each site, in the same form."""
         self.revoked: dict[SiteId, set[SiteId]] = {}
         """Revocations known to each site; durable."""
         self.captured: deque[tuple[SiteId, SiteId, Datagram]] = deque(maxlen=CAPTURED_MAX)
@@ -145,10 +150,10 @@ class SealedWorld(MembershipWorld):
     def install(self, index: int, host: str, seeds: Iterable[SiteId] = ()) -> SiteId:
         """A new identity at ``host``; it knows the revocations that its seeds know."""
         me, seeds = site_id(index), list(seeds)
-        self.sites[me] = MembershipSite(me, Endpoint(host, 7411, 7412), {me})
+        self.sites[me] = MembershipSite(me, _endpoint(host), {me}, is_metered=index in self.metered)
         self._shorts[me[:SHORT_ID_BYTES]] = me
         self.revoked[me] = set()
-        self.hosts[host] = me
+        self.hosts[host], self.addresses[me] = me, host
         for seed in seeds:
             self._learn_revocations(me, self.revoked[seed])
         self.start(me, seeds)
@@ -190,11 +195,15 @@ class SealedWorld(MembershipWorld):
     def move(self, me: SiteId, host: str) -> None:
         """Change a site's address; a running site is notified by its system."""
         site = self.sites[me]
-        if self.hosts.get(site.endpoint.host) == me:
-            del self.hosts[site.endpoint.host]
-        self.hosts[host] = me
-        site.endpoint = Endpoint(host, 7411, 7412)
+        if self.has_address(me):
+            del self.hosts[self.addresses[me]]
+        self.hosts[host], self.addresses[me] = me, host
+        site.endpoint = _endpoint(host)
         self.step(me, LocalChanged(endpoint=site.endpoint))
+
+    def has_address(self, me: SiteId) -> bool:
+        """False if another site has taken its address."""
+        return self.hosts.get(self.addresses[me]) == me
 
     def suspend(self, me: SiteId, for_s: int) -> None:
         """Suspend the whole machine, including its monotonic clock (whole seconds)."""
@@ -253,16 +262,19 @@ class SealedWorld(MembershipWorld):
     def _seal_and_post(
         self, site: MembershipSite, target: SiteId, endpoint: Endpoint, body: bytes
     ) -> None:
-        try:
-            packet = self._sealers[site.id].seal(target, body)
-        except NotFound:
-            return
-        self.checks.sealed(site.id, packet, self.now)
-        owner = self.hosts.get(endpoint.host)
-        if owner is not None:
+        packet, owner = self._seal(site, target, body), self.hosts.get(endpoint.host)
+        if packet is not None and owner is not None:
             datagram = Datagram(packet, target)
             self.captured.append((site.id, owner, datagram))
             self.network.post(site.id, owner, datagram)
+
+    def _seal(self, site: MembershipSite, target: SiteId, body: bytes) -> bytes | None:
+        try:
+            packet = self._sealers[site.id].seal(target, body)
+        except NotFound:
+            return None
+        self.checks.sealed(site.id, packet, self.now)
+        return packet
 
     def _deliver(self, source: SiteId, target: SiteId, payload: object) -> None:
         site = self.sites[target]
@@ -270,24 +282,28 @@ class SealedWorld(MembershipWorld):
             self.step(target, payload)
             return
         assert isinstance(payload, Datagram), "nothing else is posted"
-        if self.hosts.get(site.endpoint.host) != target:
+        if not self.has_address(target):
             return
         if site.swim is None:
             if not site.is_off:
                 self.network.post(target, source, PortRefused(payload.meant))
             return
-        opened = self.open(site, source, payload.packet)
+        if (heard := self._hear(site, source, payload.packet)) is not None:
+            self.step(target, heard)
+
+    def _hear(self, site: MembershipSite, source: SiteId, packet: bytes) -> Heard | None:
+        opened = self.open(site, source, packet)
         if opened is None:
-            return
+            return None
         sender, body = opened
         try:
             message = GOSSIP.unpack(body, PACKET_BYTES_MAX)
         except Malformed:
-            return
-        self.checks.opened(target, sender, payload.packet, self.now)
+            return None
+        self.checks.opened(site.id, sender, packet, self.now)
         if isinstance(message, (Ack, Nack)):
-            self.checks.answered(target, self.now)
-        self.step(target, Heard(sender, message))
+            self.checks.answered(site.id, self.now)
+        return Heard(sender, message)
 
     def open(
         self,
@@ -311,16 +327,15 @@ class SealedWorld(MembershipWorld):
         return 0 if member is None else member.record.boot_epoch
 
     # --- state sync ------------------------------------------------------------------------------
-    def _carry_out(self, site: MembershipSite, effect: SwimEffect) -> None:
-        if isinstance(effect, SyncWith):
-            owner = self.hosts.get(effect.endpoint.host)
-            if owner != effect.site:
-                # No site there, or another one: the server name in the handshake is the SiteId meant.
-                end = SyncEnded(effect.site, succeeded=False)
-                delay_s = SYNC_TIMEOUT_S if owner is None else 0.01
-                self.network.call_at(self.now + delay_s, lambda: self.step(site.id, end))
-                return
-        super()._carry_out(site, effect)
+    def _dial(self, site: MembershipSite, effect: SyncWith) -> None:
+        owner = self.hosts.get(effect.endpoint.host)
+        if owner == effect.site:
+            super()._dial(site, effect)
+            return
+        # No site there, or another one: the server name in the handshake is the SiteId meant.
+        end = SyncEnded(effect.site, succeeded=False)
+        delay_s = SYNC_TIMEOUT_S if owner is None else 0.01
+        self.network.call_at(self.now + delay_s, self.step, site.id, end)
 
     def may_sync(self, site: MembershipSite, other: MembershipSite) -> bool:
         """Exchange trust logs first; a site refuses peers that it knows to be revoked."""

@@ -142,10 +142,15 @@ class FleetChecks(MembershipChecks):
         """All cuts have ended."""
         for site in self._cut | self._cut_from_one:
             (self.troubled if site in self._cut else self.stirred)(site, now)
-            self._cut_until[site] = now
+            self._cut_until[site] = max(now, self._cut_until.get(site, 0.0))
         self._cut.clear()
         self._no_uplink_since.clear()
         self._cut_from_one.clear()
+
+    def stranded(self, site: SiteId, until: float) -> None:
+        """A site behind a router reaches no hub, which is a cut for it."""
+        self.troubled(site, until)
+        self._cut_until[site] = max(until, self._cut_until.get(site, 0.0))
 
     def answered(self, site: SiteId, now: float) -> None:
         """A site received an ack or nack, possibly late."""
@@ -159,6 +164,11 @@ class FleetChecks(MembershipChecks):
     def turned(self, site: SiteId) -> None:
         """A site becomes a traitor."""
         self._traitors.add(site)
+
+    def is_sound(self, site: SiteId, now: float) -> bool:
+        """Whether a site runs and has no fault at the moment."""
+        is_calm = self._stirred_until.get(site, 0.0) < now
+        return is_calm and site in self._running and site not in self._cut
 
     def _is_undisturbed(self, site: SiteId, now: float, for_s: float) -> bool:
         since = max(self._troubled_until.get(site, 0.0), self._running.get(site, inf))

@@ -10,6 +10,7 @@ from agent.foundation.ids import SiteId
 from agent.membership.settings import Settings
 from agent.membership.swim import Swim
 from agent.simulation.membership_chaos import LAN, TROUBLE_S, live
+from agent.simulation.membership_nat_chaos import live_behind_nat
 from agent.simulation.membership_world import MembershipWorld
 from agent.simulation.network import Faults
 
@@ -100,7 +101,9 @@ def add_arguments(parser: ArgumentParser) -> None:
     parser.add_argument("--seed", type=int, default=1, help="first seed")
     parser.add_argument("--seeds", type=int, default=1, help="how many, from the first on")
     parser.add_argument("--seconds", type=float, default=TROUBLE_S, help="virtual time of trouble")
-    parser.add_argument(
+    kind = parser.add_mutually_exclusive_group()
+    kind.add_argument("--nat", action="store_true", help="nine of ten sites are behind routers")
+    kind.add_argument(
         "--tour",
         action="store_true",
         help="no chaos: join, idle, lose a tenth, cut in half; print measurements",
@@ -113,7 +116,7 @@ def run(args: Namespace) -> int:
         return _report(tour(args.sites, args.seed, args.seconds))
     bad = 0
     for seed in range(args.seed, args.seed + args.seeds):
-        ending = live(seed, sites=args.sites, seconds=args.seconds)
+        ending = (live_behind_nat if args.nat else live)(seed, sites=args.sites, seconds=args.seconds)
         bad += bool(ending.broken)
         if args.seeds == 1:
             sys.stdout.write("\n".join(("virtual s  what happened", *ending.account)) + "\n\n")
@@ -125,6 +128,7 @@ def run(args: Namespace) -> int:
         )
         if ending.broken:
             options = f"--seed {seed} --sites {args.sites} --seconds {args.seconds:g}"
+            options += " --nat" * args.nat
             sys.stdout.write(f"  replay: python -m agent.simulation membership {options}\n")
     return 1 if bad else 0
 

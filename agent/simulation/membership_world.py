@@ -210,26 +210,11 @@ class MembershipWorld:
         site = self.sites[me]
         site.boot_epoch += 1
         site.is_off = site.is_isolated = False
-        sequence = site.boot_epoch << 32
-        record = SiteRecord(
-            me,
-            sequence,
-            site.boot_epoch,
-            sequence,
-            "alive",
-            site.endpoint,
-            load=0.0,
-            capacity=1.0,
-            serving=(),
-            catalog=bytes(8),
-            coordinate=site.place,
-            is_metered=site.is_metered,
-        )
         settings = self.settings
         if site.is_metered:
             settings = Settings.metered(settings.expected_sites)
         site.swim = self._machine(
-            record=record,
+            record=self._first_record(site),
             signer=self.signer(site),
             settings=settings,
             rng=Random(self.rng.getrandbits(64)),  # noqa: S311 - reproducible on purpose
@@ -237,7 +222,7 @@ class MembershipWorld:
             read=self._statements.read,
         )
         site.wake = NEVER
-        self.checks.started(me, self.now)
+        self._started(site)
         seeds = list(seeds)
         statements = [
             other.swim.signed for seed in seeds if (other := self.sites[seed]).swim is not None
@@ -246,21 +231,32 @@ class MembershipWorld:
         statements += site.book.values()
         self.step(me, Introduced(tuple(statements)))
 
+    def _first_record(self, site: MembershipSite) -> SiteRecord:
+        sequence = site.boot_epoch << 32
+        return SiteRecord(
+            site.id, sequence, site.boot_epoch, sequence, "alive", site.endpoint, load=0.0, capacity=1.0, serving=(),
+            catalog=bytes(8), coordinate=site.place, is_metered=site.is_metered,
+        )  # fmt: skip
+
+    def _started(self, site: MembershipSite) -> None:
+        """The machine of a site exists, and has not had an event yet."""
+        self.checks.started(site.id, self.now)
+
     def kill(self, me: SiteId, *, host: bool = False) -> None:
         """End a process at once; with ``host`` the machine too, so that its packets are lost."""
         site = self.sites[me]
-        site.swim, site.is_off = None, host
+        site.is_off = host
+        self._stop(site)
         self.checks.stopped(me, self.now)
 
     def leave(self, me: SiteId) -> None:
         """Let a site leave, and stop it half a second later."""
         self.step(me, Leave())
         self.checks.stopped(me, self.now)
+        self.network.call_at(self.now + 0.5, self._stop, self.sites[me])
 
-        def stop() -> None:
-            self.sites[me].swim = None
-
-        self.network.call_at(self.now + 0.5, stop)
+    def _stop(self, site: MembershipSite) -> None:
+        site.swim = None
 
     def pause(self, me: SiteId, for_s: float) -> None:
         """Stop a process as SIGSTOP does, or a blocked event loop."""
@@ -337,7 +333,7 @@ class MembershipWorld:
                 self._send(site, effect)
             case SyncWith():
                 self.syncs[effect.reason] = self.syncs.get(effect.reason, 0) + 1
-                self._start_sync(site, effect.site)
+                self._dial(site, effect)
             case IsolationChanged():
                 site.is_isolated = effect.is_isolated
             case RememberPeer():
@@ -384,9 +380,12 @@ class MembershipWorld:
         """Whether two sites accept each other's certificates."""
         return site is not other
 
-    def _start_sync(self, site: MembershipSite, target: SiteId) -> None:
+    def _dial(self, site: MembershipSite, effect: SyncWith) -> None:
+        self._start_sync(site, effect.site)
+
+    def _start_sync(self, site: MembershipSite, target: SiteId, after_s: float = 0.0) -> None:
         one_way_s = self.network.one_way_s(site.id, target)
-        at = self.now + 2 * SYNC_ROUND_TRIPS * one_way_s
+        at = self.now + after_s + 2 * SYNC_ROUND_TRIPS * one_way_s
         self.network.call_at(at, self._sync, site, self.sites[target], site.boot_epoch)
 
     def _sync(self, site: MembershipSite, other: MembershipSite, boot: int) -> None:

@@ -53,13 +53,18 @@ class Network(Generic[A]):
         for _ in range(copies):
             if rng.random() < faults.loss:
                 continue
-            delay_s = faults.delay_min_s
-            if self.delays:
-                delay_s += self.delays.get((source, target), 0.0)
-            if faults.delay_mean_s > 0:
-                delay_s += rng.expovariate(1 / faults.delay_mean_s)
+            delay_s = self.delay_s(source, target)
             if not self._cuts or (source, target) not in self._cuts:
                 self.call_at(self.now + delay_s, self._arrive, source, target, payload)
+
+    def delay_s(self, source: A, target: A) -> float:
+        """Draw the delay of one message."""
+        delay_s = self.faults.delay_min_s
+        if self.delays:
+            delay_s += self.delays.get((source, target), 0.0)
+        if self.faults.delay_mean_s > 0:
+            delay_s += self._rng.expovariate(1 / self.faults.delay_mean_s)
+        return delay_s
 
     def _arrive(self, source: A, target: A, payload: object) -> None:
         if self._cuts and (source, target) in self._cuts:
