@@ -271,7 +271,7 @@ class AdminJobs:
         return without_data(dataset, self._site.settings.datasets)
 
     def _seats(self, spec: JobSpec) -> list[Seat]:
-        """Living sites that may hold the register; hidden ones only if there are no others."""
+        """Living sites that may hold the register; unreachable ones only if there are no others."""
         site = self._site
         candidates = [
             (site.identities.get(member.site), member.record)
@@ -282,8 +282,8 @@ class AdminJobs:
             candidates.insert(0, (site.identity, site.swim.record))
         found = [
             (
-                Seat(one.site, one.claims.region, one.claims.tier),
-                is_hidden(record) or not is_reachable(record),
+                Seat(one.site, one.claims.region, one.claims.tier, is_hidden(record)),
+                not is_reachable(record),
             )
             for one, record in candidates
             if one is not None

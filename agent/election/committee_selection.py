@@ -3,6 +3,8 @@
 Rule: no failure domain holds a majority, if that is possible. Regions are the domains (sites of one region
 share an uplink, a circuit, a landlord); within a region the steadier tier comes first. A larger committee
 survives more failures, so five sites are taken if no region then holds three, else three, else one.
+
+Hidden sites fail together with their homes. They are taken only if there are no others, or as the third beside two.
 """
 
 from collections import defaultdict
@@ -34,6 +36,8 @@ class Seat:
     site: SiteId
     region: str
     tier: str
+    is_hidden: bool = False
+    """Others reach it through its homes only."""
 
 
 def choose_committee(job: JobId, seats: Sequence[Seat], size_max: int = 5) -> tuple[SiteId, ...]:
@@ -48,7 +52,9 @@ def choose_committee(job: JobId, seats: Sequence[Seat], size_max: int = 5) -> tu
         The committee, in a stable order without a meaning.
     """
     assert seats, "somebody must hold the register"
-    ranked = _spread(job, seats)
+    ranked = _spread(job, [seat for seat in seats if not seat.is_hidden] or seats)
+    if len(ranked) == min(SIZES) - 1:
+        ranked += _spread(job, [seat for seat in seats if seat not in ranked])[:1]
     sizes = [size for size in SIZES if size <= min(size_max, len(ranked))]
     for size in sizes:
         if _largest_domain(ranked[:size]) < quorum_of(size):
@@ -94,9 +100,12 @@ def choose_regions(job: JobId, wanted: Sequence[str], seats: Sequence[Seat]) -> 
 
 
 def choose_substitute(job: JobId, kept: Sequence[Seat], seats: Sequence[Seat]) -> SiteId | None:
-    """The best of ``seats`` to join ``kept``: from another region if possible, then the steadiest."""
+    """The best of ``seats`` to join ``kept``: not hidden and from another region if possible, then the steadiest."""
     regions = [seat.region for seat in kept]
-    ranked = sorted(seats, key=lambda seat: (regions.count(seat.region), *_preference(job, seat)))
+    ranked = sorted(
+        seats,
+        key=lambda seat: (seat.is_hidden, regions.count(seat.region), *_preference(job, seat)),
+    )
     return ranked[0].site if ranked else None
 
 

@@ -178,7 +178,8 @@ class FailureDetector:
         """Whether its silence proves nothing: it may still be starting, or it answers over TCP."""
         if peer.heard_at is None and now < peer.excused_until:
             return True
-        return not is_refused and now < peer.called_at + 2 * self._settings.sync_spacing_s
+        called_until = peer.called_at + 2 * self._settings.sync_spacing_s
+        return not is_refused and now < max(called_until, peer.settled_at)
 
     # --- answers ---------------------------------------------------------------------------------
     def ack_received(self, sender: SiteId, ack: Ack, now: float) -> None:
@@ -217,6 +218,8 @@ class FailureDetector:
             if was_healthy:
                 self._locations.measured(peer, now)
         peer.is_relayed, peer.called_at = is_relayed, float("-inf")
+        if not is_relayed:
+            peer.settled_at = float("-inf")
         self._roster.refresh(peer)
 
     def nack_received(self, sender: SiteId, nack: Nack) -> None:

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.membership.member import Member
+from agent.membership.member import REACHABLE, Member
 from agent.membership.member_addresses import (
     addresses_of,
     has_one_port,
@@ -40,7 +40,7 @@ class Hop(NamedTuple):
 
 @dataclass(slots=True)
 class _Path:
-    """What is known of the ways to one member, while its record has one endpoint."""
+    """What is known of the ways to one member, while neither site changes its endpoint."""
 
     endpoint: Endpoint
     last: Hop | None = None
@@ -62,7 +62,7 @@ class GossipPaths:
     def __init__(self, own: Callable[[], SiteRecord], members: Mapping[SiteId, Member]) -> None:
         """``own`` returns this site's record; ``members`` is a live view."""
         self._own, self._members = own, members
-        self.me = own().site
+        self.me, self._here = own().site, own().endpoint
         self._paths: dict[SiteId, _Path] = {}
         self.links: set[SiteId] = set()
         """Homes and guests of this site, while their connection is open."""
@@ -105,6 +105,8 @@ class GossipPaths:
         path, member = self._path(site), self._members.get(site)
         if path is None or member is None:
             return True
+        if site in self.links:  # the end of its process would have closed that connection
+            return False
         if is_hidden(member.record) or member.record.homes:
             return address == path.source and now < path.source_at + MAPPING_S
         ip = ip_of(address.host)
@@ -133,7 +135,8 @@ class GossipPaths:
             hops, path.tried_at = [*direct[:1], detours[0]], now
         else:
             return detours[:1]
-        if direct:
+        member = self._members[target]
+        if direct and member.state in REACHABLE and not is_hidden(member.record):
             self._unanswered += 1
             self._unanswered_at = min(self._unanswered_at, now)
         return hops
@@ -146,10 +149,20 @@ class GossipPaths:
         if sender not in self.links or member is None or not has_one_port(member.record):
             return None
         homes = [one for one in self._its_homes(member.record, now) if one.site != sender]
-        ways = self._direct(target, now) if self._has_udp(target, now) or not homes else homes
-        return ways[0] if ways else None
+        if self._has_udp(target, now) or not homes:
+            return next(iter(self._direct(target, now)), None)
+        guest = self._members.get(sender)
+        its = () if guest is None else guest.record.homes
+        if its[1:] == (self.me,):
+            homes.reverse()
+        # The two homes of a guest choose different ones, so that its two ways share no site.
+        return min(homes, key=lambda one: (not self._is_alive(one.site), one.site in its))
 
     def _path(self, site: SiteId) -> _Path | None:
+        if (here := self._own().endpoint) is not self._here:
+            if here != self._here:  # in another network, the same addresses may be other machines
+                self._paths.clear()
+            self._here = here
         member = self._members.get(site)
         if member is None:
             self._paths.pop(site, None)
@@ -178,9 +191,12 @@ class GossipPaths:
         if path is None:
             return []
         record, own = self._members[site].record, self._own()
+        listed = addresses_of(record)
+        if record.addresses and listed:  # the endpoint has the IP address of an announced name
+            listed = (Address(record.endpoint.host, record.endpoint.mesh_port), *listed)
         announced = [
             one
-            for one in addresses_of(record)
+            for one in listed
             if one not in addresses_of(own)
             and not (
                 is_hidden(record) and is_private(one.host) and not is_private(own.endpoint.host)

@@ -6,7 +6,7 @@ fails, or until another one has been clearly better for a minute, because each m
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
@@ -18,8 +18,13 @@ from agent.wire.membership_records import SiteRecord
 
 MOVE_SHARE, MOVE_GAIN_S, MOVE_AFTER_S = 0.7, 0.005, 60.0
 """Another relay replaces a home if its round trip stays below this share of the home's, and shorter by this much."""
-RETRY_MIN_S, RETRY_MAX_S, METERED_RETRY_MAX_S = 0.4, 10.0, 600.0
-"""First and longest pause before a relay is tried again. It is random, because all guests lose a home at once."""
+RETRY_MIN_S, RETRY_MAX_S, HOMELESS_RETRY_MAX_S = 0.4, 60.0, 4.0
+"""First and longest pause before a relay is tried again. It is random, because all guests lose a home at once. A site
+without a living home must be back before the others suspect it (``Settings.settle_s``)."""
+METERED_PAUSE_FACTOR: Final = 15.0
+"""The longest pauses of a site on a metered link are so much longer, because each attempt costs money."""
+KEEP_S: Final = 60.0
+"""Homes are kept for so long after UDP seemed blocked, or a lossy link would change the record every few seconds."""
 STABLE_S: Final = 10.0
 """A connection that ends sooner counts as a failed attempt."""
 
@@ -32,7 +37,7 @@ class HomeCandidate:
     region: str
     rtt_s: float
     is_alive: bool
-    """False while it is suspected."""
+    """False while it is suspected or gone."""
     is_public: bool
     """It has an address that is not private, so more sites can call it."""
     may_carry: bool
@@ -44,27 +49,33 @@ class HomeCandidate:
         return not self.is_public, not self.may_carry
 
 
+class _Failure(NamedTuple):
+    at: float
+    pause_s: float
+    share: float
+    """The random part of the pause that is waited."""
+
+
 class HomeSelection:
     """The homes that one site wants."""
 
     def __init__(self, rng: Rng, *, is_metered: bool) -> None:
-        """``is_metered``: each attempt costs money, so failed ones are repeated rarely."""
+        """Start without homes."""
         self._rng = rng
-        self._retry_max_s = METERED_RETRY_MAX_S if is_metered else RETRY_MAX_S
+        self._factor = METERED_PAUSE_FACTOR if is_metered else 1.0
         self._chosen: dict[SiteId, float] = {}
         """The homes, and when each was chosen."""
-        self._retries: dict[SiteId, tuple[float, float]] = {}
-        """Next attempt and last pause of relays that have failed."""
-        self._better_since = NEVER
+        self._retries: dict[SiteId, _Failure] = {}
+        self._better_since, self._blocked_at = NEVER, -NEVER
         self.wake_at = NEVER
         """When ``choose`` may give another result for the same candidates."""
 
     def failed(self, site: SiteId, now: float) -> None:
         """The connection to a home has ended, or could not be made."""
         was_stable = now - self._chosen.pop(site, now) >= STABLE_S
-        pause_s = 0.0 if was_stable else self._retries.get(site, (0.0, 0.0))[1]
-        pause_s = min(max(RETRY_MIN_S, 2 * pause_s), self._retry_max_s)
-        self._retries[site] = now + pause_s * self._rng.uniform(0.25, 1.0), pause_s
+        last = None if was_stable else self._retries.get(site)
+        pause_s = RETRY_MIN_S if last is None else min(2 * last.pause_s, RETRY_MAX_S * self._factor)
+        self._retries[site] = _Failure(now, pause_s, self._rng.uniform(0.25, 1.0))
 
     def retry_now(self) -> None:
         """Forget all failures, because this site's network has changed."""
@@ -79,7 +90,9 @@ class HomeSelection:
         now: float,
     ) -> tuple[tuple[SiteId, ...], tuple[SiteId, ...]]:
         """The relays to be connected to now, and the homes for this site's ``record``."""
-        needs_homes = is_hidden(record) or paths.is_udp_blocked(now)
+        if paths.is_udp_blocked(now):
+            self._blocked_at = now
+        needs_homes = is_hidden(record) or now < self._blocked_at + KEEP_S
         chosen = self.choose(candidates() if needs_homes else (), connected, now)
         homes = tuple(sorted(one for one in chosen if one in connected))
         # While no home answers, the record keeps the last ones: the site probably returns to them.
@@ -92,7 +105,17 @@ class HomeSelection:
         known = {one.site: one for one in candidates}
         self._retries = {site: one for site, one in self._retries.items() if site in known}
         homes = [known[site] for site in self._chosen if site in known]
-        ready = [one for one in candidates if self._retries.get(one.site, (now, 0.0))[0] <= now]
+        has_home = any(one.is_alive and one.is_public and one.site in connected for one in homes)
+        is_lan = not any(one.is_public for one in candidates)
+        most_s = (
+            NEVER if has_home or (is_lan and connected) else HOMELESS_RETRY_MAX_S * self._factor
+        )
+        retries = {
+            site: at
+            for site, one in self._retries.items()
+            if (at := one.at + min(one.pause_s, most_s) * one.share) > now
+        }
+        ready = [one for one in candidates if one.site not in retries]
         while len(homes) < HOMES_MAX and (best := _best(ready, homes)) is not None:
             homes.append(best)
         if len(homes) < HOMES_MAX or not all(one.site in connected for one in homes):
@@ -102,8 +125,7 @@ class HomeSelection:
         elif (better := self._better(homes, ready, now)) is not None:
             homes.append(better)  # the worst one is kept meanwhile, because this one may refuse
         self._chosen = {one.site: self._chosen.get(one.site, now) for one in homes}
-        retries = [at for at, _ in self._retries.values() if at > now]
-        self.wake_at = min([self._better_since + MOVE_AFTER_S, *retries])
+        self.wake_at = min([self._better_since + MOVE_AFTER_S, *retries.values()])
         return tuple(self._chosen)
 
     def _better(

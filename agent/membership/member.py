@@ -87,6 +87,8 @@ class Peer:
     excused_until: float = float("-inf")
     """Until then its silence proves nothing, because it is known from the peer book only and may be
     starting."""
+    settled_at: float = float("-inf")
+    """Until then it may be looking for homes (``Settings.settle_s``)."""
     retry_at: float = 0.0
     retry_delay_s: float = 0.0
 

@@ -6,17 +6,14 @@ A *hidden* site accepts no connections from outside, usually because it is behin
 
 from collections.abc import Iterable
 from functools import lru_cache
-from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final
 
+from agent.foundation import private_addresses
 from agent.membership.member import REACHABLE, Member
 from agent.wire.limits import MEMBERS_MAX
 from agent.wire.membership_records import Address, Closed, Feature, SiteRecord
 
-_PRIVATE: Final = tuple(
-    map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"))
-)
-"""RFC 1918, 6598 and 4193. Python's ``is_private`` leaves out carrier NAT, and includes ranges that no LAN uses."""
 _PORTS: Final = int(Closed.MESH | Closed.DATA | Closed.BY_CHOICE)
 _MESH, _BY_CHOICE, _ONE_PORT, _RELAY = map(
     int, (Closed.MESH, Closed.BY_CHOICE, Feature.ONE_PORT, Feature.RELAY)
@@ -34,13 +31,7 @@ def ip_of(host: str) -> IPv4Address | IPv6Address | None:
     return getattr(address, "ipv4_mapped", None) or address
 
 
-@lru_cache(MEMBERS_MAX)
-def is_private(host: str) -> bool:
-    """Whether the address may mean another machine in each network; False for a name."""
-    address = ip_of(host)
-    if address is None:
-        return False
-    return address.is_loopback or address.is_link_local or any(address in one for one in _PRIVATE)
+is_private: Final = lru_cache(MEMBERS_MAX)(private_addresses.is_private)
 
 
 def is_off_limits(host: str, own_host: str) -> bool:
@@ -78,7 +69,8 @@ def is_hidden(record: SiteRecord) -> bool:
 
 def can_relay(record: SiteRecord) -> bool:
     """Whether the site can be a home, and relay for sites that are not older."""
-    return bool(record.features & _RELAY) and not is_hidden(record) and not record.is_metered
+    is_callable = record.closed in (0, Closed.DATA)
+    return bool(record.features & _RELAY) and is_callable and not record.is_metered
 
 
 def is_reachable(record: SiteRecord) -> bool:

@@ -22,7 +22,7 @@ from agent.foundation.signer_interface import Signer
 from agent.foundation.state_machine_interface import NEVER
 from agent.membership.events import MemberChanged, RecordChanged, RememberPeer, SwimEffect
 from agent.membership.member import REACHABLE, Member, Peer, State
-from agent.membership.member_addresses import is_hidden
+from agent.membership.member_addresses import has_one_port, is_hidden
 from agent.membership.settings import Settings
 from agent.membership.suspicion import Suspicion
 from agent.wire.limits import MEMBERS_MAX
@@ -170,6 +170,8 @@ class Roster:
             self._reachable = None
         if before.closed != record.closed:
             self._callable_of = None
+        if before.boot_epoch != record.boot_epoch:
+            self._let_settle(peer, now)
         _take_inventory(peer, apply_changes(peer.inventory, before, record))
         peer.coordinate = record.coordinate or peer.coordinate
         has_moved = before.endpoint != record.endpoint
@@ -177,6 +179,7 @@ class Roster:
         if (
             has_moved
             or before.boot_epoch != record.boot_epoch
+            or (before.closed, before.homes) != (record.closed, record.homes)
             or (before.status == "left") != (record.status == "left")
         ):
             self._out.append(RememberPeer(peer.site, signed))
@@ -192,6 +195,7 @@ class Roster:
         peer.coordinate = record.coordinate
         _take_inventory(peer, apply_changes(b"", None, record))
         self._peers[record.site] = peer
+        self._let_settle(peer, now)
         self._metered += record.is_metered
         self._count(state, 1)
         if state in LOST:
@@ -345,6 +349,16 @@ class Roster:
         """Ignore the silence of members that were never heard, until ``until``."""
         for peer in self._peers.values():
             peer.excused_until = until
+
+    def let_guests_settle(self, now: float) -> None:
+        """Nobody has answered for a while: members with homes may have lost theirs too, and need time to return."""
+        for peer in self._peers.values():
+            if peer.record.homes:
+                self._let_settle(peer, now)
+
+    def _let_settle(self, peer: Peer, now: float) -> None:
+        if has_one_port(peer.record):
+            peer.settled_at = now + self._settings.settle_s
 
     def declare_dead(self, peer: Peer, now: float) -> None:
         """Declare a suspect dead, after its deadline and with enough accusers."""

@@ -96,6 +96,9 @@ class Settings:
     book_grace_s: float = 10.0
     """After a start, members known only from the peer book are not accused for so long: after a
     power cut all sites start, some later than others."""
+    settle_s: float = 8.0
+    """Time in which a site behind NAT finds its homes, after its start or theirs. Until it answers, its silence
+    proves nothing for so long."""
     health_max: int = 8
     """S of Lifeguard section 4.1: probes slow down to at most ``1 + S`` times their interval."""
 

@@ -490,6 +490,7 @@ class Swim:
         if was_silent:
             # Accusations made while nobody answered us prove nothing.
             self._detector.drop_probes()
+            self._roster.let_guests_settle(now)
             for peer in self._roster.suspects():
                 self._roster.withdraw(peer, now)
                 self._rumors.drop((peer.site, self._me))

@@ -73,6 +73,8 @@ class MembershipSeedResult:
 class Chaos:
     """Chooses random faults, reports them to the checks and keeps a log."""
 
+    agreed_within_s = AGREED_WITHIN_S
+
     def __init__(
         self, seed: int, *, sites: int, seconds: float, parts: MembershipUnderTest
     ) -> None:
@@ -170,9 +172,9 @@ class Chaos:
         self._log("trouble ends")
         start = self.world.now
         while self.world.now < self._stalls_end or not self.world.has_converged():
-            if self.world.now - start > AGREED_WITHIN_S:
+            if self.world.now - start > self.agreed_within_s:
                 raise RuleBroken(
-                    "convergence", f"no agreement {AGREED_WITHIN_S:g} s after all trouble"
+                    "convergence", f"no agreement {self.agreed_within_s:g} s after all trouble"
                 )
             self._run(0.5)
         self.result.agreed_after_s = self.world.now - start

@@ -8,6 +8,7 @@ from dataclasses import replace
 from agent.foundation.ids import SiteId
 from agent.membership.settings import Settings
 from agent.simulation.membership_chaos import (
+    AGREED_WITHIN_S,
     TROUBLE_S,
     Chaos,
     MembershipSeedResult,
@@ -16,6 +17,7 @@ from agent.simulation.membership_chaos import (
 from agent.simulation.membership_nat_world import NatWorld
 from agent.simulation.nat import SILENT_S
 from agent.simulation.network import Faults
+from agent.site.peer_candidate_addresses import RETRY_MAX_S
 
 SITES_PER_HUB = 10
 INTERNET = Faults(delay_min_s=0.005, delay_mean_s=0.005)
@@ -57,6 +59,8 @@ class NatChaos(Chaos):
     """The faults of ``Chaos``, and those of routers and home connections."""
 
     world: NatWorld
+    agreed_within_s = AGREED_WITHIN_S + RETRY_MAX_S
+    """Sites that kept each other company without a hub find it again as a seed."""
 
     def __init__(
         self, seed: int, *, sites: int, seconds: float, parts: MembershipUnderTest
@@ -64,6 +68,8 @@ class NatChaos(Chaos):
         """As ``Chaos``; the first tenth of the sites are hubs."""
         super().__init__(seed, sites=sites, seconds=seconds, parts=parts)
         self._hub_count = max(1, sites // SITES_PER_HUB)
+        bounds = self.checks.bounds  # made for ten sites, whose rumors do not fill the packets
+        self.checks.bounds = replace(bounds, bytes_per_s=bounds.bytes_per_s * self._hub_count)
         self._actions += ((3, self._renumber), (3, self._break_connections))
 
     def _hubs(self) -> list[SiteId]:

@@ -35,6 +35,7 @@ from agent.simulation.membership_world import IP_UDP_BYTES, SYNC_TIMEOUT_S, Memb
 from agent.simulation.nat import PORT, ConnectionEnd, Router
 from agent.site.connection_planning import ConnectionPlanner, Way
 from agent.site.inbound_reachability import InboundReachability
+from agent.site.peer_candidate_addresses import RETRY_MAX_S
 from agent.site.site_events_and_effects import CallEnded, Then
 from agent.wire.gossip import GOSSIP, GossipMessage
 from agent.wire.membership_records import Address, Closed, Endpoint, Feature, SiteRecord
@@ -172,6 +173,14 @@ class NatWorld(SealedWorld):
         selection = HomeSelection(rng, is_metered=site.is_metered)
         self.networks[site.id] = SiteNetwork(paths, planner, selection, inbound)
         self._look_soon(site, REST_S)
+        self._later(site, RETRY_MAX_S, self._call_seeds, site)
+
+    def _call_seeds(self, site: MembershipSite) -> None:
+        """Sync with the hubs that are gone, as discovery does with seeds and the peer book."""
+        for one in list(self.swim(site.id).members().values()):
+            if one.state != "alive" and not self.lan(one.site):
+                self._dial(site, SyncWith(one.site, one.record.endpoint, "seed"))
+        self._later(site, RETRY_MAX_S * self.rng.uniform(0.7, 1.0), self._call_seeds, site)
 
     def _stop(self, site: MembershipSite) -> None:
         super()._stop(site)
@@ -184,7 +193,7 @@ class NatWorld(SealedWorld):
     def _carry_out(self, site: MembershipSite, effect: SwimEffect) -> None:
         if isinstance(effect, MemberChanged):
             self._look_soon(site, REST_S)
-            if effect.before is None:
+            if effect.after == "alive" and not self.lan(effect.site):
                 self._later(site, 0.0, self._met, site)
             elif effect.after == "suspect":
                 self.alarms.append((self.now, site.id, effect.site))
@@ -316,7 +325,7 @@ class NatWorld(SealedWorld):
         if address is None or not self._is_answering(target):
             return False
         self.networks[me].paths.connected(target, address)
-        return self.may_sync(self.sites[me], self.sites[target])
+        return me not in self.revoked[target] and target not in self.revoked[me]
 
     def _works(self, me: SiteId, target: SiteId, way: Way) -> bool:
         via = way.via
@@ -402,13 +411,19 @@ class NatWorld(SealedWorld):
             self.step(site.id, LocalChanged(homes=homes))
         self._look_soon(site, max(REST_S, min(LOOK_S, network.selection.wake_at - now)))
 
-    def _move_in(self, site: MembershipSite, home: SiteId, attempt: object) -> None:
+    def _move_in(
+        self, site: MembershipSite, home: SiteId, attempt: object, waited_s: float = 0.0
+    ) -> None:
         me, network = site.id, self.networks[site.id]
         if network.stays.get(home) is not attempt:
             return
         if not self._connect(me, home):
             is_refused = home not in self.networks and self._listener(me, home)
-            self._later(site, 0.0 if is_refused else CONNECT_TIMEOUT_S, self._failed, site, home, attempt)  # fmt: skip
+            if is_refused or waited_s >= CONNECT_TIMEOUT_S:
+                self._failed(site, home, attempt)
+            else:  # TCP repeats its SYN
+                again_s = min(1.0 + waited_s, CONNECT_TIMEOUT_S - waited_s)
+                self._later(site, again_s, self._move_in, site, home, attempt, waited_s + again_s)
             return
         theirs = self.networks[home]
         if me not in theirs.guests and len(theirs.guests) >= self.guests_max.get(home, NEVER):

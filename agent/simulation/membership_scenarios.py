@@ -116,7 +116,9 @@ def run(args: Namespace) -> int:
         return _report(tour(args.sites, args.seed, args.seconds))
     bad = 0
     for seed in range(args.seed, args.seed + args.seeds):
-        ending = (live_behind_nat if args.nat else live)(seed, sites=args.sites, seconds=args.seconds)
+        ending = (live_behind_nat if args.nat else live)(
+            seed, sites=args.sites, seconds=args.seconds
+        )
         bad += bool(ending.broken)
         if args.seeds == 1:
             sys.stdout.write("\n".join(("virtual s  what happened", *ending.account)) + "\n\n")

@@ -114,16 +114,22 @@ class ConnectionPlanner:
         return any(not is_private(one.host) for one in self.addresses(site))
 
     def home_candidates(self, distance_s: Callable[[SiteId], float | None]) -> list[HomeCandidate]:
-        """The members that can be this site's home."""
-        me = self.own().site
-        return [
-            HomeCandidate(
-                one.site, claims.region, distance_s(one.site) or RTT_UNKNOWN_S, one.state == "alive",
-                self.is_public(one.site), self._allows(me, self.jurisdiction(one.site)),
-            )
-            for one in self.members.values()
-            if one.state in REACHABLE and can_relay(one.record) and (claims := self.claims(one.site))
-        ]  # fmt: skip
+        """The members that can be this site's home.
+
+        Public ones that are gone count while no public one lives, because they cannot call this site when they return.
+        """
+        me, living, gone = self.own().site, [], []
+        for one in self.members.values():
+            if can_relay(one.record) and (claims := self.claims(one.site)):
+                candidate = HomeCandidate(
+                    one.site, claims.region, distance_s(one.site) or RTT_UNKNOWN_S, one.state == "alive",
+                    self.is_public(one.site), self._allows(me, self.jurisdiction(one.site)),
+                )  # fmt: skip
+                if one.state in REACHABLE:
+                    living.append(candidate)
+                elif candidate.is_public:
+                    gone.append(candidate)
+        return living if any(one.is_public for one in living) else living + gone
 
     # --- residency -------------------------------------------------------------------------------
     def jurisdiction(self, site: SiteId) -> str:
@@ -186,8 +192,12 @@ class ConnectionPlanner:
             return (
                 here + [one for one in others if not self.refusal(one, own.site, site)][:RELAYS_MAX]
             )
-        if record.homes:  # only sites that can have it called back
-            others = [one for one in others if can_relay(self.members[one].record)]
+        others = [
+            one
+            for one in others
+            # An older relay cannot have it called back.
+            if can_relay(its := self.members[one].record) or not (record.homes or has_one_port(its))
+        ]
         wanted = [one for one in dict.fromkeys((*homes, *own.homes, *others)) if one != site]
         allowed = [one for one in self._living(wanted) if not self.refusal(one, own.site, site)]
         return allowed[:RELAYS_MAX]
@@ -214,7 +224,7 @@ class ConnectionPlanner:
             return ""
         relays_in_reach = self._living(list(dict.fromkeys((*record.homes, *own.homes))))
         refusals = [self.refusal(one, own.site, site) for one in relays_in_reach]
-        return refusals[0] if refusals and all(refusals) else ""
+        return refusals[0] if refusals and not self._relays(site, list(record.homes)) else ""
 
     # --- what has worked -------------------------------------------------------------------------
     def way_in_use(self, site: SiteId) -> Way | None:

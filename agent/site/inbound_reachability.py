@@ -14,6 +14,7 @@ from typing import Final
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import NEVER
+from agent.membership.member import Member
 from agent.membership.member_addresses import (
     addresses_of,
     has_one_port,
@@ -57,7 +58,9 @@ class InboundReachability:
         is_public: Callable[[SiteId], bool] = lambda _: False,
     ) -> None:
         """``changed`` is called with each new result; ``is_public``: see ``ConnectionPlanner``."""
-        self._is_public, self._is_decided = is_public, bool(swim.record.closed)
+        self._is_public, self._is_public_asked = is_public, False
+        self._is_decided = bool(swim.record.closed)
+        """The result holds for public members. That of neighbours holds only while none of those lives."""
         self._swim, self._rng, self._ask, self._changed = swim, rng, ask, changed
         self._next_at = NEVER
         self._waiting = 0
@@ -75,7 +78,7 @@ class InboundReachability:
 
     def wake_at(self) -> float:
         """When the next check is due."""
-        return self._next_at
+        return NEVER if self._waiting else self._next_at
 
     def ports_opened(self, now: float) -> None:
         """All ports are open: start checking."""
@@ -83,13 +86,14 @@ class InboundReachability:
             self._next_at = now + SOON_S
 
     def members_changed(self, now: float) -> None:
-        """Before the first result, presume it: waiting for a connection that fails takes longer than a suspicion."""
+        """Presume the first result of public members: a connection that fails takes longer than a suspicion."""
         if self._is_decided or not all(
             is_private(one.host) for one in addresses_of(self._swim.record)
         ):
             return
-        if any(map(self._is_public, self._swim.members())):
+        if self._askable()[1]:
             self._is_decided, self._ports = True, Closed.MESH | Closed.DATA
+            self.network_changed(now)
             self._changed(self.closed, now)
 
     def network_changed(self, now: float) -> None:
@@ -108,18 +112,24 @@ class InboundReachability:
         """Start a check if one is due."""
         if now < self._next_at or self._waiting:
             return
-        alive = [one for one in self._swim.members().values() if one.state == "alive"]
-        alive = [one for one in alive if not one.record.is_metered] or alive
-        alive = [one for one in alive if not is_hidden(one.record)] or alive
-        alive = [one for one in alive if self._is_public(one.site)] or alive
-        is_costly = self._swim.is_metered or all(one.record.is_metered for one in alive)
-        self._is_costly = is_costly
-        self._next_at = now + (METERED_PAUSE_S / 12 if is_costly else CLOSED_PAUSE_S)
+        alive, self._is_public_asked = self._askable()
+        self._is_costly = self._swim.is_metered or all(one.record.is_metered for one in alive)
+        self._next_at = now + (
+            METERED_PAUSE_S / 12 if alive and self._is_costly else CLOSED_PAUSE_S
+        )
         self._votes, self.evidence = [], self.evidence if alive else ()
         count = 1 if self._equal_results >= SETTLED_CHECKS else ASKED
         for member in self._rng.sample(alive, min(count, len(alive))):
             self._waiting += 1
             self._ask(member.site, member.record.endpoint, DialBack(), TIMEOUT_S, self._answered)
+
+    def _askable(self) -> tuple[list[Member], bool]:
+        """The members that are best asked, and whether they are public."""
+        alive = [one for one in self._swim.members().values() if one.state == "alive"]
+        alive = [one for one in alive if not one.record.is_metered] or alive
+        alive = [one for one in alive if not is_hidden(one.record)] or alive
+        public = [one for one in alive if self._is_public(one.site)]
+        return public or alive, bool(public)
 
     def _answered(self, ended: CallEnded, now: float) -> None:
         self._waiting -= 1
@@ -140,10 +150,10 @@ class InboundReachability:
         for port in _PORTS:
             if 2 * sum(port in vote for vote in self._votes) > count:
                 found |= port
-        self._is_decided = True
         if found != self._ports and self._equal_results >= SETTLED_CHECKS:
             self._equal_results, self._next_at = 0, now
             return
+        self._is_decided = self._is_public_asked
         self._equal_results = self._equal_results + 1 if found == self._ports else 1
         pause_s = CLOSED_PAUSE_S if found else OPEN_PAUSE_S
         if self._is_costly:
@@ -154,6 +164,7 @@ class InboundReachability:
         if found != self._ports:
             self._ports = found
             self._changed(self.closed, now)
+        self.members_changed(now)  # a public member may have come while the neighbours were asked
 
 
 def closed_reason(closed: int, endpoint: Endpoint) -> str:

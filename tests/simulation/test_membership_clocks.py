@@ -100,7 +100,7 @@ class DatedWorld(SealedWorld):
         self.sites[me] = MembershipSite(me, Endpoint(host, 7411, 7412), known)
         self._shorts[me[:SHORT_ID_BYTES]] = me
         self.revoked[me] = set()
-        self.hosts[host] = me
+        self.hosts[host], self.addresses[me] = me, host
         self.start(me, seeds)
         return me
 

@@ -1,4 +1,5 @@
 from collections import Counter
+from dataclasses import replace
 
 import pytest
 
@@ -123,3 +124,27 @@ def test_every_region_with_two_sites_is_an_error_where_there_is_none() -> None:
     with pytest.raises(UsageError, match="no region has two living sites"):
         choose_regions(JOB, ["*"], seats("north", "south"))
     assert choose_regions(JOB, ["north", "*"], seats("north", "south"))[0].name == "north"
+
+
+@pytest.mark.parametrize(
+    ("public", "size", "hidden"), [(0, 5, 5), (1, 1, 0), (2, 3, 1), (3, 3, 0), (5, 5, 0)]
+)
+def test_hidden_sites_are_never_a_majority_beside_others(public, size, hidden) -> None:
+    among = [replace(one, is_hidden=n >= public) for n, one in enumerate(seats(*"abcdefghi"))]
+    chosen = choose_committee(JOB, among)
+    assert (len(chosen), sum(one.is_hidden for one in among if one.site in chosen)) == (
+        size,
+        hidden,
+    )
+
+
+def test_a_region_of_hidden_sites_has_its_own_committee() -> None:
+    hub, *shops = seats("cloud", "north", "north", "north")
+    among = [hub, *(replace(one, is_hidden=True) for one in shops)]
+    (north,) = choose_regions(JOB, ["north"], among)
+    assert set(north.committee) == {one.site for one in shops}
+
+
+def test_a_hidden_site_is_the_last_substitute() -> None:
+    kept, near, far = seats("north", "north", "south")
+    assert choose_substitute(JOB, [kept], [near, replace(far, is_hidden=True)]) == near.site

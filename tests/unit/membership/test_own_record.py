@@ -1,11 +1,22 @@
+import pytest
 from mesh_of_statements import BOOT, Notary, record, signature, site
 
 from agent.foundation.state_machine_interface import NEVER
 from agent.membership.events import LocalChanged
 from agent.membership.own_record import OwnRecord
+from agent.membership.roster import Roster, StatementResult
 from agent.membership.settings import Settings
+from agent.wire import limits
 from agent.wire.limits import RUMOR_BYTES_MAX
-from agent.wire.membership_records import STATEMENTS, RolloutProgress, Served, Stage
+from agent.wire.membership_records import (
+    STATEMENTS,
+    Address,
+    Endpoint,
+    Gate,
+    RolloutProgress,
+    Served,
+    Stage,
+)
 
 
 def own(serving: tuple[Served, ...] = ()) -> OwnRecord:
@@ -103,3 +114,32 @@ def test_goodbye_is_the_newest_incarnation() -> None:
     mine.leave(200.0)
     assert mine.record.status == "left"
     assert mine.record.incarnation == mine.record.sequence > BOOT
+
+
+@pytest.mark.parametrize("count", [0, 1, 12, 24, 25, 500])
+def test_the_longest_record_fits_and_its_models_become_known(count) -> None:
+    most = 2**32 - 1
+    first = record(
+        "me", most << 30, endpoint=Endpoint("f" * 45, 65_535, 65_535), load=0.1, capacity=0.1, boot_epoch=most,
+        status="draining", coordinate=bytes(32), mark=bytes(8), closed=255, is_metered=True, sends_alerts=True,
+        features=65_535, incarnation=most << 30,
+        relay_in=("x" * limits.RELAY_PLACE_CHARS_MAX,) * limits.RELAY_PLACES_MAX,
+    )  # fmt: skip
+    trial = RolloutProgress(bytes(8), Stage.TRYING, most, most, most, Gate.ERRORS, is_up=True)
+    models = tuple(Served(n.to_bytes(8), 10**10, False, 10**5, 10**6) for n in range(count))
+    mine = OwnRecord(first, Notary(site("me")), Settings.lan(), 0.0)
+    other = Roster(site("other"), Notary(site("other")), Settings.lan(), [])
+    longest = LocalChanged(
+        addresses=(Address("x" * 64, 65_535),) * limits.ADDRESSES_MAX, homes=(site("a"), site("b")),
+        trials=(trial,) * limits.TRIALS_PER_RECORD_MAX,
+    )  # fmt: skip
+    shortest = LocalChanged(addresses=(), homes=(), trials=())
+    steps = [(longest, models), (longest, models[1:]), (shortest, models), (longest, models)]
+    for change, serving in steps:
+        mine.change(change, 1.0)
+        mine.change(LocalChanged(serving=serving), 1.0)
+        mine.publish(1.0)
+        arrived = STATEMENTS.unpack(mine.signed.body, RUMOR_BYTES_MAX)
+        assert other.take_record(arrived, mine.signed, 1.0) is StatementResult.NEWS
+        assert other.take_inventory(site("me"), mine.inventory.packed, is_its_own=False)
+        assert other.views[site("me")].ready == {one.key for one in serving}

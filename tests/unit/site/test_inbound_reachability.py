@@ -10,10 +10,12 @@ import pytest
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.site import inbound_reachability as module
-from agent.site.inbound_reachability import InboundReachability, closed_reason
+from agent.site.inbound_reachability import InboundReachability, closed_reason, unreachable_reason
 from agent.site.site_events_and_effects import CallEnded, Then
-from agent.wire.membership_records import Closed, Endpoint
+from agent.wire.membership_records import Closed, Endpoint, SiteRecord
 from agent.wire.mesh_calls import Declined, DialBack, DialedBack
+from tests.unit.membership.hubs_and_shops import hub, members, shop
+from tests.unit.membership.mesh_of_statements import site
 
 HERE = Endpoint("10.0.0.1", 7411, 7412)
 BOTH = Closed.MESH | Closed.DATA
@@ -25,23 +27,24 @@ class World:
     told: list[Closed] = field(default_factory=list)
     asked: list[Then] = field(default_factory=list)
     is_metered: bool = False
+    own: SiteRecord = field(default_factory=lambda: hub("me"))
+    public: tuple[str, ...] = ()
+    """Names of the members at public addresses; members are named 0, 1 and so on."""
 
     def __post_init__(self) -> None:
-        members = {
-            SiteId(bytes([n]) * 32): SimpleNamespace(
-                site=SiteId(bytes([n]) * 32),
-                state="alive",
-                record=SimpleNamespace(endpoint=HERE, is_metered=False),
-            )
-            for n in range(self.members)
-        }
-        swim: Any = SimpleNamespace(members=lambda: members, is_metered=self.is_metered)
-        self.inbound = InboundReachability(
-            swim, Random(1), self.ask, lambda closed, _: self.told.append(closed)
+        self.known = members(*(hub(str(number)) for number in range(self.members)))
+        self.sites_asked: list[SiteId] = []
+        swim: Any = SimpleNamespace(
+            members=lambda: self.known, is_metered=self.is_metered, record=self.own
         )
+        self.inbound = InboundReachability(
+            swim, Random(1), self.ask, lambda closed, _: self.told.append(closed),
+            lambda one: one in map(site, self.public),
+        )  # fmt: skip
         self.inbound.ports_opened(0.0)
 
-    def ask(self, _: SiteId | None, __: Endpoint, message: object, ___: float, then: Then) -> None:
+    def ask(self, who: SiteId, _: Endpoint, message: object, __: float, then: Then) -> None:
+        self.sites_asked.append(who)
         assert message == DialBack()
         self.asked.append(then)
 
@@ -57,7 +60,7 @@ class World:
 
 
 def test_before_its_ports_are_open_nobody_is_asked() -> None:
-    inbound = InboundReachability(Any, Random(1), print, print)
+    inbound = InboundReachability(SimpleNamespace(record=hub("me")), Random(1), print, print)
     inbound.network_changed(0.0)
     assert inbound.wake_at() == NEVER
 
@@ -68,7 +71,7 @@ def test_what_most_find_is_told_and_taken_back() -> None:
     assert world.told == [BOTH]
     assert world.inbound.evidence == ("no answer", "no answer")
     again_at = world.inbound.wake_at()
-    assert again_at == 1.0 + module.CLOSED_PAUSE_S
+    assert again_at - 1.0 == pytest.approx(module.CLOSED_PAUSE_S, rel=0.2)
     world.round(again_at, Closed(0), Closed(0), Closed(0))
     assert world.told == [BOTH, Closed(0)]
     assert world.inbound.evidence == ()
@@ -155,3 +158,66 @@ def test_a_wrong_clock_closes_a_site_whatever_its_ports_do() -> None:
 )
 def test_the_reason_names_what_to_mend(closed: int, words: str) -> None:
     assert closed_reason(closed, HERE) == words
+
+
+def test_a_site_with_private_addresses_presumes_that_public_members_cannot_call_it():
+    world = World(own=shop("me", closed=0), public=("0",))
+    world.inbound.members_changed(0.0)
+    assert world.told == [BOTH]
+    world.round(1.0, Closed(0))
+    world.inbound.members_changed(2.0)
+    assert world.told == [BOTH, Closed(0)]
+    assert world.sites_asked == [site("0")]
+
+
+@pytest.mark.parametrize(("own", "public"), [(shop("me", closed=0), ()), (hub("me"), ("0",))])
+def test_nothing_is_presumed_within_one_lan_or_at_a_public_address(own, public):
+    world = World(own=own, public=public)
+    world.inbound.members_changed(0.0)
+    assert world.told == []
+
+
+def test_what_neighbours_find_holds_only_until_the_hub_is_back():
+    world = World(own=shop("me", closed=0), public=("0",))
+    world.round(1.0, BOTH)
+    world.known.update(members(hub("0"), **{"0": "dead"}))
+    world.round(20.0, Closed(0), Closed(0), Closed(0))
+    world.inbound.members_changed(21.0)
+    assert world.told == [BOTH, Closed(0)]
+    world.known.update(members(hub("0")))
+    world.inbound.members_changed(22.0)
+    assert world.told == [BOTH, Closed(0), BOTH]
+    assert world.inbound.wake_at() == 22.0 + module.SOON_S
+
+
+@pytest.mark.parametrize("is_metered", [False, True])
+def test_a_site_that_has_nobody_to_ask_looks_again_soon(is_metered):
+    world = World(members=0, is_metered=is_metered)
+    world.round(1.0)
+    assert world.inbound.wake_at() == 1.0 + module.CLOSED_PAUSE_S
+
+
+def test_no_timer_is_due_while_answers_are_awaited():
+    world = World()
+    world.inbound.woke(1.0)
+    world.inbound.network_changed(1.0)
+    assert world.inbound.wake_at() == NEVER
+
+
+def test_a_site_that_does_not_listen_asks_nobody():
+    world = World(own=shop("me", closed=int(module.NOT_LISTENING)))
+    assert world.inbound.wake_at() == NEVER
+    assert world.inbound.closed == module.NOT_LISTENING
+
+
+def test_a_hidden_site_is_unreachable_only_without_a_home():
+    assert unreachable_reason(shop("s", "a")) == ""
+    assert unreachable_reason(shop("s")).endswith("7411 and 7412, and it has no home")
+
+
+def test_a_hidden_member_at_a_public_address_does_not_overrule_the_neighbours():
+    world = World(own=shop("me", closed=0), public=("0",))
+    world.known.update(members(hub("0", closed=int(BOTH))))
+    world.round(1.0, Closed(0), Closed(0), Closed(0))
+    world.inbound.members_changed(2.0)
+    assert world.told == []

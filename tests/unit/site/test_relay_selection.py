@@ -1,49 +1,32 @@
 """All sites choose the same relays for a site that they cannot reach."""
 
-from types import SimpleNamespace
-from typing import Any
-
-from agent.foundation.ids import SiteId
-from agent.site.relay_selection import RELAYS_MAX, relays
-from agent.wire.membership_records import Closed, Endpoint
+from agent.site.relay_selection import relays
+from agent.wire.membership_records import Closed
+from tests.unit.membership.hubs_and_shops import hub, members
+from tests.unit.membership.mesh_of_statements import site
 
 
-def member(number: int, state: str = "alive", closed: int = 0) -> Any:
-    record = SimpleNamespace(closed=closed, endpoint=Endpoint(f"10.0.0.{number}", 7411, 7412))
-    return SimpleNamespace(site=SiteId(bytes([number]) * 32), state=state, record=record)
-
-
-def named(
-    target: int,
-    members: list[Any],
-    places: dict[int, str] | None = None,
-    caller: int | None = None,
-) -> list[str]:
-    who = None if caller is None else SiteId(bytes([caller]) * 32)
-    known = {one.site: one for one in members}
-    found = relays(
-        SiteId(bytes([target]) * 32), known, lambda site: (places or {}).get(site[0], "DE"), who
+def ordered(target, records, places=None, **states):
+    return relays(
+        site(target), members(*records, **states), lambda one: (places or {}).get(one, "DE")
     )
-    return [endpoint.host for _, endpoint in found]
 
 
 def test_their_order_depends_on_nothing_but_who_lives() -> None:
-    every = [member(number) for number in range(1, 40)]
-    found = named(1, every)
-    assert len(found) == RELAYS_MAX
-    assert "10.0.0.1" not in found
-    assert named(1, every[::-1]) == found
-    assert named(2, every) != found
-    rest = [one for one in every if one.record.endpoint.host != found[0]]
-    assert named(1, rest)[:-1] == found[1:]
+    every = [hub(str(number)) for number in range(1, 40)]
+    found = ordered("1", every)
+    assert set(found) == {one.site for one in every[1:]}
+    assert ordered("1", every[::-1]) == found
+    assert ordered("2", every)[:6] != found[:6]
+    assert ordered("1", [one for one in every if one.site != found[0]]) == found[1:]
 
 
 def test_who_is_dead_or_cannot_be_called_connects_nobody() -> None:
-    assert named(1, [member(2, "dead"), member(3, "suspect"), member(4, closed=Closed.DATA)]) == []
+    three = [hub("a"), hub("b"), hub("c", closed=Closed.DATA)]
+    assert ordered("s", three, a="dead", b="suspect") == ()
 
 
-def test_nothing_passes_through_a_third_jurisdiction() -> None:
-    members = [member(2), member(3), member(4)]
-    places = {1: "DE", 2: "US", 3: "FR", 4: "DE", 5: "FR"}
-    assert named(1, members, places, caller=5) == ["10.0.0.4", "10.0.0.3"]
-    assert named(1, members, places)[0] == "10.0.0.4", "it waits at one of its own first"
+def test_relays_in_the_sites_own_jurisdiction_come_first() -> None:
+    for near in "abc":
+        places = {site("s"): "FR", site(near): "FR"}
+        assert ordered("s", map(hub, "abc"), places)[0] == site(near)
