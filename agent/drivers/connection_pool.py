@@ -177,13 +177,10 @@ class SitePool(aiohttp.BaseConnector):
         self, dialed: Dialed, context: ssl.SSLContext, target: Target
     ) -> "tuple[SiteId, ResponseHandler]":
         name = dialed.name or ("" if target.site is None else server_name(target.site))
-        try:
-            transport, protocol = await asyncio.get_running_loop().create_connection(
-                self._factory, sock=dialed.socket, ssl=context, server_hostname=name or "atoll"
-            )
-        except BaseException:
-            dialed.close()
-            raise
+        # From here on only the transport may close the socket, also after a failure.
+        transport, protocol = await asyncio.get_running_loop().create_connection(
+            self._factory, sock=dialed.socket, ssl=context, server_hostname=name or "atoll"
+        )
         try:
             identity = require_site(
                 transport.get_extra_info("ssl_object"), self._verify, target.site
@@ -246,11 +243,11 @@ class SitePool(aiohttp.BaseConnector):
 
 def _silence_s(transport: asyncio.Transport | None) -> float:
     """Time since data last came; 0 if the connection passes an older relay, and so is no TCP socket."""
+    connection = None if transport is None else transport.get_extra_info("socket")
+    if connection is None:
+        return 0.0
     try:
-        assert transport is not None, "connected"
-        info = transport.get_extra_info("socket").getsockopt(
-            socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECEIVED.size
-        )
+        info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECEIVED.size)
     except OSError:
         return 0.0
     return float(_LAST_DATA_RECEIVED.unpack(info)[0]) / 1000

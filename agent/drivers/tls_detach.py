@@ -85,9 +85,10 @@ async def accept_detach(request: web.Request, note: str = "") -> socket.socket:
         OSError: the other site is gone.
     """
     transport = request.transport
-    if transport is None or transport.is_closing():
+    connection = None if transport is None else transport.get_extra_info("socket")
+    if transport is None or connection is None or transport.is_closing():
         raise ConnectionResetError("the other site has closed the connection")
-    bare: socket.socket = transport.get_extra_info("socket").dup()
+    bare: socket.socket = connection.dup()
     try:
         bare.setblocking(False)
         transport.write(

@@ -61,13 +61,15 @@ def test_a_cut_between_two_sites_is_a_detour_and_no_death(five: Fleet) -> None:
     assert said_dead(five.sites) == []
 
 
-def test_a_site_whose_datagrams_are_all_blocked_lives_by_its_calls(five: Fleet) -> None:
+def test_a_site_whose_datagrams_are_all_blocked_gossips_through_homes(five: Fleet) -> None:
     others = range(1, 5)
     five.net.cut([r for one in others for r in five.net.between(0, one, "meta l4proto udp")])
-    wait_for(lambda: all(five.is_relayed(one, 0) for one in others), 25, "by TCP alone", five.sites)
+    wait_for(lambda: len(rows(five.sites[1])["s0"]["homes"]) == 2, 25, "it has homes", five.sites)
     wait_for(lambda: five.sites[0].get("/1/status")["state"] == "ready", 10, "it is not isolated")
     five.stays_up(3.0)
     assert said_dead(five.sites) == []
+    five.net.heal()
+    wait_for(lambda: not rows(five.sites[1])["s0"]["homes"], 25, "it needs none", five.sites)
 
 
 def test_blocked_calls_kill_nobody(five: Fleet) -> None:

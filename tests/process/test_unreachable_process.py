@@ -78,13 +78,22 @@ def three(started: Three) -> Iterator[Three]:
     started.net.heal()
 
 
-def test_a_site_that_only_calls_out_is_named_and_not_used_until_its_ports_open(
-    three: Three,
-) -> None:
-    from_others = [three.net.one_way(other, 1, PORTS) for other in (0, 2)]
-    three.net.cut(from_others)
+def test_a_site_that_only_calls_out_is_used_through_its_homes(three: Three) -> None:
+    three.net.cut([three.net.one_way(other, 1, PORTS) for other in (0, 2)])
+    wait_for(lambda: rows(three.sites[0])["s1"]["homes"], 60, "it has homes", three.sites)
+    wait_for(lambda: three.ask("single").by == "s1", 30, "it answers", three.sites)
+    assert rows(three.sites[0])["s1"]["connection"] == "reversed"
+    inbound = three.check(1, "inbound calls")
+    assert inbound["ok"]
+    assert "7411" in str(inbound["evidence"])
+    three.net.heal()
+    wait_for(lambda: not rows(three.sites[0])["s1"]["homes"], 30, "it needs none", three.sites)
+
+
+def test_a_site_without_tcp_is_named_and_not_used_until_its_ports_open(three: Three) -> None:
+    three.net.cut([rule for other in (0, 2) for rule in three.net.between(other, 1, PORTS)])
     began, slowest = time.monotonic(), 0.0
-    while not (three.why(1, by=0) and three.why(1, by=2) and three.why(1, by=1)):
+    while not (three.why(1, by=0) and three.why(1, by=2)):
         asked_at = time.monotonic()
         assert three.ask("shared").status == 200
         slowest = max(slowest, time.monotonic() - asked_at)
@@ -100,19 +109,18 @@ def test_a_site_that_only_calls_out_is_named_and_not_used_until_its_ports_open(
     assert time.monotonic() - asked_at < 2.0 + LATE_S
     assert three.ask("single", at=1).status == 200, "its own applications are served"
     assert not three.check(0, "outbound calls")["ok"]
-    assert "7411" in str(three.check(1, "inbound calls")["evidence"])
     removed = three.sites[0].get("/1/route/explain", model="shared")["removed"]
     assert any(one["name"] == "s1" and "cannot be called" in one["removed_by"] for one in removed)
     three.net.heal()
     wait_for(lambda: three.ask("single").status == 200, 30, "used again", three.sites)
 
 
-def test_one_cut_link_concerns_those_at_its_ends_only(three: Three) -> None:
+def test_one_cut_link_is_bridged_by_the_third_site(three: Three) -> None:
     three.net.cut([three.net.one_way(0, 1, PORTS)])
-    wait_for(lambda: three.why(1, by=0), 60, "s0 knows", three.sites)
-    wait_for(lambda: three.why(1, by=2) == "", 30, "s2 can call it", three.sites)
+    wait_for(lambda: three.ask("single").by == "s1", 60, "s0 is answered", three.sites)
+    assert rows(three.sites[0])["s1"]["via"] == "s2"
     assert three.ask("single", at=2).by == "s1"
-    assert {three.ask("shared").by for _ in range(5)} == {"s2"}
+    assert rows(three.sites[2])["s1"]["connection"] == "direct"
 
 
 def test_who_waits_for_a_frozen_site_is_answered_as_soon_as_it_is_dead(three: Three) -> None:

@@ -29,8 +29,11 @@ from agent.daemon import admin_doctor
 from agent.daemon.admin_application_tokens import AdminApplications
 from agent.daemon.admin_doctor import AdminDoctor
 from agent.daemon.admin_model_loading import AdminModels
+from agent.daemon.admin_network import AdminNetwork
 from agent.daemon.admin_reachability import obstacles
 from agent.daemon.admin_trust import AdminTrust
+from agent.drivers.home_connections import HomeConnections
+from agent.drivers.relay_server import RelayPlaces
 from agent.identity.trust_log_signing import sign_revocation
 from agent.membership.events import SendGossip
 from agent.serving.token_store import TokenStore
@@ -103,6 +106,7 @@ def operations_of(node: Node, listen: ListenPart) -> AdminDoctor:
     parts: Any = SimpleNamespace(
         site=site, driver=driver, inference=inference, store_troubles=list,
         obstacles=lambda: obstacles(site, None, admin_doctor.monotonic_s()), hardware=SimpleNamespace(findings=()),
+        network=AdminNetwork(site, SimpleNamespace(homes=HomeConnections(set(), 1), places=RelayPlaces(site.planner, 4), home_failures={}, proxy=None)),
         sensors=SimpleNamespace(reasons=list), witnessing=SimpleNamespace(reasons=list),
         trainers=SimpleNamespace(memory=SimpleNamespace(reports=list)),
         renewing=SimpleNamespace(checks=list), audit=SimpleNamespace(head=SimpleNamespace(sequence=0)),

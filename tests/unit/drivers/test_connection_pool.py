@@ -141,3 +141,25 @@ async def test_a_way_that_swallows_packets_is_noticed_within_seconds(members: Me
         assert 0 < silent_ms <= 10_000
     segment = transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)
     assert segment <= 1280 - 60, "the smallest link of IPv6, less its headers"
+
+
+async def test_a_call_that_is_cancelled_at_any_moment_leaves_no_stale_transport(
+    members: Members,
+) -> None:
+    """A socket that is closed under its transport makes the next user of that descriptor fail."""
+    loop = asyncio.get_running_loop()
+    for turns in range(30):
+        client = MeshClient(members.keys[1], members.verify(members.keys[1]))
+        call = asyncio.create_task(client.call(members.keys[0].site, members.where, Have(()), 5))
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        call.cancel()
+        await asyncio.gather(call, return_exceptions=True)
+        stale = [
+            one
+            for one in loop._transports.values()
+            if not one.is_closing() and one._sock.fileno() < 0
+        ]
+        assert stale == []
+        await client.close()
+    await asyncio.sleep(0.1)  # the listener ends its side

@@ -191,7 +191,7 @@ async def test_a_call_goes_only_where_its_request_and_the_code_may(site: Site) -
     assert headers["Atoll-Residency"] == "FR"
     assert headers["Atoll-Call-Depth"] == "1"
     assert headers["traceparent"].startswith(f"00-{'a' * 32}-")
-    ((request_id, model, receiver, label, size, trace),) = site.audit.entries
+    ((request_id, model, receiver, label, size, trace, _),) = site.audit.entries
     assert (request_id, model.name, receiver, label) == ("r1.1", "det", OTHER, ("FR",))
     assert (size, trace) == (2, "a" * 32)
     site.state.replace_view(replace(view, sites=(replace(REMOTE, jurisdiction="AT"),)))
