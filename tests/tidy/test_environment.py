@@ -16,7 +16,7 @@ COMMANDS = (
 MODULES = (
     "PIL", "aiohttp", "av", "arro3", "cryptography", "hypothesis", "langchain_openai", "magika", "msgpack", "onnx", "onnxruntime", "onnxscript",
     "openai", "orjson", "psutil", "pynvml", "rich", "safetensors", "sklearn", "rapidocr_onnxruntime", "schemathesis",
-    "sqlite_utils", "torch",
+    "sentence_transformers", "sentencepiece", "sqlite_utils", "torch", "transformers",
     "tritonclient", "uvloop", "zeroconf",
 )  # fmt: skip
 
