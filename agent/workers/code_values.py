@@ -169,10 +169,11 @@ def _opened(read: Callable[[io.BytesIO], Any], content: Content, name: str, expe
 
 
 def _image(file: io.BytesIO) -> Any:
-    from PIL import Image  # noqa: PLC0415 - not every site has it
+    from PIL import Image, ImageOps  # noqa: PLC0415 - not every site has it
 
     image = Image.open(file)
     image.load()  # else a damaged file would fail somewhere in the code
+    ImageOps.exif_transpose(image, in_place=True)  # upright, as in training
     return image
 
 

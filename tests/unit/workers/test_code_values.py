@@ -6,7 +6,7 @@ from typing import Any
 
 import numpy as np
 import pytest
-from PIL import Image
+from PIL import Image, ImageOps
 
 from agent.foundation.errors import UsageError
 from agent.serving.datatypes import DATATYPES
@@ -121,3 +121,16 @@ def test_arrays_get_the_datatype_without_losing_a_value(
 def test_what_does_not_fit_is_no_tensor(value: Any, datatype: str, text: str) -> None:
     with pytest.raises(NotAsDeclared, match=text):
         write_tensor(value, TensorSpec("x", DATATYPES[datatype], (-1,)))
+
+
+@pytest.mark.parametrize("orientation", range(1, 9))
+@pytest.mark.parametrize("kind", ["JPEG", "PNG", "WEBP", "TIFF"])
+def test_a_photo_is_turned_upright_as_in_training(kind: str, orientation: int) -> None:
+    stored = Image.fromarray(np.random.default_rng(0).integers(0, 256, (3, 5, 3), np.uint8))
+    exif, file = Image.Exif(), io.BytesIO()
+    exif[0x0112] = orientation
+    stored.save(file, kind, exif=exif)
+    found = read_value("image", file.getvalue(), "photo")
+    assert (found.format, found.size) == (kind, (3, 5) if orientation >= 5 else (5, 3))
+    assert np.array_equal(found, ImageOps.exif_transpose(Image.open(file)))
+    assert np.array_equal(found, ImageOps.exif_transpose(found)), "code may still turn it itself"
