@@ -7,13 +7,16 @@ itself are refused.
 
 import struct
 from array import array
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import accumulate
 from typing import Any
 
 import orjson
 
 from agent.foundation.errors import Malformed, UsageError
 from agent.gateway.grpc_message_classes import message
+from agent.serving.json_size_limits import TENSOR_ITEMS_MAX
+from agent.serving.protobuf_wire_format import DecodeError, Kind, fields
 
 _INTEGERS = (-(1 << 63), (1 << 64) - 1)
 _CONTENTS: Mapping[str, tuple[str, str]] = {
@@ -33,8 +36,30 @@ _CONTENTS: Mapping[str, tuple[str, str]] = {
 """The field with a datatype's elements (open_inference_grpc.proto, InferTensorContents) and their ``array`` typecode.
 16-bit floats are sent raw only. Tensors are little-endian, as is every machine that this runs on."""
 _LENGTH = struct.Struct("<I")
+FIELDS_MAX = 1 << 15
+"""Fields of a request, without the elements of tensors. An empty tensor is two bytes of a message, and 500 in the gateway."""
+_INPUTS, _OUTPUTS, _SHAPE = 5, 6, 3
+"""Field numbers of ``ModelInferRequest`` and its tensors; no other request has messages at these numbers."""
 
 ModelInferResponse = message("ModelInferResponse")
+
+
+def has_too_many_fields(data: bytes) -> bool:
+    """Whether a request would take far more memory decoded than it has bytes."""
+    if len(data) <= FIELDS_MAX:
+        return False
+    try:
+        return any(count > FIELDS_MAX for count in accumulate(_field_counts(memoryview(data))))
+    except DecodeError:  # protobuf would skip a group and go on; no client sends one
+        return True
+
+
+def _field_counts(view: memoryview) -> Iterator[int]:
+    for number, kind, start, end in fields(view, 0, len(view)):
+        yield 1
+        if number in (_INPUTS, _OUTPUTS) and kind is Kind.BYTES:
+            for inner, inner_kind, at, stop in fields(view, start, end):
+                yield stop - at + 1 if inner == _SHAPE and inner_kind is Kind.BYTES else 1
 
 
 def body_of(request: Any) -> tuple[bytes, int]:
@@ -99,6 +124,11 @@ def response_of(body: bytes, json_bytes: int | None) -> Any:
 def _tensors(request: Any) -> list[bytes]:
     raw = request.raw_input_contents
     if not raw:
+        if sum(len(one.contents.bytes_contents) for one in request.inputs) > TENSOR_ITEMS_MAX:
+            raise UsageError(
+                f"bytes_contents has more than {TENSOR_ITEMS_MAX} elements",
+                mend="send them in raw_input_contents",
+            )
         return [_packed(tensor) for tensor in request.inputs]
     if mixed := next((one.name for one in request.inputs if one.HasField("contents")), None):
         raise UsageError(
@@ -131,7 +161,10 @@ def _packed(tensor: Any) -> bytes:
         )
     values: Iterable[Any] = getattr(tensor.contents, field)
     if not code:
-        return b"".join(part for value in values for part in (_LENGTH.pack(len(value)), value))
+        found = bytearray()  # joining would take 200 bytes for each element
+        for value in values:
+            found += _LENGTH.pack(len(value)) + value
+        return bytes(found)
     try:
         return array(code, values).tobytes()
     except OverflowError:

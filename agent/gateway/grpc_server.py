@@ -28,7 +28,7 @@ from agent.gateway.authorization import Authorizer, describe_caller, needs
 from agent.gateway.grpc_backlog_proxy import BacklogProxy
 from agent.gateway.grpc_connection_limits import CONNECTIONS_MAX, GrpcConnectionLimits, read_peer
 from agent.gateway.grpc_message_classes import METHODS, SERVICE, message
-from agent.gateway.grpc_rest_conversion import body_of, response_of
+from agent.gateway.grpc_rest_conversion import FIELDS_MAX, body_of, has_too_many_fields, response_of
 from agent.gateway.grpc_stream_pipelining import received
 from agent.gateway.inference import InferenceHandler
 from agent.gateway.inference_dataclasses import InferenceRequest, InferenceResponse
@@ -149,6 +149,11 @@ def _reader(request: Any, bytes_max: int) -> Callable[[bytes], Any]:
                 "the message is too large",
                 why=f"it has {len(data)} bytes, the limit is {bytes_max}",
                 mend="raise serving.request_bytes_max or send less at once",
+            )
+        if has_too_many_fields(data):
+            return _Oversized(
+                "the message has too many tensors, parameters and dimensions",
+                why=f"the limit is {FIELDS_MAX}",
             )
         return request.FromString(data)
 

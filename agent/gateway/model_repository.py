@@ -16,6 +16,7 @@ from agent.foundation.errors import NotFound, Refused, UsageError
 from agent.foundation.ids import SiteId
 from agent.gateway.control_channel import ControlChannel
 from agent.gateway.shared_state import SiteState
+from agent.serving.json_size_limits import check_json_size
 
 PUSH = "atoll model push"
 BATCH_MAX = (1 << 31) - 1
@@ -102,6 +103,8 @@ class Repository:
 def _read_batch_max(model: str, config: Any) -> int | None:
     """Read ``max_batch_size`` from a load's config: a number or, as in protobuf's JSON, a string of digits."""
     what = f"failed to load {model[:80]!r}: its config is not"
+    if isinstance(config, str):
+        check_json_size(config.encode())
     try:
         content = orjson.loads(config)
     except (orjson.JSONDecodeError, TypeError) as error:
@@ -133,6 +136,7 @@ def check_may_control(caller: SiteId | None) -> None:
 
 
 def _read_json(body: bytes) -> Any:
+    check_json_size(body)
     try:
         return orjson.loads(body or b"{}")
     except orjson.JSONDecodeError as error:

@@ -40,6 +40,7 @@ from agent.serving.error_responses import (
     ScopeLacking,
     error_body,
 )
+from agent.serving.json_size_limits import check_json_size
 from agent.serving.json_with_nan import read_json
 from agent.serving.language_tasks import EMBED, RERANK
 from agent.serving.openai_response_bodies import TextResponse, list_response, openai_error
@@ -167,14 +168,15 @@ class OpenAiApi:
             content = _read(body)
             if "task" in content:  # of another API; here it tells the model what the path is for
                 raise UsageError("'task' is not supported", mend="leave it out")
-            self._choose_language(request, application, content["model"])
+            model = content["model"]
+            self._choose_language(request, application, model)
 
             async def answer(
                 request: web.Request, asked: InferenceRequest, outcome: RequestOutcome
             ) -> web.StreamResponse:
-                asked = _with_content(request, asked, {**content, "task": task})
+                asked = _with_content(request, asked, content, task=task)
                 return await self._answer_at_end(
-                    asked, outcome, lambda text: list_response(text, content["model"])
+                    asked, outcome, lambda text: list_response(text, model)
                 )
 
             return await self._endpoints.recorded(request, answer)
@@ -239,7 +241,7 @@ class OpenAiApi:
             f"{'chatcmpl' if is_chat else 'cmpl'}-{asked.id}", content["model"], int(wall_s()), is_chat,
             has_usage=isinstance(options, dict) and options.get("include_usage") is True,
         )  # fmt: skip
-        asked = _with_content(request, asked, {**content, "stream": is_stream})
+        asked = _with_content(request, asked, content, stream=is_stream)
         if not is_stream:
             return await self._answer_at_end(
                 asked, outcome, lambda text: form.whole(_content(text))
@@ -346,6 +348,7 @@ def _events(form: TextResponse) -> Encoding:
 
 def _read(body: bytes) -> dict[str, Any]:
     """Return the content of a request, which names a model."""
+    check_json_size(body)
     try:
         content = read_json(body)
     except ValueError as error:
@@ -356,13 +359,17 @@ def _read(body: bytes) -> dict[str, Any]:
 
 
 def _with_content(
-    request: web.Request, asked: InferenceRequest, content: dict[str, Any]
+    request: web.Request, asked: InferenceRequest, content: dict[str, Any], **more: Any
 ) -> InferenceRequest:
-    """Return the request with the tensor that language models take."""
+    """Return the request with the tensor that language models take.
+
+    ``content`` is emptied: it may take ten times the memory of its body, and the answer may take an hour.
+    """
     try:
-        text = orjson.dumps(content).decode()
+        text = orjson.dumps(content | more).decode()
     except orjson.JSONEncodeError as error:  # nested too deep, for example
         raise UsageError("the request cannot be passed on to the model", why=str(error)) from None
+    content.clear()
     tensor = {"name": "request", "datatype": "BYTES", "shape": [1], "data": [text]}
     return replace(
         asked,

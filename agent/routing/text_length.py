@@ -10,7 +10,9 @@ from typing import Any, Final
 
 import orjson
 
+from agent.foundation.errors import UsageError
 from agent.foundation.ids import SiteId
+from agent.serving.json_size_limits import check_json_size
 from agent.serving.token_cost import ANSWER_TOKENS, PROMPT_TOKENS, TokenTimes
 
 TOKEN_BYTES: Final = 4
@@ -69,15 +71,18 @@ def outline(body: bytes, header_bytes: int | None) -> TextOutline:
     """
     try:
         if header_bytes is None:
-            content = orjson.loads(orjson.loads(body)["inputs"][0]["data"][0])
+            check_json_size(body)
+            text = orjson.loads(body)["inputs"][0]["data"][0].encode()
         else:
-            content = orjson.loads(body[header_bytes + ELEMENT_BYTES :])
+            text = body[header_bytes + ELEMENT_BYTES :]
+        check_json_size(text)
+        content = orjson.loads(text)
         prompt = orjson.dumps([content.get(name) for name in _PROMPTS])
         if any(mark in prompt for mark in _FILE_MARKS):
             prompt = _FILE.sub(lambda file: b"%d" % len(file[0]), prompt)
         limits = (content.get("max_completion_tokens"), content.get("max_tokens"))
         answers = content.get("n")
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except (UsageError, ValueError, LookupError, TypeError, AttributeError):
         return TextOutline(bytes(body), None)
     if "task" in content:  # such as an embedding
         return TextOutline(prompt, 1, is_generated=False)

@@ -29,6 +29,7 @@ from agent.serving.form_data import (
     read_urlencoded,
 )
 from agent.serving.input_file_type_detection import WAV, describe, may_be_image, recognize, text_of
+from agent.serving.json_size_limits import check_tensor_json_size
 from agent.serving.json_tensor_validation import flat_values
 from agent.serving.json_with_nan import read_json, write_json
 from agent.serving.model_signature import FREE, Signature, TensorSpec
@@ -229,6 +230,7 @@ def _parsed(text: bytes) -> Any:
             why=f"the limit is {JSON_BYTES_MAX}",
             mend="send files as form fields, and large tensors in binary to infer",
         )
+    check_tensor_json_size(text)
     return read_json(text)
 
 

@@ -19,6 +19,7 @@ from typing import Any
 from agent.foundation.errors import UsageError
 from agent.serving.datatypes import DATATYPES, Datatype
 from agent.serving.fair_queue import read_priority
+from agent.serving.json_size_limits import check_tensor_json_size
 from agent.serving.json_with_nan import read_json
 from agent.serving.model_signature import FREE, PYTHON, Signature, TensorSpec
 
@@ -152,6 +153,7 @@ def _checked(text: bytes | memoryview, binary_bytes: int, signature: Signature) 
 def _object(text: bytes | memoryview) -> dict[str, Any]:
     if not text:
         raise UsageError("the request is empty", mend='send {"inputs": [...]}')
+    check_tensor_json_size(text)
     try:
         content = read_json(text)
     except ValueError as error:

@@ -6,7 +6,7 @@ form, but the arguments of a call as an object instead of a text.
 
 import hashlib
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -112,6 +112,16 @@ def _described(function: Mapping[str, Any]) -> Mapping[str, Any]:
     parameters = function.get("parameters") or {"type": "object", "properties": {}}
     content = {"name": function["name"], "description": function.get("description") or ""}
     return {"type": "function", "function": {**content, "parameters": parameters}}
+
+
+def arguments_in(messages: Sequence[Any]) -> Iterator[bytes]:
+    """Yield the JSON texts that ``read_calls`` will parse."""
+    for message in messages:
+        calls = message.get("tool_calls") if isinstance(message, dict) else None
+        for call in calls if isinstance(calls, list) else ():
+            match call:
+                case {"function": {"arguments": str() as arguments}}:
+                    yield arguments.encode()
 
 
 def read_calls(value: Any, where: str) -> list[Mapping[str, Any]]:

@@ -15,7 +15,15 @@ from typing import Any, Final
 import orjson
 
 from agent.foundation.errors import UsageError
-from agent.serving.requested_tools import Tools, call_id, name_results, read_calls, read_tools
+from agent.serving.json_size_limits import check_json_size
+from agent.serving.requested_tools import (
+    Tools,
+    arguments_in,
+    call_id,
+    name_results,
+    read_calls,
+    read_tools,
+)
 
 STOPS_MAX: Final = 16
 """Texts that end the answer; OpenAI takes four, others more."""
@@ -220,6 +228,7 @@ def _messages(value: Any) -> tuple[Mapping[str, Any], ...]:
         raise UsageError(
             "messages is not a list with at least one message", mend=f"send [{_MESSAGE}]"
         )
+    check_json_size(*arguments_in(value))
     found = [_message(item, f"messages[{index}]") for index, item in enumerate(value)]
     name_results(found)
     return tuple(found)

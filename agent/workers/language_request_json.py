@@ -10,6 +10,7 @@ import numpy as np
 import orjson
 
 from agent.foundation.errors import AtollError, UsageError
+from agent.serving.json_size_limits import check_json_size
 from agent.serving.json_with_nan import read_json
 from agent.serving.language_model_interface import REQUEST
 from agent.serving.model_signature import Signature
@@ -26,10 +27,12 @@ def read_content(text: str) -> Any:
     """Parse the JSON of a request.
 
     Raises:
-        UsageError: it is not JSON.
+        UsageError: it is not JSON, or has too many values.
     """
+    content = text.encode()
+    check_json_size(content)
     try:
-        return read_json(text.encode())
+        return read_json(content)
     except ValueError as error:
         raise UsageError(f"input {REQUEST!r} is not JSON", why=str(error)) from None
 

@@ -1,0 +1,86 @@
+"""Refuses JSON that would take far more memory parsed than it has bytes, before it is parsed.
+
+An empty object is three bytes of a body and 80 bytes of a process that others share. So the values are counted first.
+"""
+
+from typing import Final, NamedTuple
+
+from agent.foundation.errors import UsageError
+
+JSON_ITEMS_MAX: Final = 250_000
+"""Objects, lists, keys and strings in a request without tensors, about 25 MB when parsed. A conversation of 10,000
+messages has 50,000."""
+JSON_VALUES_MAX: Final = 2_500_000
+"""All values in such a request: 2,048 texts to be embedded may be given as more than 1,000 tokens each."""
+TENSOR_ITEMS_MAX: Final = 1_000_000
+"""Objects, lists, keys and strings in a request with tensors, whose rows may be lists. Its numbers have no limit."""
+BYTES_PER_TENSOR_ITEM: Final = 16
+"""A body beyond the default size may have one more for so many bytes."""
+CHUNK_BYTES: Final = 1 << 16
+"""Counted at a time, so that counting takes no memory to speak of."""
+_MARKS: Final = b'"{[,NI'
+_OTHERS: Final = bytes(set(range(256)) - set(_MARKS))
+
+
+class _Counts(NamedTuple):
+    items: int
+    """Objects, lists, keys and strings."""
+    commas: int
+    not_finite: int
+    """NaN and infinity, which take as long to read as 50 other numbers."""
+
+
+def check_json_size(*texts: bytes) -> None:
+    """Refuse the texts of a request without tensors if they have too many values together.
+
+    Raises:
+        UsageError: names the limit.
+    """
+    if sum(map(len, texts)) <= JSON_ITEMS_MAX:
+        return
+    counts = [_count(text) for text in texts]
+    if sum(one.items + one.not_finite for one in counts) > JSON_ITEMS_MAX:
+        raise _too_many("objects, lists and strings", JSON_ITEMS_MAX, "send less at once")
+    if sum(one.commas for one in counts) > JSON_VALUES_MAX:
+        raise _too_many("values", JSON_VALUES_MAX, "send less at once")
+
+
+def check_tensor_json_size(text: bytes | memoryview) -> None:
+    """Refuse a request with tensors if it has too many values that are not numbers.
+
+    Raises:
+        UsageError: names the limit.
+    """
+    if len(text) <= TENSOR_ITEMS_MAX:
+        return
+    most = max(TENSOR_ITEMS_MAX, len(text) // BYTES_PER_TENSOR_ITEM)
+    if _count(text, b'"{[').items > most:
+        mend = "send tensors as flat lists or in binary, or send less at once"
+        raise _too_many("objects, lists and strings", most, mend)
+
+
+def _count(text: bytes | memoryview, wanted: bytes = _MARKS) -> _Counts:
+    """Count what stands outside of strings, in the chunks that have one of the bytes ``wanted``.
+
+    Invalid JSON may be miscounted, but orjson makes no objects of it.
+    """
+    quotes = items = commas = not_finite = 0
+    backslash = b""
+    for at in range(0, len(text), CHUNK_BYTES):
+        chunk = backslash + text[at : at + CHUNK_BYTES]
+        if b"\\" in chunk:
+            chunk = chunk.replace(b"\\\\", b"").replace(b'\\"', b"")
+        backslash = b"\\" if chunk.endswith(b"\\") else b""
+        if not any(mark in chunk for mark in wanted):  # most of a flat tensor
+            continue
+        parts = chunk.translate(None, _OTHERS).split(b'"')
+        marks = b"".join(parts[quotes % 2 :: 2])
+        quotes += len(parts) - 1
+        items += marks.count(b"{") + marks.count(b"[")
+        commas += marks.count(b",")
+        not_finite += marks.count(b"N") + marks.count(b"I")
+    return _Counts(items + quotes // 2, commas, not_finite)
+
+
+def _too_many(what: str, most: int, mend: str) -> UsageError:
+    return UsageError(f"the JSON has too many {what}", why=f"the limit is {most}", mend=mend)
