@@ -1,7 +1,6 @@
 """The audit log: ``verify``, ``report``, ``export``."""
 
 import argparse
-import csv
 import json
 import os
 import sys
@@ -10,6 +9,7 @@ from typing import Any, TextIO
 
 from agent.cli.client import AdminClient
 from agent.cli.config_lookup import admin_client, settings
+from agent.cli.csv_tables import csv_text
 from agent.cli.output import clean, print_json, print_table, size, utc
 from agent.cli.text_files import create_private, open_text, unreadable, unwritable
 from agent.foundation.errors import AtollError, ConfigError, NotFound, Refused, UsageError
@@ -168,9 +168,7 @@ def report(args: argparse.Namespace) -> int:
     if args.json:
         print_json({"rows": rows})
     elif args.csv:
-        writer = csv.writer(sys.stdout)
-        writer.writerow(columns)
-        writer.writerows(plain)
+        print(csv_text(columns, plain, "\r\n"), end="")
     else:
         shown = [(*one[:5], size(one[5]), one[6], size(one[7]), one[8]) for one in plain]
         what = f"Nothing with {args.jurisdiction} in its label" if args.jurisdiction else "Nothing"

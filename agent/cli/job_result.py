@@ -1,9 +1,7 @@
 """``atoll job result``: writes a job's rounds as tables and charts, its parameters and its ONNX model."""
 
 import argparse
-import csv
 import errno
-import io
 import json
 import shutil
 import sys
@@ -16,6 +14,7 @@ from typing import Any
 
 from agent.cli.client import AdminClient
 from agent.cli.config_lookup import admin_client
+from agent.cli.csv_tables import csv_text
 from agent.cli.job_metrics_formatting import metrics_of, names_in, number
 from agent.cli.output import clean, print_json, size
 from agent.cli.svg_line_chart import Chart, svg
@@ -107,14 +106,14 @@ def _tables(answer: dict[str, Any]) -> Iterator[tuple[str, str]]:
     yield ABOUT, json.dumps(answer, indent=2, ensure_ascii=False) + "\n"
     yield (
         "metrics.csv",
-        _csv((*_ROUND, *_distinct(others, _ROUND)), (_round(row, others) for row in rows)),
+        csv_text((*_ROUND, *_distinct(others, _ROUND)), (_round(row, others) for row in rows)),
     )
     sites = [_site(row["round"], one, others) for row in rows for one in row["counted"]]
     sites += [  # no round starts from the last parameters; they have the number of the one that would
         _site(answer["round"] + 1, {**one["metrics"], "name": one["name"]}, others)
         for one in answer.get("final_sites", [])
     ]
-    yield "sites.csv", _csv((*_SITE, *(f"{name}_before" for name in others)), sites)
+    yield "sites.csv", csv_text((*_SITE, *(f"{name}_before" for name in others)), sites)
     for name, file in zip(names, _distinct(map(_file_name, names)), strict=True):
         yield f"{file}.svg", _chart(answer, name)
 
@@ -155,14 +154,6 @@ def _site(round_: int, one: dict[str, Any], others: list[str]) -> tuple[object, 
         round_, one["name"], one.get("samples"), one.get("train_s"), one.get("accuracy"),
         one.get("loss"), *(one.get(name) for name in others),
     )  # fmt: skip
-
-
-def _csv(header: tuple[str, ...], rows: Iterable[tuple[object, ...]]) -> str:
-    text = io.StringIO()
-    table = csv.writer(text, lineterminator="\n")
-    table.writerow(header)
-    table.writerows(rows)
-    return text.getvalue()
 
 
 def _chart(answer: dict[str, Any], name: str) -> str:

@@ -226,7 +226,7 @@ function saveTable(answer, name) {
   if (!answer) return;
   const titles = ["kind", "what", "label", "receiver", "jurisdiction", "entries", "bytes", "answered", "bytes back", "allowed", "sender"];
   const quote = (value) => {
-    const text = String(value).replace(/^(?=[=+\-@\t\r])/, "'"); // a spreadsheet would run it as a formula
+    const text = String(value).replace(/(^|[;\t\r\n])(?=[\s"]*[=+\-@\uff1d\uff0b\uff0d\uff20])/g, "$1'"); // a spreadsheet would run it as a formula
     return /[",\r\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text;
   };
   const lines = answer.flows.map((row) => [
