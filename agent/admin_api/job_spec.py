@@ -113,7 +113,8 @@ class JobSpec:
     """Jurisdictions in which parameters and updates may be held; empty = anywhere."""
     deploy_sites: Annotated[tuple[str, ...], Each(_IS_NAME)] = ()
     """Sites that serve the published model; empty = every site allowed by ``residency``."""
-    seed: int = 0
+    seed: int | None = None
+    """Jobs with the same seed get the same random numbers at a site; None: the job has its own."""
     round_timeout_s: float | None = None
     """None: ``ROUND_TIMEOUT_S``, and training may take as long as it makes progress."""
     is_float_mean: bool = False
@@ -159,7 +160,7 @@ class JobSpec:
             UsageError: ``code``, ``base`` or ``wheels`` is still a path.
         """
         values = {one.name: getattr(self, one.name) for one in fields(Job) if one.name in _KEYS}
-        values["code"] = b""
+        values |= {"code": b"", "seed": self.seed or 0, "has_seed_zero": self.seed == 0}
         for name, digest in (("base", self.base), ("wheels", self.wheels)):
             values[name] = _digest(name, digest) if digest else b""
         if self.code:

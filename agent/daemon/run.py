@@ -268,7 +268,7 @@ class _Daemon:
             wall_offset_s=wall_s() - monotonic_s(), mark=os.urandom(MARK_BYTES),
         )  # fmt: skip
         verify = tls.verifier(keys, trust.reasons, wall, identities.require_current)
-        trainers = self._close_later(_trainers(settings, hardware), "close")
+        trainers = self._close_later(_trainers(settings, hardware, keys.training_secret), "close")
         mesh = self._close_later(MeshClient(keys, verify, RelayMembers(site)), "close")
         gossip = self._gossip(site, keys, identities, boot_epoch)
         effect_runner = EffectRunner(
@@ -633,9 +633,10 @@ def _make(folder: Path) -> None:
         ) from None
 
 
-def _trainers(settings: SiteSettings, hardware: Hardware) -> Trainers:
+def _trainers(settings: SiteSettings, hardware: Hardware, secret: bytes) -> Trainers:
     part = settings.training
     return Trainers(
+        secret=secret,
         jobs_dir=settings.jobs_dir,
         packages_dir=settings.packages_dir,
         threads=part.threads or hardware.training_threads,

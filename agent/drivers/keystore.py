@@ -21,6 +21,7 @@ file                       holds
 
 import contextlib
 import hashlib
+import hmac
 import os
 import shutil
 import stat
@@ -103,6 +104,11 @@ class SiteKeys:
     def cluster(self) -> bytes:
         """The cluster's id (SHA-256 of the root's SPKI)."""
         return self.identity.claims.cluster
+
+    @property
+    def training_secret(self) -> bytes:
+        """Seeds the random numbers of jobs; it follows from the site's key, so it survives restarts and backups."""
+        return hmac.digest(self.site_private.private_bytes_raw(), b"atoll training", "sha256")
 
     @property
     def passport(self) -> Passport:

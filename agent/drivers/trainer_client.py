@@ -9,6 +9,7 @@ checked (``agent.training.code_report_filter``); the process is suspended betwee
 """
 
 import asyncio
+import hmac
 import re
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
@@ -110,6 +111,15 @@ def read_code(files: JobFiles, limits: CodeLimits, threads: int) -> OwnCode:
     return replace(code, threads=max(code.threads, code.processes))
 
 
+def job_secret(site_secret: bytes, job: Job) -> bytes:
+    """The secret behind a job's random numbers at this site; only jobs that set the same ``seed`` share one.
+
+    The job's code can read it, so it tells nothing about the site's secret.
+    """
+    name = f"seed {job.seed}" if job.seed or job.has_seed_zero else f"job {job.id}"
+    return hmac.digest(site_secret, name.encode(), "sha256")
+
+
 class JobTrainer:
     """One trainer: a process, or several for own code."""
 
@@ -140,8 +150,8 @@ class JobTrainer:
         """End all processes."""
         await asyncio.gather(*(one.end() for one in self.workers))
 
-    async def prepare(self, job: Job) -> None:
-        """Read the data and load the job's code, unless that was done.
+    async def prepare(self, job: Job, site_secret: bytes = b"") -> None:
+        """Read the data and load the job's code, unless that was done; ``site_secret``: see ``job_secret``.
 
         Raises:
             AttemptFailed: the data or the code is unusable, or this site cannot confine the code.
@@ -149,8 +159,9 @@ class JobTrainer:
         if self._job == job:
             return
         self._job = None
+        request = PrepareRequest(job, self.data, job_secret(site_secret, job))
         if self.code is None:
-            await self._read_data(job, ())
+            await self._read_data(request, ())
             await self.ask(LoadRequest(), expect=LoadReply, timeout_s=PREPARE_S_MAX)
         else:
             for one in self.workers:
@@ -158,12 +169,11 @@ class JobTrainer:
             with ExitStack() as opening:
                 files = (self.code.files.code, self.code.files.base)
                 given = [opening.enter_context(opened(one)) for one in files if one is not None]
-                await self._read_data(job, given)
+                await self._read_data(request, given)
             await self.ask(LoadRequest(), expect=LoadReply, timeout_s=self.code.limits.request_s)
         self._job = job
 
-    async def _read_data(self, job: Job, code: Sequence[int]) -> None:
-        request = PrepareRequest(job, self.data)
+    async def _read_data(self, request: PrepareRequest, code: Sequence[int]) -> None:
         reply = await self._ask_all(request, code, expect=PrepareReply, timeout_s=PREPARE_S_MAX)
         self.samples, self.holdout = reply.samples, reply.holdout
 

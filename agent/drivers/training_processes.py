@@ -117,12 +117,15 @@ class Trainers:
         code_limits: CodeLimits = LIMITS,
         gpu: int = -1,
         packages_dir: Path | None = None,
+        secret: bytes = b"",
     ) -> None:
         """``jobs_dir`` is created if missing; ``memory_bytes`` limits each process's private memory.
 
         ``kept_warm_s``: how long the fork server stays after the last job. ``code_limits``: for jobs' own code.
         ``gpu``: the one that trainers may use; -1: none. ``packages_dir``: for packages that jobs bring; None: in ``jobs_dir``.
+        ``secret``: the site's, for the jobs' random numbers.
         """
+        self._secret = secret
         self._jobs_dir = jobs_dir.absolute()
         self._packages = UnpackedWheels(packages_dir or self._jobs_dir / ".packages")
         self._threads, self._code_limits = threads, code_limits
@@ -327,7 +330,7 @@ class Trainers:
             slot.used = self._uses
             try:
                 trainer = await self._trainer(slot, job, data, await self._own_code(code))
-                await trainer.prepare(job)
+                await trainer.prepare(job, self._secret)
                 yield trainer
             except OutOfMemory as error:
                 self._check_open()  # a stopping site also kills its trainers, which looks like an out-of-memory kill
@@ -374,7 +377,7 @@ class Trainers:
         self._single_use[worker] = job.id
         try:
             self._check_open()
-            await trainer.prepare(job)
+            await trainer.prepare(job, self._secret)
             yield trainer
         except OutOfMemory as error:
             self._check_open()

@@ -5,7 +5,7 @@ fails, and a crash closes the channel. Input files are passed as read-only descr
 needs no paths; a trainer writes its results under the given name in its job's folder.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Annotated, Literal
 
 from agent.foundation.errors import UsageError
@@ -98,6 +98,8 @@ class PrepareRequest:
 
     job: Job
     data: LocalData | None = None
+    secret: Annotated[bytes, AtMost(32)] = field(default=b"", repr=False)
+    """Seeds this job's random numbers at this site."""
 
 
 @dataclass(frozen=True, slots=True)

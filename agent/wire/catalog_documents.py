@@ -238,6 +238,8 @@ class Job:
     """Type in which the default training computes where that is safe; parameters stay as they are."""
     wheels: OptionalDigest = omitted(b"")
     """Manifest digest of the packages that the code brings (``agent.training.locked_wheels``); empty: none."""
+    has_seed_zero: bool = omitted(False)
+    """The job file sets ``seed`` to 0, which otherwise means that it sets none."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,17 +7,39 @@ import random
 import numpy.random  # in the fork server, so that trainers share it
 import torch
 
+STATE_WORDS = 624
+"""Size of a Mersenne Twister's state, in words of 32 bits."""
+TORCH_STATE_AT = 3
+"""Words of 64 bits before it in ``torch.get_rng_state()`` (``CPUGeneratorImplStateLegacy`` in ATen)."""
+
 
 def seed_everything(*parts: object) -> int:
     """Seed PyTorch, numpy and Python from ``parts``, and return the 63-bit seed.
 
-    Sites, rounds and jobs have different parts, and so different random numbers.
+    Every site gets the same numbers, whatever its version: parameters that do not travel depend on that.
     """
     text = ":".join(map(str, parts)).encode()
     seed = int.from_bytes(hashlib.sha256(text).digest()[:8], "big") >> 1
     random.seed(seed)
     numpy.random.seed(seed % 2**32)  # noqa: NPY002 - for code and libraries that use the global generator
     torch.manual_seed(seed)
+    return seed
+
+
+def seed_secretly(secret: bytes, *parts: object) -> int:
+    """As ``seed_everything``, with numbers that nobody can compute without ``secret``.
+
+    PyTorch's CPU generator and numpy keep only 32 bits of a number, and all of those can be tried. So their whole
+    state is set.
+    """
+    seed = seed_everything(secret.hex(), *parts)  # also for GPUs, whose generator keeps all bits
+    stream = hashlib.shake_256(repr((secret, parts)).encode()).digest(3 * 4 * STATE_WORDS)
+    for_python, for_numpy, for_torch = numpy.frombuffer(stream, "<u4").reshape(3, STATE_WORDS)
+    random.seed(for_python.tobytes())
+    numpy.random.seed(for_numpy)  # noqa: NPY002 - as above
+    state = torch.get_rng_state()
+    state.view(torch.int64).numpy()[TORCH_STATE_AT : TORCH_STATE_AT + STATE_WORDS] = for_torch
+    torch.set_rng_state(state)
     return seed
 
 

@@ -81,7 +81,7 @@ from agent.workers.parameter_files import (
     write,
 )
 from agent.workers.sandbox import confine, confine_further
-from agent.workers.seeding import seed_everything
+from agent.workers.seeding import seed_everything, seed_secretly
 from agent.workers.state_dicts import fill, parameters_of, personal_of, set_parameters
 from agent.workers.system_call_filter import DENIED, UNCOUNTED
 from agent.workers.tensors_kept_between_rounds import KeptTensors
@@ -135,6 +135,7 @@ class Trainer:
         """Patterns of the parameters that travel; empty: all."""
         self._personal = KeptTensors(folder, "personal")
         """Parameters that are trained here and do not travel."""
+        self._secret = b""
         self._data: LocalData | None = None
         self._tables: tuple[ColumnTable, ColumnTable] | None = None
         """Samples to train on, and those held out."""
@@ -191,7 +192,7 @@ class Trainer:
                     prepare.data, classes, self._bundle.time_column, is_for_recipe=is_recipe
                 )
             self._data = prepare.data
-        self._job, self._share = prepare.job, self._bundle.share
+        self._job, self._share, self._secret = prepare.job, self._bundle.share, prepare.secret
         if self._tables is None:
             return PrepareReply(0, 0)
         return PrepareReply(*(one.count for one in self._tables))
@@ -206,6 +207,7 @@ class Trainer:
             torch.set_deterministic_debug_mode("warn")
             torch.utils.deterministic.fill_uninitialized_memory = False  # type: ignore[attr-defined]
         torch.set_num_threads(self._threads)
+        self._seed("import")
         code = JobCode(self._bundle, self._folder / f"{CODE_PREFIX}{os.getpid()}")
         if job.correction == "scaffold" and code.function("train"):
             raise AttemptFailed(OWN_LOOP, mend="leave out correction, or train", summary=OWN_LOOP)
@@ -213,7 +215,7 @@ class Trainer:
             if (load := code.function("load")) is None:
                 self._loaded = self._tables
             else:
-                seed_everything("load", job.seed)
+                self._seed("load")
                 try:
                     with code.reported():
                         self._loaded = load(self._tables[0]), load(self._tables[1])
@@ -284,7 +286,7 @@ class Trainer:
             raise UsageError("this trainer was given no data")
         parameters = read(base)
         model = self._model(parameters, train.round)
-        metrics = self._evaluate(model)
+        metrics = self._evaluate(model, train.round)
         model.to(self._device(code.function("train")))
         corrected = None
         if job.correction == "scaffold":
@@ -294,7 +296,7 @@ class Trainer:
                 scaffold.newest(self._folder, train.round),
             )
         model.train()
-        seed = seed_everything("round", job.seed, train.round, train.site_seed)
+        seed = self._seed("round", train.round, train.site_seed)
         began, steps = time.monotonic(), 0
         checkpoint = checkpoints.path_for(
             self._folder, train.round, train.start, train.site_seed, self._tables[0].count
@@ -348,15 +350,21 @@ class Trainer:
             self._personal.keep(train.round, personal)
         return TrainReply(metrics, train_s)
 
-    def _evaluate(self, model: nn.Module) -> Metrics:
-        """Evaluate the model on the hold-out, with the code's function or the default one."""
+    def _evaluate(self, model: nn.Module, round_: int = 0) -> Metrics:
+        """Evaluate the model on the hold-out, with the code's function or the default one; round 0: at the end."""
         code, (_, held_out) = self._loaded_code(), self._loaded
         if self._tables is None:
             raise UsageError("this trainer was given no data")
         own = code.function("evaluate")
         model.eval().to(self._device(own))
+        self._seed("evaluate", round_)
         with code.reported(), torch.no_grad():
             return numbers((own or evaluate)(model, held_out))
+
+    def _seed(self, *step: object) -> int:
+        """Seed a step that sees this site's data, because the code may protect them with noise."""
+        part = 0 if self._data is None else self._data.part
+        return seed_secretly(self._secret, self._prepared_job().seed, part, *step)
 
     def _device(self, own: Callable[..., Any] | None) -> torch.device:
         """This process's GPU if the site lets training use one; a function of the job's code moves the model itself."""

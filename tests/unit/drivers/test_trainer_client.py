@@ -3,7 +3,8 @@
 import numpy as np
 import pytest
 
-from agent.drivers.trainer_client import _check_update, check_confined
+from agent.admin_api.job_spec import parse_job_spec
+from agent.drivers.trainer_client import _check_update, check_confined, job_secret
 from agent.training.parameter_header import CONTROL
 from agent.training.trainer_messages import AttemptFailed
 from agent.workers.parameter_files import Parameters, write
@@ -49,3 +50,16 @@ def test_an_update_has_the_names_shapes_and_size_of_the_rounds_parameters(tmp_pa
     for path in bad:
         with pytest.raises(AttemptFailed, match="does not have the names and shapes"):
             _check_update(path, base, has_controls=False)
+
+
+def test_only_jobs_that_set_the_same_seed_share_random_numbers_and_only_at_one_site():
+    def secret(site, name, **seed):
+        spec = parse_job_spec({"name": name, "dataset": "d", "recipe": "mnist-2nn", **seed})
+        return job_secret(site, spec.job(identifier=name, committee=()))
+
+    assert secret(b"rome", "a") == secret(b"rome", "a")
+    assert secret(b"rome", "a") not in {secret(b"rome", "b"), secret(b"paris", "a")}
+    for seed in (0, 7):
+        same = secret(b"rome", "a", seed=seed)
+        assert same == secret(b"rome", "b", seed=seed)
+        assert same not in {secret(b"paris", "a", seed=seed), secret(b"rome", "a", seed=8)}

@@ -94,7 +94,7 @@ def data(tmp_path: Path) -> LocalData:
 
 
 def prepared(
-    folder, data, main=MAIN, job=OWN, arguments="", share=(), threads=1, base=None
+    folder, data, main=MAIN, job=OWN, arguments="", share=(), threads=1, base=None, secret=b""
 ) -> Trainer:
     files = SourceFile("job.py", main.encode()), SourceFile("layers.py", LAYERS.encode())
     bundle = CodeBundle(
@@ -103,7 +103,7 @@ def prepared(
     (folder / "bundle").write_bytes(bundle.packed())
     trainer = Trainer(folder, threads=threads)
     files = [os.open(one, os.O_RDONLY) for one in (folder / "bundle", base) if one]
-    counts = trainer.answer(PrepareRequest(job, data), files)
+    counts = trainer.answer(PrepareRequest(job, data, secret), files)
     for one in files:
         os.close(one)
     assert counts == (PrepareReply(160, 40) if data else PrepareReply(0, 0))
@@ -149,6 +149,33 @@ def test_equal_seeds_give_identical_parameters(data: LocalData, tmp_path: Path) 
         trained(tmp_path, data, arguments='{"rate": 0.2}'),
     }
     assert len({first, *others}) == 4
+
+
+def test_noise_of_every_step_depends_on_the_secret_and_the_model_does_not(data, tmp_path, capsys):
+    main = """
+import torch
+print("import", torch.rand(1).item())
+
+def model():
+    return torch.nn.Linear(1, 1)
+
+def load(table):
+    print("load", torch.rand(1).item())
+
+def train(model, data):
+    print("train", torch.rand(1).item())
+
+def evaluate(model, data):
+    print("evaluate", torch.rand(1).item())
+    return {}
+"""
+    models, noise = set(), []
+    for secret in (b"rome", b"rome", b"paris"):
+        models.add(trained(tmp_path, data, rounds=2, main=main, secret=secret))
+        noise.append(capsys.readouterr().out.splitlines())
+    assert len(models) == 1
+    assert noise[0] == noise[1]
+    assert len({*noise[0], *noise[2]}) == 2 * 7
 
 
 def test_scaffold_needs_the_default_loop(data: LocalData, tmp_path: Path) -> None:
