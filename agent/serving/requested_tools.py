@@ -38,7 +38,7 @@ class Tools:
     """What a request says about functions."""
 
     described: tuple[Mapping[str, Any], ...] = ()
-    """All of them, as chat templates expect them."""
+    """All of them, as the client has written them."""
     functions: tuple[Function, ...] = ()
     """Those that may be called."""
     is_required: bool = False
@@ -76,8 +76,7 @@ def read_tools(given: Mapping[str, Any]) -> Tools:
             )
     if choice != "auto" and not chosen:
         raise UsageError("tool_choice asks for a function that is not in tools")
-    described = tuple(_described(tool["function"]) for tool in tools)
-    return Tools(described, tuple(chosen), choice != "auto", calls_max)
+    return Tools(tuple(tools), tuple(chosen), choice != "auto", calls_max)
 
 
 def _function(tool: Any, where: str) -> Function:
@@ -108,7 +107,9 @@ def _function(tool: Any, where: str) -> Function:
     return Function(name, schema, function.get("strict") is True)
 
 
-def _described(function: Mapping[str, Any]) -> Mapping[str, Any]:
+def completed(tool: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a function with a description and parameters, also if the client has left them out."""
+    function = tool["function"]
     parameters = function.get("parameters") or {"type": "object", "properties": {}}
     content = {"name": function["name"], "description": function.get("description") or ""}
     return {"type": "function", "function": {**content, "parameters": parameters}}

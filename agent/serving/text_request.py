@@ -62,6 +62,8 @@ _SIMILAR: Final = 0.8
 
 _ROLES: Final = {"developer": "system", "function": "tool"}
 """Names of OpenAI's API, and those that models know."""
+_THOUGHTS: Final = ("reasoning_content", "thinking", "reasoning")
+"""Names for the thoughts in a message, with which some models go on after a call. transformers reads these, too."""
 _MESSAGE: Final = '{"role": "user", "content": "..."}'
 
 
@@ -110,8 +112,25 @@ class TextRequest:
     """Number of answers."""
     template_options: Mapping[str, Any]
     """Further variables of the chat template."""
+    given: Mapping[str, Any]
+    """The parameters from which all this was read."""
     continues: bool = False
     """Whether the answer continues the last message, which is the model's, instead of being a new one."""
+
+    @property
+    def is_new_message(self) -> bool:
+        """Whether the answer is a text of its own, and continues none."""
+        return self.messages is not None and not self.continues
+
+    @property
+    def is_confined(self) -> bool:
+        """Whether the answer has a grammar."""
+        return self.schema is not None or bool(self.tools.functions)
+
+    @property
+    def may_be_text(self) -> bool:
+        """Whether the answer may be any text, and need not be JSON or a call."""
+        return self.schema is None and not self.tools.is_required
 
 
 def read_text_request(content: Any, defaults: Mapping[str, Any] = NO_DEFAULTS) -> TextRequest:
@@ -151,6 +170,7 @@ def read_text_request(content: Any, defaults: Mapping[str, Any] = NO_DEFAULTS) -
         read_tools(given),
         int(_number(given, "n", 1, CHOICES_MAX, is_integer=True) or 1),
         _template_options(given),
+        given,
         _flag(given, "continue_final_message", default=True) and _is_begun(messages),
     )
 
@@ -251,15 +271,15 @@ def _message(item: Any, where: str) -> dict[str, Any]:
             why=f"given {content!r:.40}",
             mend=f"send {_MESSAGE}",
         )
-    found: dict[str, Any] = {"role": _ROLES.get(item["role"], item["role"]), "content": content}
+    # Templates may read any key, such as name, and expect none to be null.
+    found = {name: one for name, one in item.items() if one is not None and name != "tool_calls"}
+    found |= {"role": _ROLES.get(item["role"], item["role"]), "content": content}
     if item.get("tool_calls"):
         found["tool_calls"] = read_calls(item["tool_calls"], where)
-    if isinstance(item.get("reasoning_content"), str):  # some models go on with it after a call
-        found["reasoning_content"] = item["reasoning_content"]
+    if thoughts := [found[name] for name in _THOUGHTS if isinstance(found.get(name), str)]:
+        found = {"thinking": thoughts[0], **found, "reasoning_content": thoughts[0]}
     if found["role"] == "tool":
         found["tool_call_id"] = call_id(item.get("tool_call_id"))
-        if isinstance(item.get("name"), str):
-            found["name"] = item["name"]
     return found
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
-from tokenizers import Tokenizer
+from tokenizers import Tokenizer, normalizers
 
 from agent.foundation.errors import UsageError
 from agent.serving.encoder_request import Text
@@ -34,6 +34,9 @@ class EncoderTokenizer:
             ) from None
         self._tokenizer.no_truncation()
         self._tokenizer.no_padding()
+        if settings.is_lowercase:  # not of the whole text, which would hide special tokens
+            given = [self._tokenizer.normalizer] if self._tokenizer.normalizer else []
+            self._tokenizer.normalizer = normalizers.Sequence([normalizers.Lowercase(), *given])
         self._size = self._tokenizer.get_vocab_size()
 
     def texts(self, texts: Sequence[Text]) -> list[Tokens]:
@@ -45,7 +48,7 @@ class EncoderTokenizer:
         """
         names = (f"input[{index}]" if len(texts) > 1 else "input" for index in range(len(texts)))
         return [
-            self._encoded(where, self._text(one))
+            self._encoded(where, self._settings.prompt + one)
             if isinstance(one, str)
             else self._checked(where, Tokens(one, [0] * len(one)))
             for where, one in zip(names, texts, strict=True)
@@ -58,15 +61,11 @@ class EncoderTokenizer:
             PromptTooLong: a pair has more tokens than the model takes.
             UsageError: a pair has no tokens.
         """
-        first = self._text(query)
+        first = self._settings.prompt + query
         return [
-            self._encoded(f"documents[{index}] with the query", first, self._text(one))
+            self._encoded(f"documents[{index}] with the query", first, one)
             for index, one in enumerate(documents)
         ]
-
-    def _text(self, text: str) -> str:
-        text = self._settings.prompt + text
-        return text.lower() if self._settings.is_lowercase else text
 
     def _encoded(self, where: str, *texts: str) -> Tokens:
         if (chars := sum(map(len, texts))) > CHARS_MAX:

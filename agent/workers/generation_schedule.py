@@ -42,6 +42,11 @@ class TokenSequence:
         """Whether more is left than the last token, from which the next one follows."""
         return self.left > 1
 
+    def rewind(self, length: int) -> None:
+        """Keep so many tokens; the last one is computed again, for the scores of the next."""
+        del self.tokens[length:]
+        self.cached = length - 1
+
 
 @dataclass(frozen=True, slots=True)
 class Move:

@@ -32,7 +32,7 @@ from agent.workers.language_request_json import (
 )
 from agent.workers.several_completions import SeveralCompletions
 from agent.workers.text_generation import StepFailed, TextGeneration
-from agent.workers.tokenizer_and_chat_template import Language
+from agent.workers.tokenizer_and_chat_template import Preparer
 
 REFUSAL_MARGIN_S = 1.0
 """A request that found no room is refused this long before its deadline, so that the forwarding site hears of it in time."""
@@ -76,7 +76,7 @@ class LanguageRequests:
 
     def __init__(
         self,
-        language: Language,
+        language: Preparer,
         generation: TextGeneration,
         signature: Signature,
         site: str,
@@ -115,6 +115,7 @@ class LanguageRequests:
             for _, scores in self._generation.step():
                 completion.take(sequence, scores)
         self._generation.leave(sequence)
+        completion.close()
         found = completion.response()
         del found["usage"]
         return [element(found)]
@@ -139,7 +140,8 @@ class LanguageRequests:
         kind = SeveralCompletions if request.choices > 1 else Completion
         completion = kind(self._language, request, self._context)
         if (last := max(completion.prompt)) >= self._generation.vocabulary:
-            text = self._language.written(last).decode("utf-8", "replace")
+            text = self._language.vocabulary.written(last).decode("utf-8", "replace")
+            completion.close()
             raise UsageError(
                 f"the model does not know {text!r:.80}",
                 why="only its tokenizer does",
@@ -215,6 +217,7 @@ class LanguageRequests:
     def _end(self, one: _Answer, error: AtollError | MemoryError | None = None) -> None:
         """End an answer that is complete or has failed, and free its row in the cache."""
         one.error = error
+        one.completion.close()
         one.work.ended_at = time.monotonic()
         for sequence in one.sequences:
             self._generation.leave(sequence)

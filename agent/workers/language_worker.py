@@ -45,12 +45,12 @@ from agent.workers.inference_golden import check_golden
 from agent.workers.inference_request_state import GatewayConnection
 from agent.workers.inference_scheduler import end_process
 from agent.workers.inference_session import CPU_PROVIDER, RUNTIME, ModelSession
+from agent.workers.language_process import LanguageProcess
 from agent.workers.language_providers import decoders_differ, encoders_differ, open_model
 from agent.workers.language_request_loop import LanguageRequests
 from agent.workers.model_files import Source
 from agent.workers.sandbox import confine
 from agent.workers.text_generation import TextGeneration
-from agent.workers.tokenizer_and_chat_template import Language
 
 REQUESTS_MAX = 8
 """Requests answered at once, if their texts are short enough for the memory. Each one more makes the others a little slower."""
@@ -66,13 +66,14 @@ class LanguageWorker:
     def __init__(
         self,
         control: ControlChannel,
+        language: LanguageProcess,
         rows: int,
         threads: int,
         cache_bytes: int,
         gpu_memory_bytes: int,
     ) -> None:
         """``gpu_memory_bytes`` is the limit of ``GpuMemory``; ``Decoder`` describes the other numbers."""
-        self._control = control
+        self._control, self._language = control, language
         self._rows, self._threads, self._cache_bytes = rows, threads, cache_bytes
         self._gpu = GpuMemory(gpu_memory_bytes)
         self._provider = CPU_PROVIDER
@@ -94,6 +95,8 @@ class LanguageWorker:
                 threading.Thread(
                     target=self._accept_gateways, args=(requests,), name="gateways", daemon=True
                 ).start()
+                if isinstance(requests, EncoderRequests):
+                    self._language.close()
                 self._control.send(answer)
                 requests.run()
 
@@ -125,7 +128,8 @@ class LanguageWorker:
         self, message: LoadModel, model: bytes, weights: mmap | None, notes: Mapping[str, str]
     ) -> LanguageRequests:
         """Load a model that generates text."""
-        language = Language(notes)
+        language = self._language
+        language.load(notes)
 
         def build(gpu: GpuMemory | None) -> Decoder:
             return Decoder(
@@ -200,6 +204,7 @@ def main() -> NoReturn:
     parser.add_argument("--threads", type=int, default=0, help="0 = cores - 1")
     given = parser.parse_args()
     exit_with_parent()
+    language = LanguageProcess(given.channel_fd)
     threading.excepthook = end_process
     control = ControlChannel(BlockingChannel.from_descriptor(given.channel_fd))
     # Before the first thread: Landlock confines only the calling thread and its children.
@@ -207,7 +212,7 @@ def main() -> NoReturn:
     threads = given.threads or max(1, len(os.sched_getaffinity(0)) - 1)
     control.send_ready(RUNTIME, sandbox)
     LanguageWorker(
-        control, given.requests, threads, given.cache_bytes, given.gpu_memory_bytes
+        control, language, given.requests, threads, given.cache_bytes, given.gpu_memory_bytes
     ).run()
 
 

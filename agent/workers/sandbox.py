@@ -113,6 +113,7 @@ def confine(
     file_bytes_max: int | None = None,
     denied: Mapping[str, tuple[int, int]] = DENIED,
     has_own_network: bool = False,
+    may_fork: bool = False,
 ) -> str:
     """Drop all access except to the given paths, the Python runtime and open descriptors.
 
@@ -126,6 +127,7 @@ def confine(
         denied: system calls, as in ``agent.workers.system_call_filter``.
         has_own_network: it may use TCP, because its network reaches nothing else
         (``agent.workers.job_network_namespace``).
+        may_fork: it may fork, and make pairs of sockets for its children, which call ``confine_child``.
 
     Returns:
         What confines the process: ``landlock 7, seccomp``, with what is missing in brackets; ``none: why`` if
@@ -142,9 +144,17 @@ def confine(
         denied = {name: numbers for name, numbers in denied.items() if name not in TCP_CALLS}
     if devices:
         denied = {name: numbers for name, numbers in denied.items() if name != CUDA_CALL}
+    if may_fork:
+        denied = {name: numbers for name, numbers in denied.items() if name != "socketpair"}
     landlock = _restrict(_rights(read, write, devices), gaps, has_own_network=has_own_network)
-    is_filtered = _filter_calls(gaps, denied, has_devices=bool(devices))
+    is_filtered = _filter_calls(gaps, denied, has_devices=bool(devices), may_fork=may_fork)
     return Confinement(landlock, is_filtered, tuple(gaps)).describe()
+
+
+def confine_child(memory_bytes: int) -> None:
+    """Limit the memory of a process that was forked in the sandbox, and end its right to fork."""
+    _limit(memory_bytes, None)
+    _filter_calls([], {"socketpair": DENIED["socketpair"]}, has_devices=False)
 
 
 def confine_further(
@@ -249,13 +259,19 @@ def _allow(rules: int, path: Path, rights: int) -> None:
 
 
 def _filter_calls(
-    gaps: list[str], denied: Mapping[str, tuple[int, int]], *, has_devices: bool
+    gaps: list[str],
+    denied: Mapping[str, tuple[int, int]],
+    *,
+    has_devices: bool,
+    may_fork: bool = False,
 ) -> bool:
     machine = platform.machine()
     if machine not in AUDIT_ARCH:
         gaps.append(f"seccomp: no filter for {machine}")
         return False
-    program = filter_program(machine, os.getpid(), denied, has_devices=has_devices)
+    program = filter_program(
+        machine, os.getpid(), denied, has_devices=has_devices, may_fork=may_fork
+    )
     instructions = ctypes.create_string_buffer(program, len(program))
 
     class Program(ctypes.Structure):

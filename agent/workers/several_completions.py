@@ -7,7 +7,7 @@ from agent.serving.text_request import TextRequest
 from agent.workers.completion_state import Completion
 from agent.workers.generation_schedule import TokenSequence
 from agent.workers.token_sampling import Scores
-from agent.workers.tokenizer_and_chat_template import Language
+from agent.workers.tokenizer_and_chat_template import Preparer
 
 
 class SeveralCompletions:
@@ -17,7 +17,7 @@ class SeveralCompletions:
     sequence is cut back to the prompt for the next answer, so the prompt is computed once.
     """
 
-    def __init__(self, language: Language, request: TextRequest, context: int) -> None:
+    def __init__(self, language: Preparer, request: TextRequest, context: int) -> None:
         """Arguments and exceptions as those of ``Completion``."""
         first, seed = Completion(language, request, context), request.seed
         self._all = [first]
@@ -28,7 +28,7 @@ class SeveralCompletions:
         self._writing: dict[TokenSequence, Completion] = {}
         self._ended: set[int] = set()
         """Indexes of answers of which the client has got the end."""
-        self.prompt, self.cached_tokens = first.prompt, 0
+        self.prompt, self.cached_tokens, self.close = first.prompt, 0, first.close
 
     @property
     def unfinished(self) -> int:
@@ -69,8 +69,7 @@ class SeveralCompletions:
         one.take(sequence, scores)
         if one.finish and self.unfinished:
             del self._writing[sequence]
-            del sequence.tokens[len(self.prompt) :]
-            sequence.cached = len(self.prompt) - 1
+            sequence.rewind(len(self.prompt))
 
     def response(self) -> dict[str, Any]:
         """Return what is new since the last call, and at the end the numbers of tokens."""

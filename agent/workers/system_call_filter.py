@@ -109,6 +109,8 @@ STREAMS = tuple(1 | nonblock | cloexec for nonblock in (0, 0x800) for cloexec in
 """``SOCK_STREAM`` with its flags."""
 X32_BIT = 0x40000000
 CLONE_THREAD = 0x10000
+CLONE_NAMESPACES = 0x7E020000
+"""All flags ``CLONE_NEW...``."""
 O_ACCMODE, O_TRUNC = 3, 0x200
 """Access mode 3 opens a file neither for reading nor for writing, which Landlock allows everywhere."""
 HARMLESS_IOCTLS: Mapping[str, int] = {
@@ -148,6 +150,7 @@ def filter_program(
     denied: Mapping[str, tuple[int, int]] = DENIED,
     *,
     has_devices: bool = False,
+    may_fork: bool = False,
 ) -> bytes:
     """Return the BPF program (8 bytes per instruction).
 
@@ -156,6 +159,7 @@ def filter_program(
         pid: the process to confine; it may signal and limit only itself.
         denied: numbers of the system calls to refuse, as in ``DENIED``.
         has_devices: whether it uses accelerators, whose drivers have ``ioctl`` commands of their own.
+        may_fork: whether it may start copies of itself, which may set their own limits.
     """
     column = 0 if machine == "x86_64" else 1
     code = [
@@ -188,6 +192,12 @@ def filter_program(
             _op(_RETURN, _REFUSE),
             *_allow_only(_ARG1, STREAMS),
         ])  # fmt: skip
+    if may_fork:
+        code += _when(CLONE[machine], [
+            _op(_LOAD, _ARG0), _op(_JUMP_BIT, CLONE_NAMESPACES, 0, 1),
+            _op(_RETURN, _REFUSE), _op(_RETURN, _ALLOW),
+        ])  # fmt: skip
+        code += _when(PRLIMIT64[machine], _allow_only(_ARG0, (0,)))
     code += _when(CLONE[machine], [
         _op(_LOAD, _ARG0), _op(_JUMP_BIT, CLONE_THREAD, 1, 0),
         _op(_RETURN, _REFUSE), _op(_RETURN, _ALLOW),

@@ -1,43 +1,47 @@
 """Separates what a language model thinks from its answer, while it writes both."""
 
+from dataclasses import dataclass
 from typing import Final, Literal
 
 from agent.workers.generated_text import partial_match_length
 
-BEGIN: Final = "<think>"
-END: Final = "</think>"
-"""Tags of Qwen, DeepSeek and most others. Some chat templates write the first one."""
+TAGS: Final = (
+    ("<think>", "</think>"), ("[THINK]", "[/THINK]"), ("<seed:think>", "</seed:think>"),
+)  # fmt: skip
+"""Around thoughts: of Qwen, DeepSeek and most others, of Mistral, and of Seed. Some chat templates write the first one."""
 
 
+@dataclass(slots=True)
 class ThinkingText:
     """The text of an answer that may begin with thoughts."""
 
-    def __init__(self, *, has_begun: bool) -> None:
-        """``has_begun``: the prompt ends with the first tag."""
-        self._part: Literal["beginning", "thoughts", "blanks", "answer"]
-        self._part = "thoughts" if has_begun else "beginning"
-        self._held = ""
+    begin: bytes
+    end: bytes
+    part: Literal["beginning", "thoughts", "blanks", "answer"]
+    """What the model is writing; at the beginning, it is still open whether it thinks."""
+    held: bytes = b""
 
-    def add(self, text: str, *, is_last: bool = False) -> tuple[str, str]:
+    def add(self, text: bytes, *, is_last: bool = False) -> tuple[bytes, bytes]:
         """Take what the model has written; return the thoughts and the part of the answer that are certain now."""
-        self._held += text
-        thoughts = ""
-        if self._part == "beginning":
-            start = self._held.lstrip()
-            if BEGIN.startswith(start) and not is_last:
-                return "", ""
-            self._part = "answer"
-            if start.startswith(BEGIN):
-                self._part, self._held = "thoughts", start[len(BEGIN) :]
-        if self._part == "thoughts":
-            thoughts, tag, rest = self._held.partition(END)
+        self.held += text
+        thoughts = b""
+        if self.part == "beginning":
+            start = self.held.lstrip()
+            if start.startswith(self.begin):
+                self.part, self.held = "thoughts", start[len(self.begin) :]
+            elif self.begin.startswith(start) and not is_last:
+                return b"", b""
+            else:
+                self.part = "answer"
+        if self.part == "thoughts":
+            thoughts, tag, rest = self.held.partition(self.end)
             if not tag:
-                open_length = 0 if is_last else partial_match_length(thoughts, END)
-                self._held = thoughts[len(thoughts) - open_length :]
-                return thoughts[: len(thoughts) - open_length], ""
-            self._part, self._held = "blanks", rest
-        if self._part == "blanks":
-            self._held = self._held.lstrip()
-            self._part = "answer" if self._held else "blanks"
-        answer, self._held = self._held, ""
+                open_length = 0 if is_last else partial_match_length(thoughts, self.end)
+                self.held = thoughts[len(thoughts) - open_length :]
+                return thoughts[: len(thoughts) - open_length], b""
+            self.part, self.held = "blanks", rest
+        if self.part == "blanks":
+            self.held = self.held.lstrip()
+            self.part = "answer" if self.held else "blanks"
+        answer, self.held = self.held, b""
         return thoughts, answer

@@ -38,7 +38,13 @@ class Sampler:
         self._has_penalties = bool(wanted.frequency_penalty or wanted.presence_penalty)
 
     def choose(self, scores: Scores) -> int:
-        """Return the next token; a score of minus infinity excludes one.
+        """Draw the next token and note it."""
+        token = self.draw(scores)
+        self.note(token)
+        return token
+
+    def draw(self, scores: Scores) -> int:
+        """Return a token; a score of minus infinity excludes one.
 
         Raises:
             RunFailed: the model has calculated with numbers that were too large for it.
@@ -47,14 +53,14 @@ class Sampler:
             raise RunFailed("the model failed on this input", why="its scores are not numbers")
         if self._bias:
             scores = self._biased(scores)
-        if self._seen is None:
-            token = self._choose(scores)
-        else:
-            token = self._choose(self._penalized(scores, self._seen))
+        return self._choose(scores if self._seen is None else self._penalized(scores, self._seen))
+
+    def note(self, token: int) -> None:
+        """Count a token as written."""
+        if self._seen is not None:
             self._seen.add(token)
         if self._has_penalties:
             self._penalize(token)
-        return token
 
     def _biased(self, scores: Scores) -> Scores:
         tokens = np.array([token for token in self._bias if token < len(scores)], np.int64)

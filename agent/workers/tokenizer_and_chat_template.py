@@ -1,48 +1,44 @@
 """The tokenizer, the chat template and the limits of a language model, from the metadata of its file.
 
-The tokenizer is Hugging Face's ``tokenizer.json``. llguidance reads it, and also confines answers to a JSON schema.
+A prompt gets the tokens that transformers gives it: the tokenizer is Hugging Face's ``tokenizer.json``, read by their
+library, and templates run in the environment that ``transformers/utils/chat_template_utils.py`` defines.
 """
 
 import json
 import re
-import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, Final
+from datetime import datetime
+from functools import partial
+from typing import Any, Final, Protocol
 
 import jinja2
 import jinja2.ext
 import jinja2.sandbox
-import llguidance
-import numpy as np
+from tokenizers import Tokenizer
 
 from agent.foundation.errors import UsageError
 from agent.serving.error_responses import PromptTooLong
-from agent.serving.requested_tools import Function, Tools
+from agent.serving.requested_tools import Tools, completed
 from agent.serving.text_request import NO_DEFAULTS, TextRequest
+from agent.workers.answer_grammar import Grammar, Grammars
 from agent.workers.inference_exceptions import LoadRefused
-from agent.workers.json_schema_integer_bounds import bounded
 from agent.workers.tagged_call_arguments import can_be_tagged
-from agent.workers.token_sampling import Scores
-from agent.workers.tool_call_format import (
-    FALLBACK,
-    CallFormat,
-    confined,
-    format_of,
-    grammar_of,
-    in_words,
-    to_json,
-)
-from agent.workers.tool_call_reader import ToolCallReader
+from agent.workers.thinking_text import TAGS
+from agent.workers.tool_call_format import FALLBACK, CallFormat, format_of, in_words, to_json
+from agent.workers.vocabulary import Vocabulary, vocabulary_of
 
 PREFIX: Final = "atoll.language."
 """Start of the keys in the file's metadata."""
 TOKEN_CHARS_MAX: Final = 32
 """A prompt with more characters for each token of the context is refused before it is tokenized, which takes long."""
+PIECE_CHARS: Final = 1 << 17
+"""The tokens of a longer prompt are first counted in pieces: tokenizing takes hundreds of bytes for each."""
+TAG_TOKENS_MAX: Final = 16
+"""Most tokens of a tag around thoughts, with the blanks beside it."""
 
 ROLES: Final = ("system", "user", "assistant", "tool")
-BLANKS: Final = r"[ \n]{1,40}"
-"""Blanks in an answer by a JSON schema. They have a limit because weak models write nothing else for ever."""
 END_OF_TEXT: Final = "[[end of text]]"
 """Marks the end of an answer that the client has begun, as chat templates write more behind it."""
 
@@ -63,8 +59,73 @@ class LanguageModelLimits:
     """Parameters for requests that have none, such as ``temperature``."""
 
 
+@dataclass(frozen=True, slots=True)
+class Thinking:
+    """The tags around a model's thoughts."""
+
+    begin: bytes
+    end: bytes
+    end_tokens: Sequence[int]
+
+
+@dataclass(frozen=True, slots=True)
+class Prepared:
+    """What the answers to one request begin with."""
+
+    prompt: list[int]
+    is_thinking: bool
+    """Whether the prompt ends within thoughts."""
+    form: CallFormat
+    """How the model writes calls."""
+    grammar: Grammar | None
+    close: Callable[[], None] = lambda: None
+    """Frees what the grammar needs."""
+
+
+class Preparer(Protocol):
+    """A ``Language``, in this process or in ``agent.workers.language_process``."""
+
+    limits: LanguageModelLimits
+    vocabulary: Vocabulary
+    thinking: Thinking
+
+    def prepare(self, request: TextRequest, context: int) -> Prepared:
+        """Return prompt and grammar."""
+
+
+@contextmanager
+def _reading() -> Iterator[None]:
+    try:
+        yield
+    except KeyError as error:
+        raise LoadRefused(
+            f"the file lacks {error} in its metadata",
+            why="it is not a language model",
+            mend="push the folder that it was converted from",
+        ) from None
+    except Exception as error:  # noqa: BLE001 - tokenizers raises no other
+        raise LoadRefused(
+            f"the model's tokenizer or template cannot be read: {error!s:.300}"
+        ) from None
+
+
+def read_limits(notes: Mapping[str, str]) -> LanguageModelLimits:
+    """Return the settings in the file's metadata.
+
+    Raises:
+        LoadRefused: something is missing or malformed.
+    """
+    with _reading():
+        settings = json.loads(notes[PREFIX + "settings"])
+        return LanguageModelLimits(
+            int(settings["context"]), int(settings["head_size"]),
+            tuple(map(int, settings["eos"])), dict(settings["special"]),
+            dict(settings.get("defaults", {})),
+        )  # fmt: skip
+
+
 class Language:
-    """Turns messages into tokens, and tokens into text."""
+    """Turns requests into tokens and grammars."""
 
     def __init__(self, notes: Mapping[str, str]) -> None:
         """``notes``: the file's metadata.
@@ -72,42 +133,38 @@ class Language:
         Raises:
             LoadRefused: something is missing or malformed.
         """
-        try:
-            settings = json.loads(notes[PREFIX + "settings"])
-            self.limits = LanguageModelLimits(
-                int(settings["context"]), int(settings["head_size"]),
-                tuple(map(int, settings["eos"])), dict(settings["special"]),
-                dict(settings.get("defaults", {})),
-            )  # fmt: skip
-            # Parsed first, because another text would be the name of a tokenizer to download.
-            tokenizer = dict(json.loads(notes[PREFIX + "tokenizer"]))
-            self._tokens = llguidance.LLTokenizer(
-                json.dumps(tokenizer), eos_token=list(self.limits.eos)
-            )
-            self._beginning = _beginning(tokenizer.get("post_processor"))
-            self._special = {
-                one["content"]: int(one["id"])
-                for one in tokenizer.get("added_tokens", ())
-                if one.get("special")
-            }
-            template = notes.get(PREFIX + "chat_template", "")
+        self.limits = read_limits(notes)
+        template = notes.get(PREFIX + "chat_template", "")
+        for_tools = notes.get(PREFIX + "tool_use_template", "")
+        with _reading():
+            self._tokenizer = Tokenizer.from_str(notes[PREFIX + "tokenizer"])
+            # Training leaves these in the file.
+            self._tokenizer.no_truncation()
+            self._tokenizer.no_padding()
+            self.vocabulary = vocabulary_of(self._tokenizer)
+            self._grammars = Grammars(self._tokenizer, self.vocabulary, self.limits.eos)
             self._template = _template(template)
-            self._roles = {*ROLES, *re.findall(r"""(?<=['"])\w+(?=['"])""", template)}
-            """Some templates name roles of their own, such as ``ipython``."""
-        except KeyError as error:
-            raise LoadRefused(
-                f"the file lacks {error} in its metadata",
-                why="it is not a language model",
-                mend="push the folder that it was converted from",
-            ) from None
-        except (TypeError, ValueError, jinja2.TemplateError) as error:
-            raise LoadRefused(
-                f"the model's tokenizer or template cannot be read: {error}"
-            ) from None
-        ends = [text for text, token in self._special.items() if token in self.limits.eos]
+            self._tool_template = _template(for_tools) or self._template
+        self._roles = {*ROLES, *re.findall(r"""(?<=['"])\w+(?=['"])""", template + for_tools)}
+        """Some templates name roles of their own, such as ``ipython``."""
+        self.thinking = self._thinking(template)
+        ends = [self.vocabulary.written(one).decode(errors="replace") for one in self.limits.eos]
         ends.append(self.limits.special.get("eos_token", ""))
         self.call_format = format_of(self._render, ends)
         """How the model writes calls; None if the template knows no functions."""
+
+    def _thinking(self, template: str) -> Thinking:
+        token = self._tokenizer.token_to_id
+        named = [tags for tags in TAGS if tags[1] in template]
+        begin, end = (*named, *(tags for tags in TAGS if token(tags[1]) is not None), TAGS[0])[0]
+        tokens = self._grammars(end) if token(end) is None else [token(end)]
+        return Thinking(begin.encode(), end.encode(), tokens)
+
+    def prepare(self, request: TextRequest, context: int) -> Prepared:
+        """Return prompt and grammar; raises as the methods of these names."""
+        prompt = self.prompt(request, context)
+        is_thinking = self.is_thinking(request, prompt)
+        return Prepared(prompt, is_thinking, self.form_for(request), self.grammar(request))
 
     def prompt(self, request: TextRequest, context: int) -> list[int]:
         """Return the tokens to begin with; ``context``: how many the model takes.
@@ -116,27 +173,45 @@ class Language:
             UsageError: the chat template refuses the messages.
             PromptTooLong: no token of an answer would fit.
         """
-        if request.messages is None:
-            text, beginning = request.prompt, self._beginning
-        else:
-            text, beginning = self._rendered(request, request.messages), []
+        messages = request.messages
+        text = request.prompt if messages is None else self._rendered(request, messages)
         if len(text) > context * TOKEN_CHARS_MAX:
             raise _too_long(f"{len(text)} characters", context)
-        tokens = beginning + self._tokens.tokenize_str(text, parse_special=True)
+        # A chat template writes the first token of a text itself.
+        encode = partial(self._tokenizer.encode_batch_fast, add_special_tokens=messages is None)
+        if len(text) > PIECE_CHARS:
+            counted = 0
+            for at in range(0, len(text), PIECE_CHARS):
+                counted += len(encode([text[at : at + PIECE_CHARS]])[0]) - TAG_TOKENS_MAX
+                if counted > 2 * context:
+                    raise _too_long(f"more than {counted} tokens", context)
+        tokens: list[int] = encode([text])[0].ids
         if not tokens:
             raise UsageError("the prompt is empty")
         if len(tokens) >= context:
             raise _too_long(f"{len(tokens)} tokens", context)
         return tokens
 
-    def content(self, token: int) -> bytes:
-        """Return the bytes of a token, which may be a part of a character; none of a special token."""
-        return b"" if self._tokens.is_special_token(token) else self.written(token)
+    def is_thinking(self, request: TextRequest, prompt: Sequence[int]) -> bool:
+        """Whether the chat template, or the client in the model's name, has begun thoughts."""
+        if request.messages is None:
+            return False
+        begin, end = self.thinking.begin, self.thinking.end
+        begun = request.messages[-1]["content"].encode().lstrip() if request.continues else b""
+        last = b"".join(map(self.vocabulary.written, prompt[-TAG_TOKENS_MAX:]))
+        return last.rstrip().endswith(begin) or (begun.startswith(begin) and end not in begun)
 
-    def written(self, token: int) -> bytes:
-        """Return the bytes of a token, also of a special one: some models mark calls with them."""
-        found: bytes = self._tokens.decode_bytes([token])
-        return found
+    def form_for(self, request: TextRequest) -> CallFormat:
+        """Return how the model writes calls in its answer."""
+        return self._known_form(request) or FALLBACK
+
+    def grammar(self, request: TextRequest) -> Grammar | None:
+        """Return what confines one answer to a JSON schema, or calls of functions to theirs; None if it is free.
+
+        Raises:
+            UsageError: a schema is invalid or not supported.
+        """
+        return self._grammars.compile(request, self.form_for(request))
 
     def _rendered(self, request: TextRequest, messages: Sequence[Mapping[str, Any]]) -> str:
         for index, message in enumerate(messages):
@@ -152,9 +227,13 @@ class Language:
             messages = [*messages[:-1], {**last, "content": f"{last['content']}{END_OF_TEXT} "}]
         if self._known_form(request) is None:
             messages, tools = in_words(messages, tools), Tools()
-        text = self._render(
-            messages, tools.described, is_prompt=not request.continues, options=request.template_options
-        )  # fmt: skip
+        render = partial(
+            self._render, is_prompt=not request.continues, options=request.template_options
+        )
+        try:
+            text = render(messages, tools.described)
+        except UsageError:  # some templates need what OpenAI's API lets clients leave out
+            text = render(messages, [*map(completed, tools.described)])
         if not request.continues:
             return text
         begun, found, rest = text.rpartition(END_OF_TEXT)
@@ -183,88 +262,22 @@ class Language:
         is_prompt: bool,
         options: Mapping[str, Any] = NO_DEFAULTS,
     ) -> str:
-        if self._template is None:
+        template = self._tool_template if tools else self._template
+        if template is None:
             raise UsageError(
                 "the model has no chat template", mend="send prompt instead of messages"
             )
         try:
-            return self._template.render({
-                **options, **self.limits.special,
-                "messages": messages, "tools": tools or None, "add_generation_prompt": is_prompt,
+            return template.render({
+                "documents": None, **self.limits.special, **options, "messages": list(messages),
+                "tools": list(tools) or None, "add_generation_prompt": is_prompt,
             })  # fmt: skip
-        except (jinja2.TemplateError, ArithmeticError, LookupError, TypeError, ValueError) as error:
+        except MemoryError:
+            raise
+        except Exception as error:  # noqa: BLE001 - a template is a program
             raise UsageError(
                 "the model's chat template refuses the messages", why=str(error)[:300]
             ) from None
-
-    def calls(self, request: TextRequest) -> ToolCallReader | None:
-        """Return what finds the calls in one answer; None if there cannot be any."""
-        if not request.tools.functions:
-            return None
-        is_text_free = request.schema is None and not request.tools.is_required
-        form = self._known_form(request) or FALLBACK
-        return ToolCallReader(form, request.tools.functions, is_text_free=is_text_free)
-
-    def grammar(self, request: TextRequest) -> "Grammar | None":
-        """Return what confines one answer to a JSON schema, or calls of functions to theirs; None if it is free.
-
-        Raises:
-            UsageError: a schema is invalid or not supported.
-        """
-        tools, schema = request.tools, None
-        if request.schema is not None:
-            schema = json.dumps(bounded(json.loads(request.schema)))
-        if tools.functions:
-            form = self._known_form(request) or FALLBACK
-            found = grammar_of(form, tools, self._special, schema)
-            try:
-                return self._compiled(found)
-            except UsageError:
-                for one in tools.functions:
-                    self._check_parameters(one)
-                raise
-        return None if schema is None else self._compiled(_json_grammar(schema))
-
-    def _compiled(self, grammar: str) -> "Grammar":
-        return Grammar(llguidance.LLMatcher(self._tokens, grammar, log_level=0))
-
-    def _check_parameters(self, function: Function) -> None:
-        try:
-            self._compiled(_json_grammar(json.dumps(confined(function))))
-        except UsageError as error:
-            raise UsageError(
-                f"no call can follow the parameters of {function.name!r}", why=error.why
-            ) from None
-
-
-class Grammar:
-    """Excludes the tokens that would violate a grammar."""
-
-    def __init__(self, matcher: Any) -> None:
-        """``matcher``: llguidance's."""
-        self._matcher = matcher
-        self._check()
-
-    def copy(self) -> "Grammar":
-        """Return a copy for another answer; call it before the first token."""
-        return Grammar(self._matcher.deep_copy())
-
-    def _check(self) -> None:
-        if self._matcher.is_error():
-            raise _refused(self._matcher.get_error())
-
-    def exclude(self, scores: Scores) -> Scores:
-        """Return the scores, those of impossible tokens as minus infinity."""
-        mask = np.frombuffer(self._matcher.compute_bitmask(), np.uint8)
-        self._check()
-        is_possible = np.unpackbits(mask, bitorder="little", count=len(scores)).astype(bool)
-        return np.where(is_possible, scores, np.float32(-np.inf))
-
-    def take(self, token: int) -> bool:
-        """Note the chosen token; return whether the answer is complete."""
-        self._matcher.consume_token(token)
-        self._check()
-        return bool(self._matcher.is_stopped())
 
 
 def _too_long(length: str, context: int) -> PromptTooLong:
@@ -275,48 +288,16 @@ def _too_long(length: str, context: int) -> PromptTooLong:
     )
 
 
-def _json_grammar(schema: str) -> str:
-    try:
-        found: str = llguidance.LLMatcher.grammar_from_json_schema(
-            schema, {"whitespace_pattern": BLANKS}
-        )
-    except ValueError as error:
-        raise _refused(str(error)) from None
-    return found
-
-
-def _refused(why: str) -> UsageError:
-    return UsageError("no answer can follow this JSON schema", why=why[:300])
-
-
-def _beginning(processor: Any) -> list[int]:
-    """Return the tokens with which the tokenizer begins every text, such as ``<s>``."""
-    match processor:
-        case {"type": "Sequence", "processors": list() as several}:
-            return [token for one in several for token in _beginning(one)]
-        case {
-            "type": "TemplateProcessing",
-            "single": list() as parts,
-            "special_tokens": dict() as known,
-        }:
-            found: list[int] = []
-            for part in parts:
-                if "SpecialToken" not in part:
-                    break
-                found += known[part["SpecialToken"]["id"]]["ids"]
-            return found
-        case _:
-            return []
-
-
 class _GenerationTag(jinja2.ext.Extension):
     """Ignores ``{% generation %}``, with which templates mark answers for training."""
 
     tags = {"generation"}  # noqa: RUF012 - declared so by the base class
 
-    def parse(self, parser: jinja2.parser.Parser) -> list[jinja2.nodes.Node]:
+    def parse(self, parser: jinja2.parser.Parser) -> jinja2.nodes.Node:
         next(parser.stream)
-        return parser.parse_statements(("name:endgeneration",), drop_needle=True)
+        return jinja2.nodes.Scope(
+            parser.parse_statements(("name:endgeneration",), drop_needle=True)
+        )
 
 
 def _template(text: str) -> jinja2.Template | None:
@@ -327,8 +308,12 @@ def _template(text: str) -> jinja2.Template | None:
         trim_blocks=True, lstrip_blocks=True, extensions=[jinja2.ext.loopcontrols, _GenerationTag]
     )
     environment.filters["tojson"] = to_json
-    environment.globals |= {"raise_exception": _raise, "strftime_now": time.strftime}
+    environment.globals |= {"raise_exception": _raise, "strftime_now": _now}
     return environment.from_string(text)
+
+
+def _now(format: str) -> str:  # noqa: A002 - templates may name the argument
+    return datetime.now().strftime(format)  # noqa: DTZ005 - local time, as in transformers
 
 
 def _raise(message: str) -> None:

@@ -12,10 +12,11 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Protocol
 
 from agent.foundation.errors import UsageError
-from agent.serving.requested_tools import Function, Tools
+from agent.serving.requested_tools import Function, Tools, completed
 from agent.workers.json_schema_integer_bounds import bounded
 from agent.workers.kept_prefixes import common_length
 from agent.workers.tagged_call_arguments import Tags, argument_rules, text_rule
+from agent.workers.thinking_text import TAGS
 
 Messages = Sequence[Mapping[str, Any]]
 
@@ -77,9 +78,17 @@ _ID = re.compile(r',\s*"id":\s*"aaaaaaaa\d"')
 """Mistral's templates show ids, which the models do not write."""
 
 
-def to_json(value: Any, *, ensure_ascii: bool = False, **more: Any) -> str:
-    """Return the value as Hugging Face's chat templates write it; ``more``: options that some of them give."""
-    return json.dumps(value, ensure_ascii=ensure_ascii, **more)
+def to_json(
+    value: Any,
+    ensure_ascii: bool = False,  # noqa: FBT001, FBT002 - templates may give them by position
+    indent: int | None = None,
+    separators: tuple[str, str] | None = None,
+    sort_keys: bool = False,  # noqa: FBT001, FBT002
+) -> str:
+    """Return the value as Hugging Face's chat templates write it."""
+    return json.dumps(
+        value, ensure_ascii=ensure_ascii, indent=indent, separators=separators, sort_keys=sort_keys
+    )
 
 
 def format_of(render: Render, ends: Collection[str]) -> CallFormat | None:
@@ -171,6 +180,9 @@ def _calls(prompt: str, text: str) -> str:
     begin = common_length(prompt, text)
     if found := re.search(r"[<\[][^<>\[\]\s]*$", text[:begin]):
         begin = found.start()
+    before = text[begin:].partition(_NAMES[0])[0]
+    # Some templates write empty thoughts, or end those that the prompt has begun.
+    begin += max((before.rfind(end) + len(end) for _, end in TAGS if end in before), default=0)
     return _ID.sub("", text[begin:])
 
 
@@ -189,16 +201,23 @@ def in_words(messages: Messages, tools: Tools) -> list[Mapping[str, Any]]:
             if found and found[-1]["content"].endswith("</tool_response>"):
                 found[-1]["content"] += "\n" + text
                 continue
-        found.append({"role": role, "content": text})
+            message = {}  # noqa: PLW2901 - nothing else of it applies to a user
+        kept = {name: one for name, one in message.items() if name != "tool_calls"}
+        found.append({**kept, "role": role, "content": text})
     if tools.described:
-        functions = "\n".join(map(to_json, tools.described))
+        functions = "\n".join(map(to_json, map(completed, tools.described)))
         found[0]["content"] = f"{_PROMPT.format(functions=functions)}\n\n{found[0]['content']}"
     return list(found)
 
 
 # --- grammar -----------------------------------------------------------------------------------------------
 def grammar_of(
-    form: CallFormat, tools: Tools, special: Mapping[str, int], schema: str | None
+    form: CallFormat,
+    tools: Tools,
+    special: Mapping[str, int],
+    schema: str | None,
+    *,
+    has_blank: bool = False,
 ) -> str:
     """Return a grammar of llguidance for an answer that may be or must be calls.
 
@@ -207,6 +226,7 @@ def grammar_of(
         tools: which ones.
         special: the special tokens, by their text.
         schema: JSON schema of an answer without calls; None: any text.
+        has_blank: whether the answer may begin with a blank that is no part of it.
     """
 
     def literal(text: str) -> str:
@@ -214,13 +234,13 @@ def grammar_of(
         found = [f"<[{special[one]}]>" if one in special else to_json(one) for one in parts if one]
         return " ".join(found)
 
-    mark = form.mark
-    calls = f"{literal(form.begin)} calls"
+    mark, blank = form.mark, '" "? ' * has_blank
+    calls = f"{blank}{literal(form.begin)} calls"
     rules = []
     if tools.is_required:
         start = calls
     elif schema is not None:
-        start = f"{calls} | %json {schema}"
+        start = f"{calls} | {blank}%json {schema}"
     elif not mark:  # a call is recognized by its first character
         start = f"{calls} | other"
         rules.append(f"other: /\\s*[^\\s{re.escape(form.begin[0])}](.|\\n)*/")

@@ -3,7 +3,7 @@
 import pytest
 
 from agent.foundation.errors import UsageError
-from agent.serving.requested_tools import CALLS_MAX, read_tools
+from agent.serving.requested_tools import CALLS_MAX, completed, read_tools
 from agent.serving.text_request import read_text_request
 
 CITY = {"type": "object", "properties": {"city": {"type": "string"}}, "required": ["city"]}
@@ -22,7 +22,8 @@ def test_functions_may_be_called_as_the_choice_says() -> None:
     assert time.parameters == {"type": "object", "properties": {}, "additionalProperties": False}
     assert (weather.is_strict, time.is_strict) == (True, False)
     assert (found.is_required, found.calls_max) == (False, CALLS_MAX)
-    assert found.described[0]["function"] == {
+    assert found.described[0]["function"]["strict"], "templates get it as it was sent"
+    assert completed(found.described[0])["function"] == {
         "name": "weather",
         "description": "",
         "parameters": CITY,

@@ -131,7 +131,7 @@ def test_thoughts_are_no_part_of_the_answer() -> None:
         assert "".join(one.get("reasoning_content", "") for one in found) == "So?"
     schema = {"type": "json_schema", "json_schema": {"name": "a", "schema": {"const": "Yes."}}}
     more = {"template": THINKING, "reasoning_effort": "low", "response_format": schema}
-    assert text_of(pieces('"Yes."', **more)) == '"Yes."'
+    assert text_of(pieces('So?</think>"Yes."', **more)) == '"Yes."'
 
 
 def test_digits_end() -> None:

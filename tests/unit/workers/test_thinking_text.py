@@ -20,7 +20,7 @@ from agent.workers.thinking_text import ThinkingText
 def test_thoughts_are_separated(
     written: str, size: int, expected: tuple[str, str], *, has_begun: bool
 ) -> None:
-    text = ThinkingText(has_begun=has_begun)
-    pieces = [text.add(written[at : at + size]) for at in range(0, len(written), size)]
-    pieces.append(text.add("", is_last=True))
-    assert tuple("".join(parts) for parts in zip(*pieces, strict=True)) == expected
+    text = ThinkingText(b"<think>", b"</think>", "thoughts" if has_begun else "beginning")
+    pieces = [text.add(written[at : at + size].encode()) for at in range(0, len(written), size)]
+    pieces.append(text.add(b"", is_last=True))
+    assert tuple(b"".join(parts).decode() for parts in zip(*pieces, strict=True)) == expected

@@ -7,8 +7,9 @@ from small_decoder import END, START, TEMPLATE, TOKENS, language_notes
 from agent.foundation.errors import UsageError
 from agent.serving.error_responses import PromptTooLong
 from agent.serving.text_request import read_text_request
+from agent.workers.answer_grammar import Grammar
 from agent.workers.inference_exceptions import LoadRefused
-from agent.workers.tokenizer_and_chat_template import Grammar, Language
+from agent.workers.tokenizer_and_chat_template import Language
 
 
 @pytest.fixture(scope="module")
@@ -24,7 +25,7 @@ def test_a_conversation_follows_the_chat_template(language: Language) -> None:
     found = prompt(language, messages=[{"role": "user", "content": "Hé"}])
     assert found == [START, *b"user\n", *"Hé".encode(), END, *b"\n", START]
     assert prompt(language, prompt="Hé") == [START, *"Hé".encode()]
-    assert b"".join(map(language.content, found)).decode() == "user\nHé\n"
+    assert b"".join(map(language.vocabulary.content, found)).decode() == "user\nHé\n"
     with pytest.raises(UsageError, match="refuses the messages; no robots"):
         prompt(language, messages=[{"role": "robot", "content": ""}])
 
@@ -37,7 +38,7 @@ def test_a_role_that_the_template_does_not_know_is_refused(language: Language) -
 def test_an_answer_continues_what_the_client_has_begun(language: Language) -> None:
     messages = [{"role": "user", "content": "Yes"}, {"role": "assistant", "content": " Yes "}]
     begun = prompt(language, messages=messages)
-    assert b"".join(map(language.content, begun)) == b"user\nYes\nassistant\n Yes "
+    assert b"".join(map(language.vocabulary.content, begun)) == b"user\nYes\nassistant\n Yes "
     table = [messages[0], {"role": "assistant", "content": "|"}]
     assert prompt(language, messages=table)[-2:] == [*b"\n|"], "not as far as <|end|>"
     whole = prompt(language, messages=messages, continue_final_message=False)
