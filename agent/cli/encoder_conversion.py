@@ -21,6 +21,7 @@ from typing import Any, Final
 from agent.cli.language_conversion import ENVIRONMENT, read_json_object
 from agent.cli.model_files import ModelFile, opened
 from agent.cli.output import clean
+from agent.cli.tokenizer_files import read_tokenizer
 from agent.drivers.python_command import module_command, without_python_settings
 from agent.foundation.errors import UsageError
 from agent.serving.language_tasks import EMBED, RERANK
@@ -123,13 +124,7 @@ def _export(path: Path, task: str, file: Path) -> None:
 
 def _notes(path: Path, task: str) -> Mapping[str, str]:
     """Return tokenizer and settings, as ``agent.workers.encoder`` reads them."""
-    tokenizer = read_json_object(path / "tokenizer.json")
-    if not tokenizer:
-        raise UsageError(
-            f"{path} has no tokenizer.json",
-            why="sites need it to tokenize texts",
-            mend="in Python: transformers.AutoTokenizer.from_pretrained(FOLDER).save_pretrained(FOLDER)",
-        )
+    tokenizer = read_tokenizer(path)
     config = read_json_object(path / "config.json")
     transformer = read_json_object(path / "sentence_bert_config.json")
     settings = {
@@ -141,7 +136,7 @@ def _notes(path: Path, task: str) -> Mapping[str, str]:
     }
     return {
         "atoll.language.encoder": json.dumps(settings),
-        "atoll.language.tokenizer": json.dumps(tokenizer, ensure_ascii=False, separators=(",", ":")),
+        "atoll.language.tokenizer": tokenizer.text,
     }  # fmt: skip
 
 

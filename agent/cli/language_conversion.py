@@ -24,6 +24,7 @@ from typing import Any, BinaryIO
 from agent.cli.model_files import GRAPH_BYTES_MAX, ModelFile
 from agent.cli.output import clean
 from agent.cli.text_files import unreadable
+from agent.cli.tokenizer_files import read_tokenizer
 from agent.drivers.python_command import module_command, without_python_settings
 from agent.foundation.errors import UsageError
 from agent.serving.non_onnx_file_detection import GENERATORS, wrong_file_type
@@ -232,28 +233,16 @@ def _opened(built: Path, source: Path) -> Iterator[tuple[ModelFile, ...]]:
 def _notes(built: Path, source: Path) -> Mapping[str, str]:
     """Return tokenizer, chat template and limits, as ``agent.workers.tokenizer_and_chat_template`` reads them."""
     model = read_json_object(built / "genai_config.json").get("model", {})
-    tokenizer = read_json_object(source / "tokenizer.json") or read_json_object(
-        built / "tokenizer.json"
-    )
-    config = read_json_object(source / "tokenizer_config.json") or read_json_object(
-        built / "tokenizer_config.json"
-    )
-    if not tokenizer or not model:
-        raise UsageError(
-            f"{source} has no tokenizer.json",
-            why="sites need it to tokenize prompts",
-            mend="in Python: transformers.AutoTokenizer.from_pretrained(FOLDER).save_pretrained(FOLDER)",
-        )
-    special = {
-        name: _text(config.get(name))
-        for name in ("bos_token", "eos_token", "unk_token", "pad_token")
-    }
+    files = read_tokenizer(source if source.is_dir() else built)
+    tokenizer, special = files.tokenizer, files.special
+    if not model:
+        raise UsageError(f"{built} has no genai_config.json that describes a model")
     generation = read_json_object(source / "generation_config.json")
     eos = {*_as_list(model["eos_token_id"]), *_as_list(generation.get("eos_token_id"))}
     eos |= {
         one["id"]
         for one in tokenizer.get("added_tokens", ())
-        if one["content"] == special["eos_token"]
+        if one["content"] == special.get("eos_token")
     }
     settings = {
         "context": model["context_length"], "head_size": model["decoder"]["head_size"], "eos": sorted(eos),
@@ -261,8 +250,9 @@ def _notes(built: Path, source: Path) -> Mapping[str, str]:
     }  # fmt: skip
     return {
         "atoll.language.settings": json.dumps(settings),
-        "atoll.language.tokenizer": json.dumps(tokenizer, ensure_ascii=False, separators=(",", ":")),
-        "atoll.language.chat_template": _chat_template(source, config) or _chat_template(built, {}),
+        "atoll.language.tokenizer": files.text,
+        "atoll.language.chat_template": files.templates.get("default", ""),
+        "atoll.language.tool_use_template": files.templates.get("tool_use", ""),
     }  # fmt: skip
 
 
@@ -282,21 +272,6 @@ def _defaults(generation: Mapping[str, Any]) -> dict[str, Any]:
 
 def _as_list(tokens: Any) -> list[int]:
     return [] if tokens is None else tokens if isinstance(tokens, list) else [tokens]
-
-
-def _chat_template(folder: Path, config: Mapping[str, Any]) -> str:
-    file = folder / "chat_template.jinja"
-    if file.is_file():
-        return file.read_text("utf-8")
-    given = config.get("chat_template") or ""
-    if isinstance(given, list):  # several by name
-        given = next((one["template"] for one in given if one.get("name") == "default"), "")
-    return str(given)
-
-
-def _text(token: Any) -> str:
-    """Return a special token, which may be described by an object."""
-    return str(token.get("content", "") if isinstance(token, dict) else token or "")
 
 
 def read_json_object(path: Path) -> dict[str, Any]:
