@@ -30,6 +30,7 @@ PACKAGES = (
 TRAINING_PACKAGES = ("torch", "safetensors", "onnx", "onnxscript")
 GPU_PACKAGE = "/opt/atoll/extras/gpu/site-packages"
 """On Python's path if `atoll-gpu` is installed."""
+CUDA_START = "agent.workers.cuda_start_check"
 GPU_S_MAX = 60.0
 """CUDA's libraries are read from a cold disk."""
 FILES_MIN = 4096
@@ -47,15 +48,19 @@ def machine_findings(*, has_data: bool) -> Iterator[Finding]:
         "packages": _packages,
         "onnxruntime": _onnxruntime,
         "gpu": _gpu,
+        "gpu: sandbox": _cuda_in_sandbox,
         "training packages": partial(_training_packages, has_data=has_data),
         "sandbox: landlock": _landlock,
         "sandbox: seccomp": _seccomp,
         "clock": _clock,
         "open files": _open_files,
     }
+    if not _has_gpu():
+        del checks["gpu: sandbox"]
+        if GPU_PACKAGE not in sys.path:
+            del checks["gpu"]
     for name, check in checks.items():
-        if name != "gpu" or _has_gpu() or GPU_PACKAGE in sys.path:
-            yield guarded(name, check)
+        yield guarded(name, check)
 
 
 def _python() -> Finding:
@@ -128,6 +133,39 @@ def _gpu() -> Finding:
         f"CUDA's {missing} is missing" if missing else "CUDA's libraries are installed",
         f"models run on the CPU: install {what} (docs/operate.md, Install)" if missing else "",
     )
+
+
+def _cuda_in_sandbox() -> Finding:
+    """Start CUDA in the workers' sandbox; if that fails, also outside, to tell whether the sandbox is the cause."""
+    if not (inside := _cuda_failure("--confined")):
+        return fine("CUDA starts in the sandbox")
+    if outside := _cuda_failure():
+        return fine(
+            f"CUDA does not start, even outside the sandbox ({outside})",
+            "models and training run on the CPU: check NVIDIA's driver with nvidia-smi, and that /dev/nvidia0 and"
+            " /dev/nvidia-uvm exist (systemd/gpu.conf makes them)",
+        )
+    return problem(
+        f"CUDA starts outside the sandbox, but not inside ({inside}), so models and training run on the CPU",
+        "this driver needs something that Atoll's sandbox refuses: report it with the driver's version and the output of"
+        f" `strace -f -Z {sys.executable} -m {CUDA_START} --confined`",
+    )
+
+
+def _cuda_failure(*options: str) -> str:
+    """Why CUDA does not start in a new process; empty if it does."""
+    try:
+        done = subprocess.run(
+            module_command(CUDA_START, *options), env=without_python_settings(), capture_output=True, text=True,
+            timeout=GPU_S_MAX, check=False,
+        )  # fmt: skip
+    except subprocess.TimeoutExpired:
+        return f"no answer within {GPU_S_MAX:.0f} s"
+    if done.returncode:
+        return f"its process ends with status {done.returncode}"
+    if not done.stdout:
+        return "libcuda.so.1 is missing"
+    return "" if done.stdout == "0" else f"cuInit returns error {done.stdout}"
 
 
 def _training_packages(*, has_data: bool) -> Finding:

@@ -3,8 +3,8 @@
 Since driver 570, ``cuInit`` fails with error 304 if it cannot name its threads (``/proc/self/task/N/comm``) or read the
 driver's folders in ``/proc/driver``. A Jetson's GPU is part of its processor and has device files of its own.
 
-Sources: nolabs-ai/nono pull requests 673 and 1001; NVIDIA/OpenShell issues 1486 and 1696; for Jetson,
-NVIDIA's ``nvgpu`` driver and canonical/snapd ``interfaces/builtin/opengl.go``.
+Sources: nolabs-ai/nono pull requests 673 and 1001; NVIDIA/OpenShell issues 1486 and 1696; canonical/snapd
+``interfaces/builtin/opengl.go``; for Jetson, NVIDIA's ``nvgpu`` driver.
 """
 
 from collections.abc import Sequence
@@ -19,7 +19,10 @@ _COMMON_DEVICES: Final = (
     "nvidia-caps",
 )
 _JETSON_DEVICES: Final = ("nvmap", "nvgpu", "nvhost-*", "host1x-fence", "nvsciipc", "dri/renderD*")
-_READ: Final = ("proc/driver/nvidia", "proc/driver/nvidia-uvm", "usr/local/cuda*")
+_READ: Final = (
+    "proc/driver/nvidia", "proc/driver/nvidia-uvm", "proc/sys/vm/mmap_min_addr", "proc/devices",
+    "sys/bus/pci/devices", "sys/devices/system/memory/block_size_bytes", "usr/local/cuda*",
+)  # fmt: skip
 """The last is where NVIDIA's installers put CUDA, and the only place on a Jetson."""
 
 THREADS: Final = Path("/proc/self/task")
@@ -45,5 +48,5 @@ def gpu_devices(number: int | None = None, folder: Path = Path("/dev")) -> Seque
 
 
 def readable(root: Path = Path("/")) -> Sequence[Path]:
-    """The folders that CUDA reads beside the system's libraries."""
+    """The files and folders that CUDA reads beside the system's libraries."""
     return tuple(path for name in _READ for path in sorted(root.glob(name)))

@@ -5,7 +5,8 @@ Theory of operation. A worker starts as an ordinary process, opens and imports w
 
 - open a file outside the paths given (Landlock; descriptors already open, or received over an
   inherited socket, keep working),
-- make, connect, bind or accept a socket; inherited sockets keep working (seccomp),
+- make, connect, bind or accept a socket; inherited sockets keep working, and CUDA may listen on one that
+  nobody is accepted from (seccomp),
 - start a program or a process, trace or signal others, mount, load kernel code (seccomp),
 - gain privileges by a set-user-id file (``no_new_privs``), dump core, or hold unbounded memory.
 
@@ -35,7 +36,7 @@ from agent.foundation.errors import ConfigError
 from agent.workers import gpu_files
 from agent.workers.system_call_filter import (
     AUDIT_ARCH,
-    CUDA_CALL,
+    CUDA_CALLS,
     DENIED,
     SECCOMP,
     TCP_CALLS,
@@ -143,11 +144,13 @@ def confine(
     if has_own_network:
         denied = {name: numbers for name, numbers in denied.items() if name not in TCP_CALLS}
     if devices:
-        denied = {name: numbers for name, numbers in denied.items() if name != CUDA_CALL}
+        denied = {name: numbers for name, numbers in denied.items() if name not in CUDA_CALLS}
     if may_fork:
         denied = {name: numbers for name, numbers in denied.items() if name != "socketpair"}
     landlock = _restrict(_rights(read, write, devices), gaps, has_own_network=has_own_network)
-    is_filtered = _filter_calls(gaps, denied, has_devices=bool(devices), may_fork=may_fork)
+    is_filtered = _filter_calls(
+        gaps, denied, has_devices=bool(devices), has_cuda_socket=bool(devices), may_fork=may_fork
+    )
     return Confinement(landlock, is_filtered, tuple(gaps)).describe()
 
 
@@ -171,6 +174,19 @@ def confine_further(
     """
     gaps: list[str] = []
     _restrict(_rights(read, write, devices), gaps, has_own_network=has_own_network)
+    return "; ".join(gaps)
+
+
+def refuse_cuda_socket() -> str:
+    """Refuse further Unix sockets, once CUDA has started in a process with devices and a network of its own.
+
+    Such a process may call ``connect``, and would otherwise reach the sockets in this machine's file system.
+
+    Returns:
+        Why it can still make them; empty if it cannot.
+    """
+    gaps: list[str] = []
+    _filter_calls(gaps, {}, has_devices=True, has_cuda_socket=False)
     return "; ".join(gaps)
 
 
@@ -263,6 +279,7 @@ def _filter_calls(
     denied: Mapping[str, tuple[int, int]],
     *,
     has_devices: bool,
+    has_cuda_socket: bool,
     may_fork: bool = False,
 ) -> bool:
     machine = platform.machine()
@@ -270,7 +287,12 @@ def _filter_calls(
         gaps.append(f"seccomp: no filter for {machine}")
         return False
     program = filter_program(
-        machine, os.getpid(), denied, has_devices=has_devices, may_fork=may_fork
+        machine,
+        os.getpid(),
+        denied,
+        has_devices=has_devices,
+        has_cuda_socket=has_cuda_socket,
+        may_fork=may_fork,
     )
     instructions = ctypes.create_string_buffer(program, len(program))
 

@@ -9,7 +9,7 @@ Newer versions of Landlock protect more. The filter refuses the same on every ke
 newer) are as safe and a job's code works or fails alike at all sites:
 
 - truncating files that may only be read (Landlock since Linux 6.2): ``truncate``, and ``O_TRUNC`` without write access,
-- connecting (6.7 for TCP, 6.12 for abstract Unix sockets): all sockets,
+- connecting (6.7 for TCP, 6.12 for abstract Unix sockets): ``connect``, and all sockets except CUDA's,
 - controlling devices (6.10): opening without read or write access, and ``ioctl`` except ``HARMLESS_IOCTLS``,
 - signals to other processes (6.12): ``kill`` and its like, and the signals of descriptors.
 
@@ -85,8 +85,9 @@ TCP_CALLS = frozenset({"socket", "connect", "bind", "listen", "accept", "accept4
 """Calls that a process needs for TCP. Without them in ``denied``, sockets of other protocols are still refused, except one
 kind that lists the network's interfaces (getifaddrs(3))."""
 
-CUDA_CALL = "memfd_create"
-"""``cuInit`` fails without it."""
+CUDA_CALLS = frozenset({"memfd_create", "socket", "bind", "listen"})
+"""``cuInit`` fails without them: it listens on an abstract Unix socket, ``@cuda-uvmfd-*`` (canonical/snapd,
+``interfaces/builtin/opengl.go``). Without ``connect`` and ``accept``, no data pass through such a socket."""
 
 SOCKET: Mapping[str, int] = {"x86_64": 41, "aarch64": 198}
 CLONE: Mapping[str, int] = {"x86_64": 56, "aarch64": 220}
@@ -103,10 +104,11 @@ IOCTL: Mapping[str, int] = {"x86_64": 16, "aarch64": 29}
 PRCTL: Mapping[str, int] = {"x86_64": 157, "aarch64": 167}
 SECCOMP: Mapping[str, int] = {"x86_64": 317, "aarch64": 277}
 
-AF_INET, AF_INET6, IPPROTO_IP, IPPROTO_TCP = 2, 10, 0, 6
+AF_UNIX, AF_INET, AF_INET6, IPPROTO_IP, IPPROTO_TCP = 1, 2, 10, 0, 6
 AF_NETLINK, NETLINK_ROUTE = 16, 0
-STREAMS = tuple(1 | nonblock | cloexec for nonblock in (0, 0x800) for cloexec in (0, 0x80000))
-"""``SOCK_STREAM`` with its flags."""
+SOCK_STREAM, SOCK_SEQPACKET = 1, 5
+SOCKET_FLAGS = (0, 0x800, 0x80000, 0x80800)
+"""``SOCK_NONBLOCK`` and ``SOCK_CLOEXEC``, which are added to a socket's type."""
 X32_BIT = 0x40000000
 CLONE_THREAD = 0x10000
 CLONE_NAMESPACES = 0x7E020000
@@ -151,6 +153,7 @@ def filter_program(
     *,
     has_devices: bool = False,
     may_fork: bool = False,
+    has_cuda_socket: bool = False,
 ) -> bytes:
     """Return the BPF program (8 bytes per instruction).
 
@@ -160,6 +163,7 @@ def filter_program(
         denied: numbers of the system calls to refuse, as in ``DENIED``.
         has_devices: whether it uses accelerators, whose drivers have ``ioctl`` commands of their own.
         may_fork: whether it may start copies of itself, which may set their own limits.
+        has_cuda_socket: whether it may make the Unix socket that CUDA needs to start; ``denied`` must lack ``CUDA_CALLS``.
     """
     column = 0 if machine == "x86_64" else 1
     code = [
@@ -184,14 +188,8 @@ def filter_program(
             _op(_RETURN, _REFUSE), _op(_RETURN, _ALLOW),
         ])  # fmt: skip
     if "socket" not in denied:
-        code += _when(SOCKET[machine], [
-            _op(_LOAD, _ARG0), *_when(AF_NETLINK, _allow_only(_ARG2, (NETLINK_ROUTE,))),
-            _op(_JUMP_EQUAL, AF_INET, 2, 0), _op(_JUMP_EQUAL, AF_INET6, 1, 0),
-            _op(_RETURN, _REFUSE),
-            _op(_LOAD, _ARG2), _op(_JUMP_EQUAL, IPPROTO_IP, 2, 0), _op(_JUMP_EQUAL, IPPROTO_TCP, 1, 0),
-            _op(_RETURN, _REFUSE),
-            *_allow_only(_ARG1, STREAMS),
-        ])  # fmt: skip
+        sockets = _sockets(has_tcp="connect" not in denied, has_cuda_socket=has_cuda_socket)
+        code += _when(SOCKET[machine], sockets)
     if may_fork:
         code += _when(CLONE[machine], [
             _op(_LOAD, _ARG0), _op(_JUMP_BIT, CLONE_NAMESPACES, 0, 1),
@@ -220,6 +218,23 @@ def filter_program(
     code += _when(PRCTL[machine], _refuse_only(_ARG0, (PR_SET_PDEATHSIG, PR_SET_DUMPABLE)))
     code.append(_op(_RETURN, _ALLOW))
     return b"".join(code)
+
+
+def _sockets(*, has_tcp: bool, has_cuda_socket: bool) -> list[bytes]:
+    """Decide a call of ``socket`` by its domain, type and protocol."""
+    code = [_op(_LOAD, _ARG0)]
+    if has_cuda_socket:
+        code += _when(AF_UNIX, _allow_only(_ARG1, [SOCK_SEQPACKET | one for one in SOCKET_FLAGS]))
+    if not has_tcp:
+        return [*code, _op(_RETURN, _REFUSE)]
+    return [
+        *code, *_when(AF_NETLINK, _allow_only(_ARG2, (NETLINK_ROUTE,))),
+        _op(_JUMP_EQUAL, AF_INET, 2, 0), _op(_JUMP_EQUAL, AF_INET6, 1, 0),
+        _op(_RETURN, _REFUSE),
+        _op(_LOAD, _ARG2), _op(_JUMP_EQUAL, IPPROTO_IP, 2, 0), _op(_JUMP_EQUAL, IPPROTO_TCP, 1, 0),
+        _op(_RETURN, _REFUSE),
+        *_allow_only(_ARG1, [SOCK_STREAM | one for one in SOCKET_FLAGS]),
+    ]  # fmt: skip
 
 
 def _op(code: int, operand: int, if_true: int = 0, if_false: int = 0) -> bytes:

@@ -80,7 +80,7 @@ from agent.workers.parameter_files import (
     read,
     write,
 )
-from agent.workers.sandbox import confine, confine_further
+from agent.workers.sandbox import confine, confine_further, refuse_cuda_socket
 from agent.workers.seeding import seed_everything, seed_secretly
 from agent.workers.state_dicts import fill, parameters_of, personal_of, set_parameters
 from agent.workers.system_call_filter import DENIED, UNCOUNTED
@@ -485,12 +485,13 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     def seal() -> None:
         """Close a data file to the job's code, which then sees only the table."""
         folders = (dataset,) if dataset is not None and dataset.is_dir() else ()
-        if gap := confine_further(
-            read=(*folders, *packages),
-            write=(folder,),
-            devices=devices,
-            has_own_network=is_rank,
-        ):
+        gap = confine_further(
+            read=(*folders, *packages), write=(folder,), devices=devices, has_own_network=is_rank
+        )
+        if is_rank and devices and not gap:
+            torch.cuda.is_available()  # calls cuInit
+            gap = refuse_cuda_socket()
+        if gap:
             raise AttemptFailed(
                 "own code of jobs is not run at this site", why=f"it cannot be confined: {gap}"
             )

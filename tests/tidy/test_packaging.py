@@ -133,7 +133,12 @@ def test_the_unit_is_valid_and_little_exposed(tmp_path: Path, drop_in: str | Non
     shutil.copy(UNIT, units)
     for target in ("network.target", "sysinit.target", "basic.target", "shutdown.target"):
         (units / target).write_text("[Unit]\nDescription=stand-in\n")
-    for name in ("opt/atoll/bin/atoll", "usr/bin/systemd-tmpfiles", "usr/bin/nvidia-modprobe"):
+    for name in (
+        "opt/atoll/bin/atoll",
+        "usr/bin/systemd-tmpfiles",
+        "usr/bin/nvidia-modprobe",
+        "usr/bin/nvidia-smi",
+    ):
         program = tmp_path / name
         program.parent.mkdir(parents=True, exist_ok=True)
         program.write_text("#!/bin/sh\n")
@@ -147,6 +152,16 @@ def test_the_unit_is_valid_and_little_exposed(tmp_path: Path, drop_in: str | Non
     ):  # fmt: skip
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_the_gpu_drop_in_makes_the_devices_of_both_drivers() -> None:
+    """``nvidia-modprobe`` makes the devices of the UVM driver with ``-u``, and those of the GPUs only without."""
+    drop_in = directives((ROOT / "systemd/gpu.conf").read_text())
+    calls = [one.split()[1:] for one in drop_in["ExecStartPre"] if "nvidia-modprobe" in one]
+    made = {("-u" in call, minor) for call in calls for minor in call if minor.isdigit()}
+    assert made == {(False, "0"), (False, "255"), (True, "0")}
+    assert drop_in["DeviceAllow"] == ["char-nvidia* rwm"]
+    assert "AF_UNIX" in directives(UNIT.read_text())["RestrictAddressFamilies"][0].split()
 
 
 def test_systemd_waits_until_a_site_has_answered_what_had_begun() -> None:

@@ -21,7 +21,7 @@ def findings(*, has_data: bool = False) -> dict[str, Finding]:
 
 def test_this_machine_is_good_enough() -> None:
     found = findings()
-    assert len(found.keys() - {"gpu"}) == 9
+    assert len(found.keys() - {"gpu", "gpu: sandbox"}) == 9
     assert [finding for finding in found.values() if not finding.ok] == []
     assert "aiohttp 3" in found["packages"].evidence
 
@@ -86,6 +86,29 @@ def test_libraries_for_a_gpu_that_is_not_there_are_told(monkeypatch: pytest.Monk
     monkeypatch.setattr(sys, "path", [*sys.path, doctor_machine.GPU_PACKAGE])
     assert "no driver" in findings()["gpu"].evidence
     assert "run on the CPU" in findings()["gpu"].mend
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(
+    ("result", "is_ok", "evidence"),
+    [
+        ("0", True, "CUDA starts in the sandbox"),
+        ('open("/etc/passwd", O_RDONLY) < 0 ? 304 : 0', False, "but not inside (cuInit returns error 304)"),
+        ("100", True, "even outside the sandbox (cuInit returns error 100)"),
+    ],
+)  # fmt: skip
+def test_cuda_is_started_inside_and_outside_the_sandbox(
+    result: str, evidence: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_ok: bool
+) -> None:
+    source = f"#include <fcntl.h>\nint cuInit(unsigned flags) {{ return {result}; }}"
+    build = ["gcc", "-shared", "-fPIC", "-x", "c", "-o", tmp_path / "libcuda.so.1", "-"]
+    subprocess.run(build, input=source, text=True, check=True)
+    monkeypatch.setenv("LD_LIBRARY_PATH", str(tmp_path))
+    monkeypatch.setattr(doctor_machine, "_has_gpu", lambda: True)
+    monkeypatch.setattr(doctor_machine, "_gpu", lambda: doctor_machine.fine(""))
+    found = findings()["gpu: sandbox"]
+    assert evidence in found.evidence
+    assert found.ok == is_ok
 
 
 def test_both_runtimes_at_once_are_advised_against(monkeypatch: pytest.MonkeyPatch) -> None:
