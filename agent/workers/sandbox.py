@@ -279,7 +279,7 @@ def _filter_calls(
     denied: Mapping[str, tuple[int, int]],
     *,
     has_devices: bool,
-    has_cuda_socket: bool,
+    has_cuda_socket: bool = False,
     may_fork: bool = False,
 ) -> bool:
     machine = platform.machine()
