@@ -55,7 +55,7 @@ def read_tokenizer(folder: Path) -> TokenizerFiles:
     with tempfile.TemporaryDirectory(prefix="atoll-") as made:
         if not (reason := _export(folder, Path(made))):
             return _read(Path(made))
-    found = _read(folder)
+    found = _read(folder, reason)
     print(
         f"atoll: tokenizer.json is used as it is, and may differ from the tokenizer that transformers builds: {reason}",
         file=sys.stderr,
@@ -76,12 +76,14 @@ def _export(folder: Path, target: Path) -> str:
     return clean(last)[:300] if done.returncode else ""
 
 
-def _read(folder: Path) -> TokenizerFiles:
+def _read(folder: Path, reason: str = "") -> TokenizerFiles:
     tokenizer = _object(folder / "tokenizer.json")
     if not tokenizer:
         raise UsageError(
             f"{folder} has no tokenizer.json",
-            why="sites need it to tokenize texts",
+            why=f"transformers cannot make one: {reason}"
+            if reason
+            else "sites need it to tokenize texts",
             mend="download it too, or in Python: transformers.AutoTokenizer.from_pretrained(FOLDER).save_pretrained(FOLDER)",
         )
     config = _object(folder / "tokenizer_config.json")

@@ -123,6 +123,8 @@ def arguments_in(messages: Sequence[Any]) -> Iterator[bytes]:
             match call:
                 case {"function": {"arguments": str() as arguments}}:
                     yield arguments.encode()
+                case _:  # it is refused there
+                    pass
 
 
 def read_calls(value: Any, where: str) -> list[Mapping[str, Any]]:

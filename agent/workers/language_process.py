@@ -173,15 +173,10 @@ def _serve(worker: socket.socket) -> None:
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel removes children that have ended
     process = psutil.Process()
     confine(read=(), may_fork=True)
+    language = None
     while order := worker.recv(1):
         if order == b"L":
-            with Connection(os.dup(worker.fileno())) as connection:
-                try:
-                    language = Language(_receive(connection))
-                except LoadRefused as error:
-                    _reply(connection, error)
-                    continue
-                _reply(connection, (_fields(language.vocabulary), _fields(language.thinking)))
+            language = _load(worker)
             gc.freeze()  # else a child's collector would copy every page
             continue
         try:
@@ -195,6 +190,17 @@ def _serve(worker: socket.socket) -> None:
                 socket.send_fds(worker, [order], [theirs.fileno()])
         except OSError:
             worker.send(order)
+
+
+def _load(worker: socket.socket) -> Language | None:
+    with Connection(os.dup(worker.fileno())) as connection:
+        try:
+            language = Language(_receive(connection))
+        except LoadRefused as error:
+            _reply(connection, error)
+            return None
+        _reply(connection, (_fields(language.vocabulary), _fields(language.thinking)))
+        return language
 
 
 def _fields(value: Any) -> list[Any]:

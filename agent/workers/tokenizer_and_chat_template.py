@@ -157,7 +157,7 @@ class Language:
         token = self._tokenizer.token_to_id
         named = [tags for tags in TAGS if tags[1] in template]
         begin, end = (*named, *(tags for tags in TAGS if token(tags[1]) is not None), TAGS[0])[0]
-        tokens = self._grammars(end) if token(end) is None else [token(end)]
+        tokens = self._grammars(end) if (single := token(end)) is None else [single]
         return Thinking(begin.encode(), end.encode(), tokens)
 
     def prepare(self, request: TextRequest, context: int) -> Prepared:

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 
 import agent
@@ -170,6 +171,73 @@ def connections(worker: Worker) -> Iterator[list[Connection]]:
 
 def text_of(pieces: list[dict[str, Any]]) -> str:
     return "".join(piece["text"] for piece in pieces)
+
+
+def by_schema(schema: dict[str, Any]) -> dict[str, Any]:
+    return {
+        "prompt": "a",
+        "response_format": {"type": "json_schema", "json_schema": {"schema": schema}},
+    }
+
+
+CHAIN = {
+    "$ref": "#/$defs/0",
+    "$defs": {"5000": {}} | {str(at): {"items": {"$ref": f"#/$defs/{at + 1}"}} for at in range(5000)},
+}  # fmt: skip
+"""It overflows llguidance's stack."""
+CHOICES = {
+    "allOf": [{"anyOf": [{"required": [f"{key}{at}"]} for key in "ab"]} for at in range(40)],
+    "type": "object",
+}
+"""llguidance multiplies it out."""
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        by_schema(CHAIN),
+        by_schema(CHOICES),
+        {"prompt": "a", "tools": [{"type": "function", "function": {"name": "f", "parameters": CHAIN}}]},
+    ],
+    ids=["stack", "memory", "tools"],
+)  # fmt: skip
+def test_a_schema_beyond_the_limits_is_refused_and_other_requests_go_on(
+    connections: list[Connection], content: dict[str, Any]
+) -> None:
+    other, harmful, _ = connections
+    other.ask(**by_schema({"const": "a" * 200}))
+    ring, piece = other.answer()
+    (refusal,), refused = harmful.whole(**content)
+    assert refused.status == 400
+    assert "the JSON schema or the tools take too much time or memory" in refusal["error"]
+    text = piece["text"]
+    while not ring.is_last:
+        other.more()
+        ring, piece = other.answer()
+        text += piece["text"]
+    assert json.loads(text) == "a" * 200
+
+
+def test_a_template_beyond_the_limits_is_refused_and_no_process_stays(tmp_path: Path) -> None:
+    template = "{{ ('a' * size | default(1))[0] }}{% for a in range(rounds | default(0)) %}{% for b in range(rounds) %}{% endfor %}{% endfor %}"
+    worker = Worker(tmp_path / "log")
+    worker.load(small_decoder(notes=language_notes() | {"atoll.language.chat_template": template}))
+    (server,) = psutil.Process(worker.child.pid).children()
+    connection = Connection(worker.channel)
+    request = {"messages": [{"role": "user", "content": "?"}], "max_tokens": 3}
+    for options in ({"size": 1 << 30}, {"rounds": 99_999}):
+        (refusal,), ring = connection.whole(**request, chat_template_kwargs=options)
+        assert ring.status == 400
+        assert "the prompt takes too much time or memory" in refusal["error"]
+    assert connection.whole(**request, response_format={"type": "json_object"})[1].status == 200
+    assert not psutil.wait_procs(server.children(), PATIENCE_S)[1]
+    connection.doorbell.close()
+    connection.slots.close()
+    worker.channel.close()
+    assert worker.child.wait(PATIENCE_S) == 0
+    with contextlib.suppress(psutil.NoSuchProcess):  # init may be slow to remove it
+        while server.status() != psutil.STATUS_ZOMBIE:
+            os.sched_yield()
 
 
 def test_text_comes_in_pieces_and_ends_with_usage(connections: list[Connection]) -> None:

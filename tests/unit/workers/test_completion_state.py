@@ -201,3 +201,53 @@ def test_several_answers_may_be_written_at_the_same_time() -> None:
             for part in completion.response()["choices"]:
                 texts[part["index"]] += part["text"]
     assert texts == ['"a"', '"b"', '"a"']
+
+
+YES_OR_NO = {"type": "json_schema", "json_schema": {"schema": {"enum": ["Yes.", "No."]}}}
+OPENED = {"template": THINKING, "reasoning_effort": "low"}
+
+
+def thoughts_of(found: list[dict[str, Any]]) -> str:
+    return "".join(one.get("reasoning_content", "") for one in found)
+
+
+@pytest.mark.parametrize(("begin", "more"), [("\n<think>", {}), ("", OPENED)])
+def test_what_a_request_says_of_the_answer_leaves_the_thoughts_alone(begin, more) -> None:
+    call = f"<tool_call>\n{CALL.format('weather', 'arguments', PARIS)}\n</tool_call>"
+    thoughts = f"Hm. {call.replace('Pa', 'No')} or?"
+
+    def answer(written: str, **request: Any) -> list[dict[str, Any]]:
+        found = pieces(f"{begin}{thoughts}</think>\n\n{written}", **more, **request)
+        assert thoughts_of(found) == thoughts
+        return found
+
+    assert text_of(answer("Yes. No.", stop=[".", "\n", "think"])) == "Yes"
+    assert text_of(answer('"Yes."', response_format=YES_OR_NO)) == '"Yes."'
+    assert text_of(answer("Maybe", response_format=YES_OR_NO)) == '"No."'
+    assert calls_of(answer("Sunny.", tools=TOOLS)) == []
+    for choice in ("auto", "required", {"type": "function", "function": {"name": "weather"}}):
+        found = answer(call, tools=TOOLS, tool_choice=choice)
+        assert (text_of(found), calls_of(found)) == ("", [("weather", PARIS)])
+    found = answer("Yes", logprobs=True)
+    assert [token["token"] for one in found for token in one["logprobs"]] == [*"Yes"]
+
+
+@pytest.mark.parametrize("written", ["<thin air>", " " * 99, "<th", ""])
+def test_what_only_begins_like_thoughts_is_taken_back_for_the_grammar(written: str) -> None:
+    found = pieces(written, response_format=YES_OR_NO)
+    assert (thoughts_of(found), text_of(found)) == ("", '"No."')
+    assert found[-1]["usage"]["completion_tokens"] == 5
+    assert text_of(pieces(written, response_format=YES_OR_NO, max_tokens=2)) == '"N'
+
+
+def test_a_model_that_ends_within_its_thoughts_still_owes_the_json() -> None:
+    found = pieces("<think>So?", response_format=YES_OR_NO)
+    assert (thoughts_of(found), text_of(found)) == ("So?", '"No."')
+    found = pieces("<think>So?", response_format=YES_OR_NO, max_tokens=9)
+    assert (thoughts_of(found), text_of(found), found[-1]["finish_reason"]) == ("So", "", "length")
+
+
+def test_a_client_may_begin_the_thoughts() -> None:
+    begun = [{"role": "user", "content": "?"}, {"role": "assistant", "content": "<think>First,"}]
+    found = pieces(" so.</think>Yes.", messages=begun)
+    assert (thoughts_of(found), text_of(found)) == (" so.", "Yes.")
