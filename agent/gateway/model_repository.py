@@ -136,7 +136,6 @@ def check_may_control(caller: SiteId | None) -> None:
 
 
 def _read_json(body: bytes) -> Any:
-    check_json_size(body)
     try:
         return orjson.loads(body or b"{}")
     except orjson.JSONDecodeError as error:

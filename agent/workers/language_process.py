@@ -29,7 +29,7 @@ from agent.foundation.errors import Busy, UsageError
 from agent.serving.error_responses import PromptTooLong
 from agent.serving.text_request import TextRequest, read_text_request
 from agent.workers.answer_grammar import Grammar
-from agent.workers.inference_exceptions import LoadRefused
+from agent.workers.inference_exceptions import LoadRefused, RunFailed
 from agent.workers.inference_scheduler import EXIT_STUCK
 from agent.workers.sandbox import confine, confine_child
 from agent.workers.tagged_call_arguments import Tags
@@ -43,12 +43,12 @@ REQUEST_BYTES_MAX: Final = 256 << 20
 """Memory for both."""
 CONTEXT_TOKEN_S, CONTEXT_TOKEN_BYTES = 20e-6, 1024
 """Added for each token of the context, since a model with a long one gets long prompts."""
-TOKEN_S: Final = 0.02
+TOKEN_S: Final = 0.05
 """CPU time of the grammar for each token on average; 1 ms is usual. All requests wait meanwhile."""
 SAVED_S: Final = 1.0
 """Most time that one token may take of what others have left."""
 
-_ERRORS: Final = (PromptTooLong, LoadRefused, UsageError)
+_ERRORS: Final = (PromptTooLong, LoadRefused, RunFailed, UsageError)
 """Those that are passed on; the most specific first."""
 
 
@@ -160,8 +160,8 @@ def _exit_after(work: Callable[..., None], *arguments: Any) -> NoReturn:
     """Run a forked process, which must never return into the code of its parent."""
     try:
         work(*arguments)
-    except (EOFError, ConnectionError, MemoryError, RecursionError):
-        pass  # the worker has closed the connection, or reports the limit
+    except (EOFError, ConnectionError):
+        pass  # the worker has closed the connection
     except Exception:  # noqa: BLE001
         traceback.print_exc()
     finally:
@@ -210,8 +210,8 @@ def _fields(value: Any) -> list[Any]:
 def _work(worker: Connection, language: Language, used_bytes: int) -> None:
     """Work on one request. SIGPROF ends the process when its CPU time is over."""
     given, context = _receive(worker)
-    confine_child(used_bytes + REQUEST_BYTES_MAX + context * CONTEXT_TOKEN_BYTES)
     try:
+        confine_child(used_bytes + REQUEST_BYTES_MAX + context * CONTEXT_TOKEN_BYTES)
         signal.setitimer(signal.ITIMER_PROF, PREPARING_S + context * CONTEXT_TOKEN_S)
         request = read_text_request(json.loads(given))
         prompt = language.prompt(request, context)
@@ -227,5 +227,10 @@ def _work(worker: Connection, language: Language, used_bytes: int) -> None:
             left_s, _ = signal.getitimer(signal.ITIMER_PROF)
             signal.setitimer(signal.ITIMER_PROF, min(left_s + TOKEN_S, SAVED_S))
             _reply(worker, grammar.advance(answer, token))
+    except (EOFError, ConnectionError, MemoryError, RecursionError):
+        return  # the worker has closed the connection, or reports the limit
     except UsageError as error:
         _reply(worker, error)
+    except Exception as error:  # noqa: BLE001 - the worker would take the end for a limit
+        traceback.print_exc()
+        _reply(worker, RunFailed("the model failed on this input", why=type(error).__name__))

@@ -157,7 +157,9 @@ def confine(
 def confine_child(memory_bytes: int) -> None:
     """Limit the memory of a process that was forked in the sandbox, and end its right to fork."""
     _limit(memory_bytes, None)
-    _filter_calls([], {"socketpair": DENIED["socketpair"]}, has_devices=False)
+    _filter_calls(
+        [], {"socketpair": DENIED["socketpair"]}, has_devices=False, has_cuda_socket=False
+    )
 
 
 def confine_further(

@@ -185,18 +185,13 @@ CHAIN = {
     "$defs": {"5000": {}} | {str(at): {"items": {"$ref": f"#/$defs/{at + 1}"}} for at in range(5000)},
 }  # fmt: skip
 """It overflows llguidance's stack."""
-CHOICES = {
-    "allOf": [{"anyOf": [{"required": [f"{key}{at}"]} for key in "ab"]} for at in range(40)],
-    "type": "object",
-}
-"""llguidance multiplies it out."""
 
 
 @pytest.mark.parametrize(
     "content",
     [
         by_schema(CHAIN),
-        by_schema(CHOICES),
+        by_schema({"const": "ab " * 330_000}),
         {"prompt": "a", "tools": [{"type": "function", "function": {"name": "f", "parameters": CHAIN}}]},
     ],
     ids=["stack", "memory", "tools"],

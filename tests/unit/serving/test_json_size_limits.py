@@ -46,8 +46,6 @@ READERS = {
     "/v1": openai_api._read,
     "infer": lambda text: parse_request(memoryview(text), None, language_signature("m", "1", ())),
     "ask": plain_input_conversion._parsed,
-    "index": model_repository.read_ready_only,
-    "load": model_repository.read_parameters,
     "config": lambda text: model_repository._read_batch_max("m", text.decode()),
     "language worker": lambda text: read_content(text.decode()),
 }
