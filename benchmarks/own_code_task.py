@@ -53,11 +53,14 @@ def read(*paths: Path | str) -> Any:
 
 def auc(parameters: Any, path: Path | str) -> float:
     """The area under the ROC curve on the data of a file."""
+    from sklearn.metrics import roc_auc_score
+
     network = model()
     network.load_state_dict(parameters)
     network.eval()
     with torch.no_grad():
-        return float(evaluate(network, read(path))["auc"])
+        found = evaluate(network, read(path))
+    return float(roc_auc_score(found["targets"], found["logits"]))
 
 
 def pooled(folder: Path, seed: int) -> float:

@@ -12,7 +12,8 @@ from agent.training.code_bundle import ARGUMENTS_CHARS_MAX, CLASSES_MAX, TEXT_CH
 
 BUNDLED = ("needs", "classes", "arguments", "share", "processes", "time_column")
 """Keys that travel in the code's bundle, not in the job."""
-LOWER_IS_BETTER = ("loss", "mae", "mse")
+LOWER_IS_BETTER = ("loss", "mae", "mse", "rmse")
+OF_RECIPES = ("accuracy", "precision", "recall", "f1", "auc", "-loss")
 IS_PATTERN = Matches(
     re.compile(rf"\S{{1,{TEXT_CHARS_MAX}}}"), "it must match names of parameters, such as head.*"
 )
@@ -57,8 +58,10 @@ def _problems_of_recipe(raw: Mapping[str, Any]) -> Iterator[Problem]:
     for key in (*BUNDLED, "base", "wheels"):
         if key in raw and "code" not in raw:
             yield Problem((key,), f"{key} does nothing without code")
-    if raw.get("best", "") not in ("", "accuracy", "-loss"):
-        yield Problem(("best",), "best must be accuracy or -loss: recipes have no other metric")
+    if raw.get("best", "") not in ("", *OF_RECIPES):
+        yield Problem(
+            ("best",), f"best must be one of {', '.join(OF_RECIPES)}: recipes have no other metric"
+        )
 
 
 def _problem_of_classes(column: str, names: object) -> str:

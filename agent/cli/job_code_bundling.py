@@ -15,6 +15,7 @@ from agent.cli.source_files import (
     read_sources,
 )
 from agent.foundation.errors import UsageError
+from agent.training import built_in_metrics
 from agent.training.code_bundle import CHECKPOINT, CodeBundle, SourceFile, parse_bundle, words
 from agent.training.code_report_filter import COMPUTED, OWN_LOOP
 
@@ -54,10 +55,12 @@ def _check(spec: JobSpec, bundle: CodeBundle) -> None:
         )
     _check_train(spec, next(one for one in bundle.files if one.path == bundle.main))
     best = spec.best.removeprefix("-")
-    if best and best not in DEFAULT_METRICS and best not in known:
+    has_built_in = "evaluate" not in known or "targets" in known
+    computed = built_in_metrics.NAMES if has_built_in else DEFAULT_METRICS
+    if best and best not in computed and best not in known:
         raise UsageError(
             f"the code has no metric {best!r}, which `best` refers to",
-            mend=f'return it from evaluate, e.g. {{"{best}": 0.9}}',
+            mend=f'return it from evaluate, e.g. {{"{best}": 0.9}}; for built-in metrics, return the logits and targets',
         )
 
 

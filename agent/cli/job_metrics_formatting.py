@@ -1,12 +1,13 @@
 """Formats a job's metrics, by round and by site."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
 from agent.cli.output import clean, span
 
 SMALL, LARGE = 1e-3, 1e6
 """Numbers beyond these are shown with an exponent."""
+MEAN = "mean over sites"
 SITE_ROWS_MAX = 40
 """Lines that fit on a screen, so the newest rounds; ``atoll job result`` writes all."""
 
@@ -30,9 +31,22 @@ def names_in(rows: Iterable[Mapping[str, Any]]) -> list[str]:
     return list(dict.fromkeys(name for row in rows for name in metrics_of(row)))
 
 
-def listed(metrics: Mapping[str, float], between: str = ", ") -> str:
-    """Names and values in a line."""
-    return between.join(f"{clean(name)} {number(value)}" for name, value in metrics.items())
+def means_in(answer: Mapping[str, Any]) -> list[str]:
+    """The metrics that are means over sites; agents of older versions do not say so."""
+    return list(answer.get("mean_over_sites", ()))
+
+
+def listed(metrics: Mapping[str, float], between: str = ", ", means: Collection[str] = ()) -> str:
+    """Names and values in a line; ``means``: the names of means over sites."""
+    return between.join(
+        f"{clean(name)} {number(value)}" + f" ({MEAN})" * (name in means)
+        for name, value in metrics.items()
+    )
+
+
+def note_on(means: Sequence[str]) -> str:
+    """A note for a table with these means over sites; empty if there are none."""
+    return f"{MEAN}: {', '.join(map(clean, means))}" if means else ""
 
 
 def time_left(answer: Mapping[str, Any]) -> str:

@@ -15,7 +15,7 @@ from typing import Any
 from agent.cli.client import AdminClient
 from agent.cli.config_lookup import admin_client
 from agent.cli.csv_tables import csv_text
-from agent.cli.job_metrics_formatting import metrics_of, names_in, number
+from agent.cli.job_metrics_formatting import MEAN, means_in, metrics_of, names_in, note_on, number
 from agent.cli.output import clean, print_json, size
 from agent.cli.svg_line_chart import Chart, svg
 from agent.foundation.errors import AtollError, NotFound, UsageError
@@ -104,9 +104,11 @@ def _tables(answer: dict[str, Any]) -> Iterator[tuple[str, str]]:
     names = names_in(rows)
     others = [name for name in names if name not in ("accuracy", "loss")]
     yield ABOUT, json.dumps(answer, indent=2, ensure_ascii=False) + "\n"
+    notes = [note] if (note := note_on(means_in(answer))) else []
+    columns = _distinct([*others, *["note"] * len(notes)], _ROUND)
     yield (
         "metrics.csv",
-        csv_text((*_ROUND, *_distinct(others, _ROUND)), (_round(row, others) for row in rows)),
+        csv_text((*_ROUND, *columns), ((*_round(row, others), *notes) for row in rows)),
     )
     sites = [_site(row["round"], one, others) for row in rows for one in row["counted"]]
     sites += [  # no round starts from the last parameters; they have the number of the one that would
@@ -168,7 +170,7 @@ def _chart(answer: dict[str, Any], name: str) -> str:
     ]
     chance = final.get("chance") if name == "accuracy" else None
     level = None if chance is None else (float(chance), "guessing")
-    label = f"{name} on samples held out"
+    label = f"{name} on samples held out" + f", {MEAN}" * (name in means_in(answer))
     return svg(Chart(f"{answer['id']}: {name}", "round", label, known, marks, level))
 
 
@@ -233,7 +235,7 @@ def _print_result(done: WrittenFiles, answer: dict[str, Any], *, as_json: bool) 
                 "id": answer["id"], "state": answer["state"], "folder": str(done.folder.absolute()),
                 "files": [path.name for path in done.files],
                 "missing": {name: str(error) for name, error in done.missing.items()},
-                "final": answer.get("final"), "best": answer.get("best"),
+                "final": answer.get("final"), "best": answer.get("best"), "mean_over_sites": means_in(answer),
             }
         )  # fmt: skip
         return

@@ -11,8 +11,10 @@ from agent.cli.client import AdminClient
 from agent.cli.config_lookup import admin_client
 from agent.cli.job_metrics_formatting import (
     listed,
+    means_in,
     metrics_of,
     names_in,
+    note_on,
     number,
     site_rows,
     time_left,
@@ -61,7 +63,7 @@ def list_jobs(args: argparse.Namespace) -> int:
                 f"{row['round']}/{row['rounds']}",
                 row["epoch"],
                 row["aggregator"],
-                listed(dict(list(metrics_of(row).items())[:1])),
+                listed(dict(list(metrics_of(row).items())[:1]), means=means_in(row)),
                 time_left(row),
                 row["reason"],
             )
@@ -102,6 +104,7 @@ def show(args: argparse.Namespace) -> int:
     _print_rounds(answer)
     for line in _left_out(answer):
         print(line)
+    _print_missing(answer)
     _print_participants(answer["participants"])
     if region := answer.get("region"):
         started = region["started_from"]
@@ -114,6 +117,14 @@ def show(args: argparse.Namespace) -> int:
         )
         _print_participants(region["participants"])
     return 0
+
+
+def _print_missing(answer: dict[str, Any]) -> None:
+    """Print what the open round waits for, and the sites that it lacks."""
+    if (waiting_for := answer.get("waiting_for")) and waiting_for not in answer["reason"]:
+        print(f"waiting for {clean(waiting_for)}")
+    if offline := [one["name"] for one in answer["participants"] if one["state"] == "offline"]:
+        print(f"OFFLINE: round {min(answer['round'] + 1, answer['rounds'])} lacks {clean(offline)}")
 
 
 def _print_rounds(answer: dict[str, Any]) -> None:
@@ -135,6 +146,8 @@ def _print_rounds(answer: dict[str, Any]) -> None:
         ],
         nothing="No round has been committed yet.",
     )
+    if note := note_on(means_in(answer)):
+        print(note)
     rows, are_more = site_rows(answer, names)
     if rows:
         columns = ("after round", "site", "samples", *names, "training s")
@@ -151,7 +164,7 @@ def _outcome(answer: dict[str, Any]) -> list[str]:
         if one is None or not (metrics := metrics_of(one)):
             continue
         lines.append(
-            f"{label} (round {one['round']}): {listed(metrics)} on {one['images']} samples held out,"
+            f"{label} (round {one['round']}): {listed(metrics, means=means_in(answer))} on {one['images']} samples held out,"
             f" parameters {clean(one['parameters'])[:12]}"
         )
         if name == "final" and one["is_at_chance"]:
@@ -165,8 +178,19 @@ def _outcome(answer: dict[str, Any]) -> list[str]:
         lines.append(
             "the result was not evaluated: no site with data was available, or the code reports no metrics"
         )
+    final = answer.get("final") or {}
+    if final.get("is_personal"):
+        lines.append(
+            "PERSONAL: these metrics need tensors that stay at each site; the result's files lack them"
+        )
     if answer.get("published"):
         lines.append(f"published as {clean(answer['published'])}")
+        sites = final.get("checked_by")
+        lines.append(
+            f"the published file reaches these metrics at {sites} site{'s' * (sites != 1)}"
+            if sites
+            else "NOT CHECKED: no site has evaluated the published file"
+        )
     return lines
 
 
@@ -275,7 +299,7 @@ def _line(change: dict[str, Any], *, has_metrics: bool) -> str:
         f"{clean(change['id'])}  {clean(change['state'])}  round {change['round']}/{change['rounds']}"
     ]
     if has_metrics and (metrics := metrics_of(change)):
-        parts.append(listed(metrics, "  "))
+        parts.append(listed(metrics, "  ", means_in(change)))
         # Sites judge a round's parameters when they start the next one from them.
         if (evaluated := change.get("evaluated_round")) not in (None, change["round"]):
             parts.append(f"after round {evaluated}" if evaluated else "before training")

@@ -14,7 +14,7 @@ from pathlib import Path
 from agent.admin_api.job_spec import parse_job_spec
 from agent.cli.base_model_checks import find_base
 from agent.cli.job_code_bundling import make_bundle
-from agent.cli.job_metrics_formatting import number
+from agent.cli.job_metrics_formatting import note_on, number
 from agent.cli.job_portability import (
     column_problems,
     read_columns,
@@ -118,6 +118,8 @@ async def _train(trial: JobTrial, results: _Results, *, as_json: bool) -> None:
         results.rounds.append(one)
         if not as_json:
             _show_round(one, is_first=len(results.rounds) == 1)
+    if trial.means and not as_json:
+        print(note_on([*trial.means]))
 
 
 def _show_round(one: TriedRound, *, is_first: bool) -> None:
@@ -141,7 +143,9 @@ async def _export(trial: JobTrial, results: _Results, *, publish: str, as_json: 
         return
     if not as_json:
         model_size = size(trial.files["model.onnx"].stat().st_size)
-        print(f"ONNX model: {model_size}, differs from PyTorch by {made.error_max:.0e}")
+        print(
+            f"ONNX model: {model_size}, differs from PyTorch by {made.error_max:.0e} of its outputs, and reaches these metrics"
+        )
 
 
 def _copy_results(trial: JobTrial, folder: Path) -> None:
@@ -178,6 +182,7 @@ def _conclude(trial: JobTrial, best_by: str, results: _Results, args: argparse.N
                     for one in results.rounds
                 ],
                 "best": None if best is None else best.round, "problems": results.problems,
+                "mean_over_sites": [*trial.means],
             }
         )  # fmt: skip
         return

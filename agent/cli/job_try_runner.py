@@ -17,9 +17,11 @@ from agent.drivers.aggregation_process import Aggregated, WeightedUpdate
 from agent.drivers.code_resource_monitor import LIMITS
 from agent.drivers.trainer_client import JobFiles
 from agent.drivers.training_processes import Exported, Trainers
+from agent.federation.evaluation import PERSONAL, not_reached
 from agent.federation.job_register_transitions import Evaluation, better
-from agent.federation.metric_averaging import combine_metrics
+from agent.federation.metric_averaging import combine_metrics, measured, pooled_counts
 from agent.foundation.ids import Digest, JobId
+from agent.training.built_in_metrics import metrics_from
 from agent.training.code_bundle import PROCESSES_MAX, CodeBundle
 from agent.training.trainer_messages import AttemptFailed, LocalData, Metrics
 from agent.wire.catalog_documents import Job
@@ -72,6 +74,9 @@ class JobTrial:
         )
         self._at_once = asyncio.Semaphore(cores)
         self.best: Evaluation | None = None
+        self.means: dict[str, None] = {}
+        """Names of the metrics that are means over sites."""
+        self._is_personal = False
         self.files: dict[str, Path] = {}
         """Results so far, by the names that ``atoll job result`` gives them."""
 
@@ -120,19 +125,32 @@ class JobTrial:
         found = await self._everywhere(
             lambda job, data: trainers.evaluate(job, data, made.parameters, code)
         )
-        pairs = zip(updates, found, strict=True)
-        metrics = combine_metrics((one.samples, dict(some), False) for one, some in pairs).metrics
+        pooled = metrics_from(pooled_counts((one.metrics, one.counts) for one in found))
+        metrics = combine_metrics(((0, dict(one.metrics), False) for one in found), pooled).metrics
+        self.means |= {name: None for name in measured(metrics) if name not in dict(pooled)}
+        self._is_personal = any(one.is_personal for one in found)
         return made, metrics
 
     async def export(self) -> Exported:
-        """Export the last parameters as an ONNX model, into ``files``.
+        """Export the last parameters as an ONNX model, into ``files`` if it reaches the metrics at every site.
 
         Raises:
-            SiteFailed: PyTorch cannot export the model, or its outputs differ.
+            SiteFailed: PyTorch cannot export the model, or its outputs or metrics differ.
         """
         final, data = self.files["final.safetensors"], self._data[0]
         made = await self._at(0, self._trainers.export(self._jobs[0], final, data, self._code))
-        self._keep("model.onnx", made.path)
+        model = made.path.rename(self._folder / "model.onnx")
+        found = await self._everywhere(
+            lambda job, data: self._trainers.check(job, data, final, model, self._code)
+        )
+        for site, difference in enumerate(found):
+            if difference:
+                raise SiteFailed(
+                    site, AttemptFailed(not_reached(difference, is_personal=self._is_personal))
+                )
+        if self._is_personal:
+            raise SiteFailed(0, AttemptFailed(PERSONAL))
+        self.files["model.onnx"] = model
         return made
 
     def _keep(self, name: str, path: Path) -> None:

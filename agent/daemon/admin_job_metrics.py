@@ -11,6 +11,7 @@ from agent.federation.metric_averaging import combine_metrics, measured
 from agent.foundation.ids import SiteId
 from agent.site.jobs import SiteJobs
 from agent.site.trained_model_versions import version_name
+from agent.training import built_in_metrics
 from agent.wire.catalog_documents import Job
 
 SITES_SHOWN_MAX = 20
@@ -21,14 +22,33 @@ def outcome(machine: JobMachine) -> Json:
     """The evaluation of the job's parameters, and the name under which its model is published."""
     job, value = machine.job, machine.value
     if value is None:
-        return {"final": None, "best": None, "best_unknown": "", "published": None}
+        return {
+            "final": None,
+            "best": None,
+            "best_unknown": "",
+            "published": None,
+            "mean_over_sites": [],
+        }
     is_published = job.publish and value.exported is not None and not job.is_cancelled
     return {
         "final": _evaluation(job, value.final),
         "best": _evaluation(job, value.best),
         "best_unknown": _unknown_best(machine),
         "published": f"{job.publish}:{version_name(job.id)}" if is_published else None,
+        "mean_over_sites": mean_over_sites(machine),
     }
+
+
+def mean_over_sites(machine: JobMachine, shown: Iterable[str] = ()) -> list[str]:
+    """Which of the newest metrics, and of those ``shown``, are means over sites: all that are not built in."""
+    rounds, final = machine.history.rounds, machine.value.final if machine.value else None
+    last = rounds[max(rounds)].round_metrics if rounds else None
+    is_pooled = (last is not None and last.is_pooled) or (
+        final is not None and final.findings.is_pooled
+    )
+    built_in = built_in_metrics.NAMES if is_pooled or not machine.job.code else ()
+    names = dict.fromkeys([*newest(machine)["metrics"], *shown])
+    return [name for name in names if name not in built_in]
 
 
 def _unknown_best(machine: JobMachine) -> str:
@@ -49,7 +69,8 @@ def _evaluation(job: Job, one: Evaluation | None) -> Json | None:
         "round": one.round, "parameters": one.parameters.hex(),
         **{name: known.get(name) for name in ("accuracy", "loss", "chance")},
         "images": held_out, "held_out": held_out, "metrics": _metrics(job, one.all_metrics),
-        "is_at_chance": one.is_at_chance,
+        "is_at_chance": one.is_at_chance, "is_personal": one.findings.is_personal,
+        "checked_by": one.findings.checked_by,
     }  # fmt: skip
 
 
@@ -89,7 +110,7 @@ def by_site(machine: JobMachine, name: Callable[[SiteId], str]) -> list[Json]:
     return [
         {
             "name": f"region {one.region}" if one.region else name(one.site),
-            "samples": one.samples, "metrics": _metrics(machine.job, one.metrics),
+            "samples": one.samples, "metrics": _metrics(machine.job, one.built_in + one.metrics),
         }
         for one in entries[:SITES_SHOWN_MAX]
     ]  # fmt: skip
@@ -119,7 +140,13 @@ def underway(machine: JobMachine, site_jobs: SiteJobs, now: float) -> Json:
     }
 
 
-def of_round(job: Job, final: Evaluation | None, round_: int, next_counted: Iterable[Json]) -> Json:
+def of_round(
+    job: Job,
+    final: Evaluation | None,
+    round_: int,
+    next_counted: Iterable[Json],
+    pooled: Metrics = (),
+) -> Json:
     """Metrics of the parameters that a round has produced.
 
     Sites evaluate parameters when they start the next round from them. The last parameters are evaluated separately.
@@ -129,12 +156,13 @@ def of_round(job: Job, final: Evaluation | None, round_: int, next_counted: Iter
         final: the evaluation of the last parameters.
         round_: the round.
         next_counted: the updates that the next round counted, as stored.
+        pooled: the built-in metrics that the next round has.
     """
     if final is not None and final.round == round_:
         found = final.all_metrics
     else:
         entries = ((one["samples"], stored_metrics(one), "round" in one) for one in next_counted)
-        found = combine_metrics(entries).metrics
+        found = combine_metrics(entries, pooled).metrics
     known = dict(found)
     return {
         "accuracy": known.get("accuracy"), "loss": known.get("loss"),

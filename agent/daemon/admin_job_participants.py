@@ -17,6 +17,7 @@ from agent.wire.mesh_calls import CohortReport, CohortReportEntry, CohortWanted,
 
 ASKED_MAX = 64
 """Sites asked one by one, all at once: a screen has no room for more."""
+OFFLINE = {"left": "its agent was stopped", "dead": "it does not answer"}
 ASK_TIMEOUT_S = 2.0
 """A person is waiting; without a reply only this site's own state is shown."""
 
@@ -31,7 +32,34 @@ class JobCohorts:
         self._site, self._mesh, self._obstacles = site, mesh, obstacles
 
     async def participants(self, machine: JobMachine) -> tuple[list[Json], str]:
-        """A row for each participant, and what the aggregator is waiting for."""
+        """A row for each participant and each site that is offline, and what the aggregator is waiting for."""
+        rows, waiting_for = await self._reported(machine)
+        offline = self._rows(self._offline(machine), {})
+        # The aggregator's list still has a site that stopped during the round; an update that has arrived counts.
+        fetched = {one["name"] for one in rows if one["state"] == "fetched"}
+        offline = [one for one in offline if one["name"] not in fetched]
+        names = {one["name"] for one in offline}
+        return [one for one in rows if one["name"] not in names] + offline, waiting_for
+
+    def _offline(self, machine: JobMachine) -> list[CohortReportEntry]:
+        """Members that the open round lacks, as this site sees them: the aggregator may be one of them."""
+        if machine.is_over or machine.job.is_paused:
+            return []
+        site, last = (
+            self._site,
+            machine.history.content(machine.value.round if machine.value else 0),
+        )
+        needed = {*machine.committee, *(one.site for one in (last.entries if last else ()))}
+        found = [
+            CohortReportEntry(one.site, "offline", OFFLINE[one.state])
+            for one in site.swim.members().values()
+            if one.state in OFFLINE
+            and not site.identities.is_gone(one.site)
+            and site.site_jobs.may_hold(machine.job, one.site)
+        ]
+        return sorted(found, key=lambda one: one.site not in needed)[:ASKED_MAX]
+
+    async def _reported(self, machine: JobMachine) -> tuple[list[Json], str]:
         aggregation, own = machine.aggregation, self._own(machine)
         known = (
             await self._from_aggregator(machine) if aggregation is None else aggregation.report()

@@ -13,8 +13,8 @@ from agent.drivers.mesh_client import MeshClient, RemoteBlobs
 from agent.drivers.trainer_client import JobFiles
 from agent.drivers.training_processes import Trainers
 from agent.federation.effect_queue import sources
-from agent.federation.evaluation import SiteEvaluation, SiteEvaluations
-from agent.federation.job_register_transitions import JobValue
+from agent.federation.evaluation import PERSONAL, SiteEvaluation, SiteEvaluations, not_reached
+from agent.federation.job_register_transitions import NO_FINDINGS, JobValue
 from agent.federation.job_state_machine import JobMachine
 from agent.foundation.errors import AtollError, Corruption, NotFound, Refused, Unreachable
 from agent.foundation.ids import Digest, JobId
@@ -66,6 +66,12 @@ class AdminJobResults:
                 return await self._here(machine, value.exported)
             except Unreachable:
                 pass  # the model may be retired; export it again
+        findings = NO_FINDINGS if value.final is None else value.final.findings
+        if findings.is_personal or findings.refuted_by:
+            raise Refused(
+                f"a model of {job} would not reach the job's metrics",
+                why=PERSONAL if findings.is_personal else value.reason,
+            )
         return await self._exported(machine, value.parameters)
 
     async def by_site(self, machine: JobMachine) -> tuple[SiteEvaluation, ...]:
@@ -133,7 +139,7 @@ class AdminJobResults:
         return path
 
     async def _exported(self, machine: JobMachine, parameters: Digest) -> Path:
-        """Export the parameters to ONNX; the blob is kept like any that nothing refers to."""
+        """Export the parameters to ONNX and evaluate the file here; the blob is kept like any that nothing refers to."""
         path, code, data = await self._here(machine, parameters), None, None
         if machine.job.code:
             site_jobs, whole = self._driver.site.site_jobs, machine.job
@@ -154,7 +160,19 @@ class AdminJobResults:
             try:
                 exported = await self._trainers.export(job, path, data, code)
                 digest = await self._blobs.put_file(exported.path)
+                await asyncio.to_thread(
+                    exported.path.unlink
+                )  # it would count against the code's limit
+                self._driver.feed(BlobStored(digest))
+                if data and (
+                    found := await self._trainers.check(
+                        job, data, path, self._blobs.path(digest), code
+                    )
+                ):
+                    raise Refused(
+                        f"a model of {machine.job.id} would not reach the job's metrics",
+                        why=not_reached(found, is_personal=False),
+                    )
             finally:
                 await self._trainers.release(job.id)
-        self._driver.feed(BlobStored(digest))
         return self._blobs.path(digest)

@@ -20,6 +20,7 @@ from agent.daemon.admin_http_server import stream_json
 from agent.daemon.admin_job_metrics import (
     by_site,
     final_sites,
+    mean_over_sites,
     newest,
     of_round,
     outcome,
@@ -30,6 +31,7 @@ from agent.daemon.site_names import name_of
 from agent.daemon.store_queries import read_rows
 from agent.drivers.clock import monotonic_s, wall_s
 from agent.election.committee_selection import Seat, choose_committee, choose_regions
+from agent.federation.history import split_pooled
 from agent.federation.job_register_transitions import JobValue
 from agent.federation.job_state_machine import JobMachine
 from agent.federation.tombstone import Tombstone
@@ -61,8 +63,9 @@ class AdminJobs:
 
         Keys of each: id, recipe, code (digest of the job's own, or empty), dataset,
         state (``waiting`` | ``running`` | ``finished`` | ``failed`` | ``cancelled``), epoch, round (rounds committed), rounds, aggregator (site
-        name or None), reason, metrics ({name: mean over all hold-outs}; the one that selects the best round
-        first), trained (share of this site's present training, or None), left_s (seconds until the job is over, or
+        name or None), reason, metrics ({name: value}; the one that selects the best round first), mean_over_sites (the names
+        of those that are not computed over all held-out rows),
+        trained (share of this site's present training, or None), left_s (seconds until the job is over, or
         None).
         """
         site_jobs, now = self._site.site_jobs, monotonic_s()
@@ -70,6 +73,7 @@ class AdminJobs:
             {
                 **self._brief(machine),
                 "metrics": newest(machine)["metrics"],
+                "mean_over_sites": mean_over_sites(machine),
                 **underway(machine, site_jobs, now),
             }
             for job, machine in site_jobs.machines.items()
@@ -131,6 +135,7 @@ class AdminJobs:
         participants, waiting_for = await self._cohorts.participants(machine)
         rows = (await read_rows(self._parts.store, _LAST_ROUNDS, job, rounds_max))[::-1]
         value = machine.value
+        rounds = self._rounds(machine.job, rows, value)
         return {
             **self._brief(machine),
             "committee": [self._name(site) for site in machine.committee],
@@ -143,8 +148,11 @@ class AdminJobs:
             "value": None if value is None else _plain(asdict(value)),
             "participants": participants,
             "waiting_for": waiting_for,
-            "rounds_done": self._rounds(machine.job, rows, value),
+            "rounds_done": rounds,
             **outcome(machine),
+            "mean_over_sites": mean_over_sites(
+                machine, (name for one in rounds for name in one["metrics"])
+            ),
             **underway(machine, self._site.site_jobs, monotonic_s()),
             "final_sites": final_sites(machine.job, await results.by_site(machine), self._name),
         }
@@ -174,7 +182,9 @@ class AdminJobs:
 
     def _rounds(self, job: Job, rows: list[dict[str, Any]], value: JobValue | None) -> list[Json]:
         final = None if value is None else value.final
-        known = {row["round"]: json.loads(row["counted"]) for row in rows}
+        known, pooled = {}, {}
+        for row in rows:
+            known[row["round"]], pooled[row["round"]] = split_pooled(json.loads(row["counted"]))
         counted = {
             n: [one for one in updates if "left_out" not in one] for n, updates in known.items()
         }
@@ -193,7 +203,7 @@ class AdminJobs:
                     for one in known[row["round"]]
                     if "left_out" in one
                 ],
-                **of_round(job, final, row["round"], counted.get(row["round"] + 1, [])),
+                **of_round(job, final, row["round"], counted.get(row["round"] + 1, []), pooled.get(row["round"] + 1, ())),
             }
             for row in rows
         ]  # fmt: skip
@@ -205,7 +215,9 @@ class AdminJobs:
         committed round (or None): samples, participants (counted updates), and how good its parameters were when it
         began: accuracy, loss, metrics, evaluated_round (that has made them), and sites [{name, samples, metrics}] (up
         to 20). Of what the job has made: final and best (each None, or round, parameters (digest), accuracy, loss,
-        metrics, chance (the accuracy of guesses), held_out (samples; also as images), is_at_chance), best_unknown (why
+        metrics, chance (the accuracy of guesses), held_out (samples; also as images), is_at_chance; of final also is_personal (the
+        metrics need tensors that stay at the sites) and checked_by (sites at which the exported file reaches them)),
+        mean_over_sites, best_unknown (why
         no round can be the best; empty if one can), and published (name:version, or None). Also trained and left_s.
 
         Raises:
@@ -329,7 +341,7 @@ def _tombstone_row(job: Job, stone: Tombstone) -> Json:
         "id": job.id, "recipe": job.recipe, "code": job.code.hex(), "dataset": job.dataset, "state": stone.end,
         "phase": stone.end, "epoch": 0, "round": stone.round, "rounds": job.rounds,
         "reason": "its rounds are not kept any more", "aggregator": None, "activity": "over",
-        "metrics": {}, "trained": None, "left_s": None,
+        "metrics": {}, "mean_over_sites": [], "trained": None, "left_s": None,
     }  # fmt: skip
 
 

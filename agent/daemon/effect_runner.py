@@ -135,6 +135,8 @@ class EffectRunner:
                 self._run(self._train(effect))
             case job.Evaluate():
                 self._run(self._evaluate(effect))
+            case job.Check():
+                self._run(self._check(effect))
             case job.Initialise():
                 self._run(self._work(effect, self._initialise))
             case job.Aggregate():
@@ -335,7 +337,9 @@ class EffectRunner:
             the_job, parameters, self._data(the_job), await self._code(the_job)
         )
         _log.info("job %s: ONNX model agrees with PyTorch within %.1e", the_job.id, model.error_max)
-        return _Output(model.path, is_temporary=False)
+        return _Output(
+            model.path
+        )  # in the trainer's folder it would count against the code's limit
 
     def _data(self, the_job: Job) -> LocalData | None:
         bound = self._datasets.get(the_job.dataset)
@@ -359,7 +363,13 @@ class EffectRunner:
             )  # fmt: skip
             digest, parts = await self._store_update(the_job, trained.update)
             event: job.JobEvent = job.Trained(
-                effect.round, effect.base, digest, trained.samples, trained.metrics, parts
+                effect.round,
+                effect.base,
+                digest,
+                trained.samples,
+                trained.metrics,
+                parts,
+                trained.counts,
             )
             self._stored(digest, *parts)
         except (AtollError, OSError) as error:
@@ -372,16 +382,33 @@ class EffectRunner:
 
     async def _evaluate(self, effect: job.Evaluate) -> None:
         """Evaluate parameters on this site's hold-out; ends in ``Evaluated``."""
-        metrics: job.Metrics = ()
+        event = job.Evaluated(effect.parameters, ())
         try:
             data = self._datasets[effect.job.dataset].local_data()
             path = await self._verified(effect.parameters)
-            metrics = await self._trainers.evaluate(
-                effect.job, data, path, await self._code(effect.job)
+            found = await self._trainers.evaluate(
+                effect.regional or effect.job, data, path, await self._code(effect.job)
             )
+            event = job.Evaluated(effect.parameters, found.metrics, found.counts, found.is_personal)
         except (AtollError, OSError) as error:
             _log.warning("job %s: the result was not evaluated here: %s", effect.job.id, error)
-        self._feed(JobEventReceived(effect.job.id, job.Evaluated(effect.parameters, metrics)))
+        self._feed(JobEventReceived(effect.job.id, event))
+
+    async def _check(self, effect: job.Check) -> None:
+        """Evaluate the exported model on this site's hold-out; ends in ``Checked``."""
+        try:
+            difference = await self._trainers.check(
+                effect.regional or effect.job, self._datasets[effect.job.dataset].local_data(),
+                await self._verified(effect.parameters), await self._verified(effect.model),
+                await self._code(effect.job),
+            )  # fmt: skip
+            event = job.Checked(effect.model, "differs" if difference else "agrees", difference)
+        except (AtollError, OSError) as error:
+            _log.warning(
+                "job %s: the exported model was not evaluated here: %s", effect.job.id, error
+            )
+            event = job.Checked(effect.model, "failed", summary_of(error))
+        self._feed(JobEventReceived(effect.job.id, event))
 
     async def _store_update(self, the_job: Job, path: Path) -> tuple[Digest, tuple[Digest, ...]]:
         """Store an update; if the job divides updates, store the parts and a ``UpdateParts`` that lists them."""

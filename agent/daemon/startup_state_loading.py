@@ -23,7 +23,7 @@ from agent.federation import tombstone
 from agent.federation.history import read_back
 from agent.federation.job_register_transitions import Contributions, JobValue
 from agent.federation.job_state_machine import Restored
-from agent.federation.participant import Update
+from agent.federation.participant import COUNTS_KEY, Update
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import AtollError, Malformed
 from agent.foundation.ids import Digest, JobId, SiteId
@@ -35,7 +35,7 @@ from agent.site.restored_state import COORDINATE_KEY, VOTING_BARRED_KEY, StoredS
 from agent.site.upgrade import MEMORY_KEY as UPGRADE_KEY
 from agent.wire.catalog_documents import RANGES_MAX, Document, Key, Stamp
 from agent.wire.membership_records import Gate, Passport, Signed, Stage
-from agent.wire.mesh_calls import Introduction, UpdateParts
+from agent.wire.mesh_calls import Introduction, MetricCounts, UpdateParts
 from agent.wire.messagepack_codec import unpack
 
 Row = dict[str, Any]
@@ -136,6 +136,7 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
     rows = {name: await read_rows(store, f"SELECT * FROM {name}") for name in tables}  # noqa: S608 - constants
     # Leave out who was counted: for many jobs that is more data than everything else.
     rows["rounds"] = await read_rows(store, "SELECT job, round, contributions FROM rounds")
+    rows["counts"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{COUNTS_KEY}%")
     peers = _decoded(
         rows["peers"],
         lambda row: Introduction(
@@ -208,6 +209,7 @@ def _jobs(
     values = {row["job"]: row["value"] for row in rows["jobs"] if row["value"] is not None}
     registers = {row["job"]: row for row in rows["register"]}
     updates = {row["job"]: row for row in rows["updates"] if row["state"] == "open"}
+    counts = {row["key"].removeprefix(COUNTS_KEY): row["value"] for row in rows["counts"]}
     rounds: defaultdict[str, dict[int, Digest]] = defaultdict(dict)
     for row in rows["rounds"]:
         if row["contributions"] in held:
@@ -221,7 +223,7 @@ def _jobs(
         found[JobId(name)] = Restored(
             last,
             {key: register[key] for key in register if key != "row_hash"} if register else None,
-            _update(updates[name], blobs) if name in updates else None,
+            _update(updates[name], blobs, counts.get(name)) if name in updates else None,
             counted,
         )
     return found
@@ -245,11 +247,20 @@ def _counted(job: str, blobs: BlobStore, digest: Digest) -> Contributions | None
         return None
 
 
-def _update(row: Row, blobs: BlobStore) -> Update:
+def _update(row: Row, blobs: BlobStore, packed: bytes | None) -> Update:
     metrics = tuple((str(name), float(value)) for name, value in json.loads(row["metrics"]))
+    counts = _decoded([packed] if packed else [], partial(unpack, MetricCounts))
     digest = Digest(row["digest"])
     parts = _parts(digest, blobs) if blobs.is_held(digest) else ()
-    return Update(row["round"], Digest(row["base"]), digest, row["samples"], metrics, parts)
+    return Update(
+        row["round"],
+        Digest(row["base"]),
+        digest,
+        row["samples"],
+        metrics,
+        parts,
+        next(iter(counts), None),
+    )
 
 
 def _parts(digest: Digest, blobs: BlobStore) -> tuple[Digest, ...]:

@@ -11,6 +11,7 @@ starts a new process.
 
 import asyncio
 import contextlib
+import math
 import os
 import shutil
 import stat
@@ -31,15 +32,17 @@ from agent.drivers.training_worker_process import WorkerProcess
 from agent.drivers.unpacked_wheels import UnpackedWheels
 from agent.foundation.errors import Malformed
 from agent.foundation.valid_name_patterns import JOB_ID
+from agent.training import built_in_metrics
 from agent.training.trainer_messages import (
     SILENCE_S_MIN,
     AttemptFailed,
+    CheckReply,
+    CheckRequest,
     EvaluateReply,
     EvaluateRequest,
     ExportRequest,
     InitialiseRequest,
     LocalData,
-    Metrics,
     OutOfMemory,
     Rank,
     TrainingTooLong,
@@ -49,6 +52,7 @@ from agent.training.trainer_messages import (
     Written,
 )
 from agent.wire.catalog_documents import Job
+from agent.wire.mesh_calls import MetricCounts
 
 TRAINERS_MAX = 8
 """Warm trainers: some 100 MiB each, besides PyTorch's memory, which they share. The least recently used is
@@ -70,6 +74,7 @@ class TrainingResult:
     samples: int
     metrics: tuple[tuple[str, float], ...]
     """Metrics of the base parameters; then holdout (samples) and train_s."""
+    counts: MetricCounts | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +83,7 @@ class Exported:
 
     path: Path
     error_max: float
-    """Largest difference of a logit from PyTorch."""
+    """Largest difference from PyTorch, as a share of the output's largest value."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,11 +203,11 @@ class Trainers:
             update = self._result(job, request.file)
             await trainer.check_update(update, base, has_controls=job.correction != "none")
             metrics = (*trainer.checked(reply.metrics), ("train_s", reply.train_s))
-        return TrainingResult(update, trainer.samples, metrics)
+        return TrainingResult(update, trainer.samples, metrics, reply.counts)
 
     async def evaluate(
         self, job: Job, data: LocalData, parameters: Path, code: JobFiles | None = None
-    ) -> Metrics:
+    ) -> EvaluateReply:
         """Evaluate parameters on this site's hold-out.
 
         Raises:
@@ -216,7 +221,32 @@ class Trainers:
                     expect=EvaluateReply,
                     timeout_s=job.round_timeout_s,
                 )
-            return trainer.checked(reply.metrics)
+            return replace(reply, metrics=trainer.checked(reply.metrics))
+
+    async def check(
+        self, job: Job, data: LocalData, parameters: Path, model: Path, code: JobFiles | None = None
+    ) -> str:
+        """Evaluate the exported ``model`` on this site's hold-out, as the job evaluates ``parameters``.
+
+        Returns:
+            How it differs, in words that other sites may see; empty if it agrees.
+
+        Raises:
+            AttemptFailed: it cannot be run, or the process failed.
+        """
+        async with self._warm_trainer(job, data, code) as trainer:
+            with opened(parameters) as first, opened(model) as second:
+                reply = await trainer.ask(
+                    CheckRequest(), [first, second], expect=CheckReply, timeout_s=EXPORT_S_MAX
+                )
+        if reply.agrees:
+            return ""
+        if not reply.figure:
+            return "other outputs than the model that was evaluated"
+        name, figure = reply.figure[0]
+        if name not in built_in_metrics.NAMES:
+            trainer.checked(reply.figure)
+        return f"{name} {dict(reply.of_file).get(name, math.nan):.4g} instead of {figure:.4g}"
 
     async def initialise(
         self, job: Job, data: LocalData | None = None, code: JobFiles | None = None

@@ -8,7 +8,7 @@ Phases, and what leads from one to the next:
     collecting   -- no more updates can come ---------------------------> committing
     averaging    -- an update cannot be fetched or counted -------------> collecting
     averaging    -- the mean is made -----------------------------------> securing
-    exporting    -- the result is evaluated, and exported --------------> securing | committing
+    exporting    -- the result is evaluated, exported and checked -----> securing | committing
     securing     -- a majority of the committee keeps the blobs --------> committing
     committing   -- the committee has changed meanwhile ----------------> securing
     committing   -- the register has moved (``begin``) -----------------> the phase that its value calls for
@@ -41,6 +41,7 @@ from agent.federation.evaluation import (
     Evaluator,
     SiteEvaluation,
     SiteEvaluations,
+    judged,
 )
 from agent.federation.events import (
     Advanced,
@@ -71,7 +72,7 @@ from agent.federation.job_register_transitions import (
     initialise,
     under,
 )
-from agent.federation.metric_averaging import metrics_of_round
+from agent.federation.metric_averaging import metrics_of_round, pooled_counts
 from agent.federation.region_job_bridge import Plan, WholeJobLink
 from agent.federation.round_deadline import ASK_BEFORE_S, ASK_EVERY_S
 from agent.federation.sharded_averaging import RangeCoordinator, RangesEnded, RangeWorker
@@ -86,6 +87,7 @@ from agent.federation.update_collection import (
 from agent.federation.update_weighting import CountedUpdate
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER
+from agent.training.built_in_metrics import metrics_from
 from agent.training.error_summary import Cause
 from agent.wire import mesh_calls
 from agent.wire.limits import MESH_BODY_BYTES_MAX
@@ -152,6 +154,7 @@ class Aggregator:
         )
         self._replication = Replication(env, parts.register, self._secured)
         self._evaluation = EvaluationRequests(env, parts.evaluator, self._finish)
+        self._export_check = EvaluationRequests(env, parts.evaluator, self._finish)
         self.epoch = value.epoch
         self.phase: Phase = "collecting"
         self.waiting_for = ""
@@ -224,6 +227,7 @@ class Aggregator:
         self._range_coordinator.stop()
         self._replication.stop()
         self._evaluation.stop()
+        self._export_check.stop()
         self._successor_search.stop()
 
     def _check_dates(self, now: float) -> None:
@@ -252,20 +256,34 @@ class Aggregator:
         if self._has_base(now) and self._job.publish:
             self._start("export", now)
         notice = replace(self._notice(self._value), evaluate=parameters)
-        self._evaluation.begin(self._cohort.speakers(), notice, now)
+        allowed = [one for one in self._context.alive() if self._context.may_hold(self._job, one)]
+        self._evaluation.begin(allowed, notice, now)
 
     def _finish(self, now: float) -> None:
-        """End the job once its result is evaluated and, if it is to be published, exported."""
-        metrics, exported = self._evaluation.metrics, self._exported
-        is_exported = not self._job.publish or exported or self._not_exported_because
-        self.waiting_for = self._evaluation.waiting_for
-        if self.phase != "exporting" or metrics is None or not is_exported:
+        """End the job once its result is evaluated and, if it is to be published, exported and checked."""
+        evaluation, check = self._evaluation, self._export_check
+        digest, size = self._exported or (None, 0)
+        is_exported = not self._job.publish or digest or self._not_exported_because
+        self.waiting_for = evaluation.waiting_for or check.waiting_for
+        if self.phase != "exporting" or not evaluation.is_done or not is_exported:
             return
-        digest, size = exported or (None, 0)
+        if digest is not None and not check.is_done:
+            if not check.has_begun:
+                notice = replace(
+                    self._notice(self._value), evaluate=self._value.parameters, model=digest
+                )
+                check.begin(tuple(evaluation.replies), notice, now)
+                self.waiting_for = check.waiting_for
+            return
+        (metrics, findings), reason = evaluation.combined(), self._not_exported_because
+        if digest is not None:
+            findings, why = judged(check.replies.values(), findings)
+            if why:
+                digest, size, reason = None, 0, f"no model was published: {why}"
         by_site = self._evaluations_stored()
         change = finish(
-            digest, size, self.epoch, self._outbox.operation(), metrics, self._not_exported_because,
-            self._job.best, by_site,
+            digest, size, self.epoch, self._outbox.operation(), metrics, reason, self._job.best,
+            by_site, findings,
         )  # fmt: skip
         if named := tuple(one for one in (digest, by_site) if one is not None):
             self._secure(named, change, now)
@@ -608,16 +626,21 @@ class Aggregator:
             self._blob_pins.made(carried)
             self._outbox.emit(Label(carried, self._job.residency))
         kept = carried if round_ < self._job.rounds else None  # no round follows the last
+        counts = pooled_counts(
+            (one.offer.metrics, one.offer.counts) for one in self._counted if not one.late_by
+        )
+        pooled = metrics_from(counts)
         content = Contributions(
             self._job.id, round_, self.epoch, self._me, value.parameters, parameters,
-            tuple(one.contribution() for one in self._counted), value.contributions, kept,
+            tuple(one.contribution(is_pooled=bool(pooled)) for one in self._counted),
+            value.contributions, kept,
             value.above.round + 1 if value.above is not None and not value.alone else 0,
-            self.left_out,
+            self.left_out, pooled, counts if self._whole_job else None,
         )  # fmt: skip
         metrics = () if self._whole_job else metrics_of_round(content).metrics
         data = pack(content)
         if len(data) > MESH_BODY_BYTES_MAX:  # no site could read it: many sites, many metrics
-            entries = tuple(replace(entry, metrics=()) for entry in content.entries)
+            entries = tuple(replace(entry, metrics=(), built_in=()) for entry in content.entries)
             content = replace(content, entries=entries)
             data = pack(content)
         digest = self._store(data)
@@ -777,6 +800,7 @@ class Aggregator:
         self._range_coordinator.woke(now)
         self._replication.woke(now)
         self._evaluation.woke(now)
+        self._export_check.woke(now)
         self._successor_search.woke(now)
         for timer, at in list(self._timers.items()):
             if now >= at and self._timers.get(timer) == at:
@@ -808,7 +832,8 @@ class Aggregator:
         """When something is due next."""
         return min(
             self._cohort.wake_at(), self._range_coordinator.wake_at(), self._replication.wake_at(),
-            self._evaluation.wake_at(), self._successor_search.wake_at(), *self._timers.values(),
+            self._evaluation.wake_at(), self._export_check.wake_at(),
+            self._successor_search.wake_at(), *self._timers.values(),
         )  # fmt: skip
 
 

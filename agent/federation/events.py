@@ -1,6 +1,7 @@
 """Events and effects of a job's state machine."""
 
 from dataclasses import dataclass
+from typing import Literal
 
 from agent.federation.job_register_transitions import Evaluation, JobValue
 from agent.foundation.database_write_requests import Write
@@ -9,7 +10,7 @@ from agent.foundation.state_machine_interface import Woke
 from agent.training.error_summary import Cause
 from agent.wire.catalog_documents import Job
 from agent.wire.limits import BLOB_BYTES_MAX
-from agent.wire.mesh_calls import Call, Reply, Summand
+from agent.wire.mesh_calls import Call, MetricCounts, Reply, Summand
 
 Metrics = tuple[tuple[str, float], ...]
 
@@ -71,6 +72,7 @@ class Trained:
     metrics: Metrics
     parts: tuple[Digest, ...] = ()
     """The parts that ``update`` names, if it is cut."""
+    counts: MetricCounts | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +108,22 @@ class Evaluated:
 
     parameters: Digest
     metrics: Metrics
+    counts: MetricCounts | None = None
+    is_personal: bool = False
+    """The metrics depend on tensors that stay at this site."""
+
+
+Verdict = Literal["agrees", "differs", "failed"]
+
+
+@dataclass(frozen=True, slots=True)
+class Checked:
+    """The exported model was evaluated on this site's hold-out, or that has failed."""
+
+    model: Digest
+    verdict: Verdict
+    reason: str = ""
+    """How it differs, or why it has failed; other sites may see it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,6 +213,7 @@ class FromRegion:
     """The update that may be offered is on this site's disk."""
     metrics: Metrics = ()
     """Metrics of the whole job's parameters that the region's rounds started from, averaged over the region's sites."""
+    counts: MetricCounts | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,7 +223,7 @@ class LookAgain:
 
 JobEvent = (
     Called | Replied | ViewChanged | BlobStored | BlobFailed | BlobLoaded | Trained | Advanced
-    | AttemptEnded | Evaluated | WorkDone | WorkFailed | Persisted | Cancelled | Paused
+    | AttemptEnded | Evaluated | Checked | WorkDone | WorkFailed | Persisted | Cancelled | Paused
     | ReplaceMember
     | RecoverRegister | FromWhole | FromRegion | LookAgain | Woke
 )  # fmt: skip
@@ -298,6 +317,19 @@ class Evaluate:
 
     job: Job
     parameters: Digest
+    regional: Job | None = None
+    """The region's job, if this site trains for that: its trainer has the tensors that stay here."""
+
+
+@dataclass(frozen=True, slots=True)
+class Check:
+    """Evaluate the export of the parameters on this site's hold-out: ``Checked`` follows."""
+
+    job: Job
+    parameters: Digest
+    model: Digest
+    regional: Job | None = None
+    """As in ``Evaluate``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -399,8 +431,8 @@ class Finished:
 Work = Initialise | Aggregate | AggregateRange | Join | Export
 """Effects that end in ``WorkDone`` or ``WorkFailed``."""
 JobEffect = (
-    Persist | Ask | SendReply | FetchBlob | ReadBlob | StoreBytes | Label | ForgetBlob | Train | Evaluate | Work
-    | ReleaseTrainer | Progressed | Doubt | Tell | Finished
+    Persist | Ask | SendReply | FetchBlob | ReadBlob | StoreBytes | Label | ForgetBlob | Train | Evaluate | Check
+    | Work | ReleaseTrainer | Progressed | Doubt | Tell | Finished
 )  # fmt: skip
 
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from agent.federation.effect_queue import JobEnv
-from agent.federation.events import FetchBlob, ForgetBlob, Label, Persist, ReadBlob
+from agent.federation.events import FetchBlob, ForgetBlob, Label, Metrics, Persist, ReadBlob
 from agent.federation.job_register_transitions import ENDED, Contributions, JobValue, blob_digest
 from agent.federation.metric_averaging import RoundMetrics, metrics_of_round
 from agent.foundation.database_write_requests import Put, Scalar
@@ -22,6 +22,8 @@ from agent.wire.messagepack_codec import unpack
 
 ROW_KEYS = ("site", "update", "samples", "round", "region", "until", "left_out")
 """Keys that a stored row uses itself; a site's metrics with these names are left out."""
+POOLED = "all sites: "
+"""Prefix under which the first row also has the round's built-in metrics; older versions can read such rows."""
 RETRY_AFTER_S = 2.0
 RETRY_MAX_S = 8.0
 RETRY_MAX_OVER_S = 60.0
@@ -76,6 +78,15 @@ class RoundSummary:
 def stored_metrics(row: Mapping[str, Any]) -> dict[str, float]:
     """The metrics in a row of ``counted``, as ``RoundHistory.record`` stores it."""
     return {name: metric for name, metric in row.items() if name not in ROW_KEYS}
+
+
+def split_pooled(rows: list[dict[str, Any]]) -> tuple[list[dict[str, Any]], Metrics]:
+    """Separate a round's built-in metrics from its stored rows."""
+    first = rows[0].items() if rows else ()
+    pooled = tuple((key.removeprefix(POOLED), one) for key, one in first if key.startswith(POOLED))
+    return [
+        {key: one for key, one in row.items() if not key.startswith(POOLED)} for row in rows
+    ], pooled
 
 
 def read_back(
@@ -206,7 +217,7 @@ class RoundHistory:
         self.names.add(digest)
         counted = [
             {
-                **{name: metric for name, metric in e.metrics if name not in ROW_KEYS},
+                **{name: metric for name, metric in e.metrics + e.built_in if name not in ROW_KEYS},
                 "site": e.site.hex(),
                 "update": e.update.hex(),
                 "samples": e.samples,
@@ -215,6 +226,8 @@ class RoundHistory:
             }
             for e in content.entries
         ]
+        if counted:
+            counted[0] |= {POOLED + name: metric for name, metric in content.pooled}
         counted += [  # the key ``left_out`` tells them apart
             {
                 "site": one.site.hex(), "left_out": one.reason,

@@ -22,7 +22,8 @@ from agent.foundation.ids import Digest, SiteId
 from agent.wire.catalog_documents import BlobDigest, Job
 from agent.wire.limits import CHUNK_BYTES
 from agent.wire.membership_records import Counter, Name, Site
-from agent.wire.mesh_calls import JobName
+from agent.wire.mesh_calls import JobName, MetricCounts
+from agent.wire.mesh_calls import Metrics as SentMetrics
 from agent.wire.messagepack_codec import AtMost, omitted, pack, unpack
 
 OPERATIONS_KEPT = 8
@@ -73,6 +74,23 @@ evaluations."""
 
 
 @dataclass(frozen=True, slots=True)
+class Findings:
+    """What is known of the last parameters besides their metrics."""
+
+    is_pooled: bool = False
+    """The metrics include the built-in ones."""
+    is_personal: bool = False
+    """They depend on tensors that stay at the sites."""
+    checked_by: Counter = 0
+    """Sites at which the exported file has reached them."""
+    refuted_by: Counter = 0
+    """Sites at which it has not."""
+
+
+NO_FINDINGS: Final = Findings()
+
+
+@dataclass(frozen=True, slots=True)
 class Evaluation:
     """Metrics of some parameters over the hold-outs of all sites that have evaluated them."""
 
@@ -87,6 +105,7 @@ class Evaluation:
     """The others."""
     by_site: BlobDigest | None = omitted(None)
     """Digest of each site's metrics (``SiteEvaluations``); set for the last parameters only."""
+    findings: Findings = omitted(NO_FINDINGS)
 
     @property
     def all_metrics(self) -> Metrics:
@@ -211,6 +230,8 @@ class Contribution:
     after: Counter = omitted(0)
     until: Counter = omitted(0)
     """A region's update is made from its rounds after ``after`` up to this one."""
+    built_in: SentMetrics = omitted(())
+    """The built-in metrics on that hold-out; not in ``metrics``, which older versions average."""
 
 
 LEFT_OUT_MAX = 1000
@@ -246,6 +267,10 @@ class Contributions:
     above: Counter = omitted(0)
     """In a region: ``base`` is the result of the whole job's round before this one; 0: of the region's own."""
     left_out: Annotated[tuple[LeftOut, ...], AtMost(LEFT_OUT_MAX)] = omitted(())
+    pooled: SentMetrics = omitted(())
+    """The built-in metrics of ``base`` on all hold-outs together."""
+    counts: MetricCounts | None = omitted(None)
+    """In a region: the counts behind them, for the whole job."""
 
 
 Change = Callable[[bytes | None], bytes | Refusal]
@@ -427,6 +452,7 @@ def go_on_alone(round_: int, epoch: int, operation: bytes) -> Change:
 def finish(
     exported: Digest | None, exported_bytes: int, epoch: int, operation: bytes,
     metrics: Metrics = (), reason: str = "", best_by: str = "", by_site: Digest | None = None,
+    findings: Findings = NO_FINDINGS,
 ) -> Change:  # fmt: skip
     """End the job after its last round.
 
@@ -439,6 +465,7 @@ def finish(
         reason: why there is no model to publish, though the job wants one: it has failed then.
         best_by: ``Job.best``.
         by_site: the blob with each site's metrics.
+        findings: kept with ``metrics``.
     """
 
     def apply(now: JobValue) -> JobValue | str:
@@ -446,7 +473,7 @@ def finish(
             return f"the job is {now.state}"
         final = evaluation(now.round, now.parameters, metrics) if metrics else None
         if final is not None:
-            final = replace(final, by_site=by_site)
+            final = replace(final, by_site=by_site, findings=findings)
         return _with(
             now, operation, state="failed" if reason else "finished", reason=reason[:400],
             exported=exported, exported_bytes=exported_bytes, final=final,

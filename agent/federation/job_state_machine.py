@@ -39,6 +39,7 @@ from agent.federation.events import (
     BlobStored,
     Called,
     Cancelled,
+    Checked,
     Doubt,
     Evaluated,
     ForgetBlob,
@@ -67,7 +68,7 @@ from agent.federation.history import CommittedRound, RoundHistory, RoundSummary,
 from agent.federation.job_register import Committed, Outcome, Register, RegisterRow
 from agent.federation.job_register_transitions import ENDED, Contributions, JobValue
 from agent.federation.participant import Participant, Update
-from agent.federation.region import RegionPlace, region_of
+from agent.federation.region import RegionPlace, region_of, regional
 from agent.federation.region_job_bridge import RegionDelegate, WholeJobLink
 from agent.federation.sharded_averaging import RangeWorker
 from agent.federation.submitted_file_fetch import BaseCopy, CodeCopy, WheelsCopy
@@ -167,7 +168,7 @@ class JobMachine:
             self.register.learn(restored.value.roster)
             self.register.follow(restored.value)
         self.range_worker = RangeWorker(env)
-        self._evaluator = Evaluator(env, self._sources)
+        self._evaluator = Evaluator(env, self._sources, regional(job, region) if region else None)
         self._shared_parts = SharedParts(
             self.register,
             self._blob_pins,
@@ -257,8 +258,8 @@ class JobMachine:
                     self.aggregation.advanced(event, now)
             case AttemptEnded():
                 self.participant.attempt_ended(event, now)
-            case Evaluated(parameters, metrics):
-                self._evaluator.evaluated(parameters, metrics)
+            case Evaluated() | Checked():
+                self._evaluator.evaluated(event)
             case WorkDone():
                 self._work_done(event, now)
             case WorkFailed():
@@ -527,6 +528,7 @@ class JobMachine:
     def _end_parts(self, now: float) -> None:
         self.register.end(self.value)
         self.range_worker.end(now)
+        self._evaluator.end()
         for one in self._submitted:
             one.end()
         self.participant.end(self.value)
@@ -729,9 +731,11 @@ class JobMachine:
             reply = replace(reply, samples=progress.samples, done=progress.done)
         if notice.evaluate is not None and not reason:
             is_known = self.value is not None and self.value.parameters == notice.evaluate
-            # Evaluate nothing before the register names these parameters.
+            if notice.model is not None and self.value is not None:
+                is_known &= self.value.aggregator == sender and self.value.state == "exporting"
+            # Evaluate nothing before the register names these parameters, and no file but the aggregator's.
             reply = (
-                self._evaluator.asked(notice.evaluate)
+                self._evaluator.asked(notice.evaluate, notice.model)
                 if is_known
                 else mesh_calls.NoticeReply(participates=True, is_evaluating=True)
             )

@@ -1,7 +1,8 @@
-"""Metrics of a job's parameters: what each site reports of its hold-out, and the means over sites.
+"""Metrics of a job's parameters: what each site reports of its hold-out, and what that gives for all sites.
 
-A site reports numbers under names that the job's code has chosen. Some sites lack one, for example the AUC where
-the hold-out has a single class. Each mean is therefore over the sites that report it.
+The built-in metrics are pooled: they come from the sum of the sites' counts. Of the numbers that the job's code
+reports only the mean over sites is known. Some sites lack one, for example an AUC where the hold-out has a single
+class. Each mean is therefore over the sites that report it.
 """
 
 from collections import defaultdict
@@ -10,7 +11,9 @@ from dataclasses import dataclass
 from math import isfinite, nan
 
 from agent.federation.job_register_transitions import Contributions, Metrics
+from agent.training.built_in_metrics import added
 from agent.training.code_report_filter import METRICS_MAX
+from agent.wire.mesh_calls import MetricCounts
 
 NOT_MEASURED = ("holdout", "chance", "train_s", "sites")
 """Reported values that are not metrics: samples held out, accuracy of guesses, training time, and sites in a mean."""
@@ -26,6 +29,8 @@ class RoundMetrics:
     """Mean of the losses that its updates report, weighted by their samples; None if unreported."""
     metrics: Metrics
     """Metrics of the parameters that the round started from, over all hold-outs; empty if none was reported."""
+    is_pooled: bool = False
+    """``metrics`` has the built-in ones."""
 
     @property
     def accuracy(self) -> float | None:
@@ -46,11 +51,19 @@ def measured(metrics: Metrics) -> dict[str, float]:
 def metrics_of_round(content: Contributions) -> RoundMetrics:
     """Combine the metrics of the updates that a round counted."""
     return combine_metrics(
-        (one.samples, dict(one.metrics), bool(one.round)) for one in content.entries
+        ((one.samples, dict(one.metrics), bool(one.round)) for one in content.entries),
+        content.pooled,
     )
 
 
-def combine_metrics(entries: Iterable[tuple[int, Mapping[str, float], bool]]) -> RoundMetrics:
+def pooled_counts(reports: Iterable[tuple[Metrics, MetricCounts | None]]) -> MetricCounts | None:
+    """Add the counts of the sites that report metrics; None if one has none, because its version is older."""
+    return added([counts for metrics, counts in reports if measured(metrics)])
+
+
+def combine_metrics(
+    entries: Iterable[tuple[int, Mapping[str, float], bool]], pooled: Metrics = ()
+) -> RoundMetrics:
     """Combine the metrics of a round's updates, each weighted by the samples that its site holds out.
 
     A region counts with all of its hold-outs, also for a metric that some of its sites lack.
@@ -58,6 +71,7 @@ def combine_metrics(entries: Iterable[tuple[int, Mapping[str, float], bool]]) ->
     Args:
         entries: for each update its samples, the metrics that its site reports, and whether it was late. The
             metrics of a late one are those of older parameters.
+        pooled: the built-in metrics, which replace the means of the same names.
     """
     sums: dict[str, _Sum] = defaultdict(_Sum)
     chance = _Sum()
@@ -79,12 +93,14 @@ def combine_metrics(entries: Iterable[tuple[int, Mapping[str, float], bool]]) ->
         if isfinite(metrics.get("accuracy", nan)):
             chance.add(metrics.get("chance", nan), weight)  # NaN: older versions do not report it
     # Sites may report different names; keep those that most sites report.
-    named = sorted(sums, key=lambda name: -sums[name].sites)[:METRICS_MAX]
-    found = finite(tuple((name, one.mean) for name, one in sums.items() if name in named))
+    own = [name for name in sums if name not in dict(pooled)]
+    named = sorted(own, key=lambda name: -sums[name].sites)[:METRICS_MAX]
+    found = pooled + finite(tuple((name, one.mean) for name, one in sums.items() if name in named))
     if found:
         beside = (("holdout", holdout), ("chance", chance.mean if chance.sites else nan))
         found += finite(beside)
-    return RoundMetrics(participants, samples, loss_sum / with_loss if with_loss else None, found)
+    mean_loss = loss_sum / with_loss if with_loss else None
+    return RoundMetrics(participants, samples, mean_loss, found, bool(pooled))
 
 
 @dataclass(slots=True)

@@ -31,14 +31,17 @@ from agent.federation.update_submission import (
     UpdateOffer,
 )
 from agent.federation.update_weighting import is_counted
-from agent.foundation.database_write_requests import Put, Scalar
+from agent.foundation.database_write_requests import Delete, Put, Scalar, Write
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.update_ranges import parts_of
-from agent.wire.mesh_calls import Done, Offer, Reply, Withdraw
+from agent.wire.mesh_calls import Done, MetricCounts, Offer, Reply, Withdraw
+from agent.wire.messagepack_codec import pack
 
 EARLIER_MAX = 8
 """Most earlier updates whose rounds' contributions may still be missing while this site goes on training."""
+COUNTS_KEY = "metric_counts "
+"""Start of the key of the ``meta`` row with the counts of a job's open update; the job's id follows."""
 ATTEMPTS_MAX = 3
 """A data set or a recipe that fails three times in one round will not get better by itself."""
 
@@ -54,6 +57,7 @@ class Update:
     metrics: Metrics
     parts: tuple[Digest, ...] = ()
     """The parts that ``digest`` names, if the update is cut."""
+    counts: MetricCounts | None = None
 
     @property
     def blobs(self) -> tuple[Digest, ...]:
@@ -232,7 +236,13 @@ class Participant:
         """Make the update durable, then offer it."""
         self._training, self.progress, self._is_stopping = None, None, False
         update = Update(
-            event.round, event.base, event.update, event.samples, finite(event.metrics), event.parts
+            event.round,
+            event.base,
+            event.update,
+            event.samples,
+            finite(event.metrics),
+            event.parts,
+            event.counts,
         )
         value = self._value
         is_too_late = (
@@ -270,7 +280,13 @@ class Participant:
             "digest": update.digest, "samples": update.samples,
             "metrics": json.dumps(update.metrics), "state": state,
         }  # fmt: skip
-        self._outbox.emit(Persist((Put("updates", row),)))
+        writes: list[Write] = [Put("updates", row)]
+        key = COUNTS_KEY + self._job.id
+        if update.counts is not None and state == "open":
+            writes.append(Put("meta", {"key": key, "value": pack(update.counts)}))
+        elif update.counts is not None and update is self.update:
+            writes.append(Delete("meta", (key,)))
+        self._outbox.emit(Persist(tuple(writes)))
 
     def attempt_ended(self, event: AttemptEnded, now: float) -> None:
         """Try again a few times, then tell the aggregator not to wait."""
@@ -360,7 +376,7 @@ class Participant:
     def _offer(self, update: Update, value: JobValue, now: float) -> None:
         offer = Offer(
             self._job.id, value.epoch, update.round, update.base, update.digest, update.samples,
-            update.metrics, parts=update.parts,
+            update.metrics, parts=update.parts, counts=update.counts,
         )  # fmt: skip
         self._update_offer.offer(offer, now)
         self._activity = "offering"

@@ -175,18 +175,6 @@ class Cohort:
         name = self._context.region(site) if self._regions else ""
         return name if name in self._regions else ""
 
-    def speakers(self) -> tuple[SiteId, ...]:
-        """Living sites that may hold the job's parameters, one for each region."""
-        found: dict[SiteId, SiteId] = {}
-        for site in self._context.alive():
-            if self._context.may_hold(self._job, site):
-                region = self.region(site)
-                place = self._regions[region] if region else site
-                known = self.entries.get(place)
-                if place not in found or (known is not None and known.site == site):
-                    found[place] = site
-        return tuple(found.values())
-
     def withdrawn(self, sender: SiteId, reason: str, *, is_final: bool = False) -> None:
         """The site will have no update for this round; its region may still have one."""
         if not self.region(sender):
@@ -381,6 +369,8 @@ class Cohort:
                 return f"gave up: {entry.reason}"
             case "offered":
                 return f"{after}: its update could not be fetched"
+            case "training" if not entry.region and entry.site not in self._context.alive():
+                return "it went offline"
             case "training":
                 known = self.training_progress.of(place)
                 far = "" if known is None else f" ({known.done:.0%} of {known.samples} samples)"

@@ -580,7 +580,7 @@ class Fleet:
                 | job_events.Join() | job_events.Export()
             ):  # fmt: skip
                 self._effects.work(site, effect)
-            case job_events.Evaluate():
+            case job_events.Evaluate() | job_events.Check():
                 self._effects.evaluate(site, effect)
             case job_events.Finished(job):
                 site.over.add(job.id)

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from agent.simulation.job_site import JobSite
 
 PART = b"part\0"
+ONNX = b"onnx\0"
 RANGE = b"range\0"
 
 
@@ -266,12 +267,18 @@ class SimulatedEffects:
             self._fleet.feed(site, job_events.BlobStored(named(piece)))
         return tuple(named(piece) for piece in pieces)
 
-    def evaluate(self, site: "JobSite", effect: job_events.Evaluate) -> None:
-        """Evaluate parameters on the site's hold-out."""
+    def evaluate(self, site: "JobSite", effect: job_events.Evaluate | job_events.Check) -> None:
+        """Evaluate parameters, or their export, on the site's hold-out."""
         boot = site.boot_epoch
 
         def end() -> None:
-            if self._fleet.lives(site, boot):
+            if not self._fleet.lives(site, boot):
+                return
+            if isinstance(effect, job_events.Check):
+                is_export = self._fleet.evidence.blobs[effect.model] == ONNX + effect.parameters
+                checked = job_events.Checked(effect.model, "agrees" if is_export else "differs")
+                self._fleet.feed(site, checked, effect.job.id)
+            else:
                 metrics = metrics_of(site.id, effect.parameters)
                 evaluated = job_events.Evaluated(effect.parameters, metrics)
                 self._fleet.feed(site, evaluated, effect.job.id)
@@ -359,7 +366,7 @@ class SimulatedEffects:
                 base, weighted = literal_eval(headed[0][1])
                 return mean_of(base, weighted, effect.carried), ()
             case job_events.Export():
-                return b"onnx\0" + effect.parameters, ()
+                return ONNX + effect.parameters, ()
 
     def _number(self, part: Digest) -> int:
         return int(self._fleet.evidence.blobs[part].removeprefix(PART).split(b" ")[0])

@@ -10,6 +10,8 @@ from packaging.tags import Tag
 
 from agent.federation.events import (
     AttemptEnded,
+    Check,
+    Checked,
     Evaluate,
     Evaluated,
     Export,
@@ -144,12 +146,14 @@ class CodePermission:
         return self._faults.get(digest)
 
 
-def not_run(effect: Train | Evaluate | Initialise | Export) -> JobEvent:
+def not_run(effect: Train | Evaluate | Check | Initialise | Export) -> JobEvent:
     """The failure event for work that a job requested but that may not run here."""
     match effect:
         case Train(_, round_):
             return AttemptEnded(round_, NOT_ALLOWED, NOT_ALLOWED)
         case Evaluate(_, parameters):
             return Evaluated(parameters, ())
+        case Check(model=model):
+            return Checked(model, "failed", NOT_ALLOWED)
         case Initialise(token) | Export(token):
             return WorkFailed(token, NOT_ALLOWED)

@@ -617,9 +617,9 @@ class Site:
         while queue:
             effect = queue.popleft()
             match effect:
-                case job.Train() | job.Evaluate() | job.Initialise() | job.Export() if (
-                    not self._job_context.may_run(effect.job)
-                ):
+                case (
+                    job.Train() | job.Evaluate() | job.Check() | job.Initialise() | job.Export()
+                ) if not self._job_context.may_run(effect.job):
                     # The operator has revoked the code's approval since the job asked for this work.
                     refused = not_run(effect)
                     queue.extend(self.site_jobs.step(effect.job.id, refused, now))
@@ -663,6 +663,8 @@ def _job_summary(finished: job.Finished) -> str:
     final = finished.final
     metrics = {} if final is None else measured(final.all_metrics)
     scores = "".join(f", {name} {number:.4g}" for name, number in metrics.items())
+    if metrics and final is not None and finished.job.code and not final.findings.is_pooled:
+        scores += " (mean over sites)"
     if final is not None and final.is_at_chance:
         scores += ", which is no better than guessing"
     return f"job {finished.job.id} ended after {finished.round} rounds{made}{scores}"

@@ -398,5 +398,5 @@ SiteEffect = (
     swim.SendGossip | Persist | Ask | SendReply | FetchBlob | LoadModel | UnloadModel | GatewayChanged | MemberMoved
     | Resolved | Noted | TrustChanged | MeshLeft | OrderInstaller | ReportHealth
     | job.ReadBlob | job.StoreBytes | job.ForgetBlob | job.Label | job.Progressed
-    | job.Train | job.Evaluate | job.Work | job.ReleaseTrainer
+    | job.Train | job.Evaluate | job.Check | job.Work | job.ReleaseTrainer
 )  # fmt: skip

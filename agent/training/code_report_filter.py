@@ -31,6 +31,10 @@ MISSING_VALUES: Final = "the data that load returns have missing values (NaN)"
 NOT_PAIRS: Final = "the default training takes (inputs, targets): two tensors of one length"
 OWN_LOOP: Final = "SCAFFOLD corrects the steps of the default training, and the code has its own"
 NO_METRICS: Final = "evaluate does not return a dict of at most 8 names and numbers"
+NOT_SCORES: Final = "the outputs do not fit the targets"
+NO_PREDICTION: Final = "it is not clear which output of the model predicts the targets"
+NOT_EQUAL: Final = "the exported model gives other outputs than PyTorch"
+NOT_RUN: Final = "the exported model cannot be run"
 NO_EXAMPLE: Final = "the export needs an input of the model: define example"
 NO_SHAPE: Final = "lazy layers get their shape from an input of the model: define example"
 BASE_DIFFERS: Final = "the base does not fit the code's model; atoll job try says where"
@@ -40,7 +44,7 @@ EXCEEDED: Final = "the job's code exceeded this site's resource limits"
 COLUMN_UNCLEAR: Final = "the site's data are unclear in a column that the code uses"
 SUMMARIES: Final = frozenset(
     {COLUMN_UNCLEAR, NOTHING_SHARED, NO_METRICS, NO_MODEL, NEEDS_DATA, CANNOT_TRAVEL, DIVERGED, NO_LOSS, MISSING_VALUES, NOT_PAIRS, OWN_LOOP,
-     NO_EXAMPLE, NO_SHAPE, BASE_DIFFERS, NOT_EXPORTED, EXCEEDED}
+     NOT_SCORES, NO_PREDICTION, NOT_EQUAL, NOT_RUN, NO_EXAMPLE, NO_SHAPE, BASE_DIFFERS, NOT_EXPORTED, EXCEEDED}
 )  # fmt: skip
 """Texts about a job's own code that other sites may see."""
 

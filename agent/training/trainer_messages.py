@@ -14,6 +14,7 @@ from agent.training.code_failure_location import CodeFault
 from agent.training.error_summary import Cause
 from agent.wire.catalog_documents import RANGES_MAX, Job
 from agent.wire.membership_records import Counter
+from agent.wire.mesh_calls import MetricCounts
 from agent.wire.messagepack_codec import AtMost, Range, Tagged, omitted
 
 Text = Annotated[str, AtMost(1000)]
@@ -142,6 +143,11 @@ class ExportRequest:
     file: FileName
 
 
+@dataclass(frozen=True, slots=True)
+class CheckRequest:
+    """Evaluate an export on the hold-out; answered by ``CheckReply``. Descriptors: the parameters, the ONNX file."""
+
+
 # --- trainer -> control --------------------------------------------------------------------------
 @dataclass(frozen=True, slots=True)
 class TrainerReady:
@@ -168,7 +174,7 @@ class LoadReply:
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """The file is complete. ``error_max``: largest difference of an export from PyTorch."""
+    """The file is complete. ``error_max``: largest difference of an export from PyTorch, relative to the outputs."""
 
     error_max: Annotated[float, Range(0.0, 1e9)] = 0.0
 
@@ -180,6 +186,7 @@ class TrainReply:
     metrics: Metrics
     """Results of the base parameters on the hold-out, as in ``EvaluateReply``."""
     train_s: Annotated[float, Range(0.0, 1e9)]
+    counts: MetricCounts | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,6 +194,21 @@ class EvaluateReply:
     """Results on the hold-out, such as accuracy, loss and chance."""
 
     metrics: Metrics
+    counts: MetricCounts | None = None
+    """For the built-in metrics; None if the job has only its own."""
+    is_personal: bool = False
+    """The results are different without the tensors that stay at this site."""
+
+
+@dataclass(frozen=True, slots=True)
+class CheckReply:
+    """How an export does on the hold-out."""
+
+    agrees: bool
+    figure: Metrics = ()
+    """If it does not: the first metric that differs, as the job has found it; empty if only outputs were compared."""
+    of_file: Metrics = ()
+    """The same metric of the file; empty if it has no value."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -358,12 +380,13 @@ TO_TRAINER = Tagged(
         4: ExportRequest,
         5: EvaluateRequest,
         6: LoadRequest,
+        7: CheckRequest,
     }
 )
 FROM_TRAINER = Tagged(
     {
         1: TrainerReady, 2: PrepareReply, 3: Written, 4: TrainReply, 5: RequestFailed, 6: EvaluateReply, 7: TrainProgress,
-        8: LoadReply,
+        8: LoadReply, 9: CheckReply,
     }
 )  # fmt: skip
 TO_AGGREGATION = Tagged(

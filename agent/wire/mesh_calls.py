@@ -5,6 +5,7 @@ A call is ``POST /mesh/1/call`` with ``CALLS.pack(request)``; the response is
 sender.
 """
 
+import math
 from dataclasses import dataclass
 from typing import Annotated, Literal
 
@@ -37,6 +38,36 @@ JobName = Annotated[str, AtMost(80)]
 Metrics = Annotated[tuple[tuple[Annotated[str, AtMost(32)], float], ...], AtMost(16)]
 """Results of evaluating parameters on a site's hold-out data, e.g. ("accuracy", 0.91), ("holdout",
 1200.0)."""
+AUC_CLASSES_MAX = 100
+BINS_PER_CLASS = 128
+"""Together they limit a histogram to 100 KiB."""
+ByClass = Annotated[tuple[Counter, ...], AtMost(10_000)]
+Sum = Annotated[float, Range(0.0, math.inf)]
+
+
+@dataclass(frozen=True, slots=True)
+class MetricCounts:
+    """Sums over held-out rows, from which the built-in metrics follow (``agent.training.built_in_metrics``)."""
+
+    rows: Counter
+    loss: Sum
+    """Cross-entropy, or squared error."""
+    absolute_error: Sum = 0.0
+    actual: ByClass = ()
+    """Rows of each class; empty for a regression. A single entry stands for too many classes."""
+    predicted: ByClass = ()
+    correct: ByClass = ()
+    shift: Annotated[int, Range(0, 15)] = 0
+    """So many low bits of the histogram's keys are dropped."""
+    histogram: Annotated[bytes, AtMost(8 * BINS_PER_CLASS * AUC_CLASSES_MAX)] = b""
+    """Pairs of a key and its rows, each 32 bits, little-endian."""
+
+    def __post_init__(self) -> None:
+        """Refuse counts that do not add up."""
+        is_whole = sum(self.actual) == sum(self.predicted) == self.rows >= sum(self.correct)
+        lengths = {len(self.actual), len(self.predicted), len(self.correct)}
+        if len(lengths) > 1 or (self.actual and not is_whole) or len(self.histogram) % 8:
+            raise ValueError("the counts do not add up")
 
 
 # --- state sync (anti-entropy) -------------------------------------------------------------------
@@ -269,6 +300,9 @@ class Notice:
     evaluate: BlobDigest | None = omitted(None)
     """Evaluate these parameters on the local hold-out data. Older versions ignore this and return
     no metrics."""
+    model: BlobDigest | None = omitted(None)
+    """Evaluate this export of those parameters instead. Older versions ignore this and return no
+    ``verdict``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -287,6 +321,12 @@ class NoticeReply:
     """Fraction of the training steps that are done."""
     awaits_approval: bool = omitted(False)
     """It takes no part yet, because its operator has not approved the job's code."""
+    counts: MetricCounts | None = omitted(None)
+    """Those behind ``metrics``, if the job has built-in metrics."""
+    is_personal: bool = omitted(False)
+    """``metrics`` depend on tensors that stay at this site."""
+    verdict: Annotated[str, AtMost(16)] = omitted("")
+    """Of the file in ``model``: ``agrees``, or else ``differs`` or ``failed`` with a ``reason``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -308,6 +348,8 @@ class Offer:
     parts: Parts = omitted(())
     """Set if several sites compute the mean together: one blob for each part of the update's file.
     ``update`` is then a blob that lists them (``UpdateParts``)."""
+    counts: MetricCounts | None = omitted(None)
+    """Those behind ``metrics``, if the job has built-in metrics."""
 
 
 @dataclass(frozen=True, slots=True)

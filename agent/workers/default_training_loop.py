@@ -8,18 +8,20 @@ first step (1.5 s, 130 MiB).
 """
 
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 
 import torch
 from torch import Tensor, nn
 from torch.nn.modules.batchnorm import _BatchNorm
 
-from agent.training.code_report_filter import MISSING_VALUES, NO_LOSS, NOT_PAIRS
+from agent.training.code_report_filter import MISSING_VALUES, NOT_PAIRS
 from agent.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job
 from agent.workers.checkpoints import Checkpoints
 from agent.workers.data_parallel import Processes
+from agent.workers.metric_counting import Counted, count_classes, count_values
+from agent.workers.model_outputs import prediction
 
 BLOCK_BATCHES = 64
 """Batches converted to floats at a time: 6 MiB at batch 32 of 28 x 28."""
@@ -86,27 +88,26 @@ def train_locally(
     return steps
 
 
-def evaluate(model: nn.Module, data: object) -> dict[str, float]:
-    """Evaluate the model on the hold-out.
-
-    Returns:
-        For classes ``accuracy`` (0 to 1); ``loss``, the mean cross-entropy; and ``chance``, the accuracy of the same
-        answers in random order (Cohen 1960, expected agreement), which an untrained model reaches however unbalanced
-        the classes are. For values ``mae`` and ``mse``.
+def evaluate(model: nn.Module, data: object) -> Counted:
+    """Evaluate the model on the hold-out, with the built-in metrics.
 
     Raises:
-        AttemptFailed: the loss is not finite, or the data are not ``(inputs, targets)``.
+        AttemptFailed: the data are not ``(inputs, targets)``, or no loss can be computed.
     """
     inputs, targets = _pairs(data)
     device = device_of(model)
-    blocks = torch.split(inputs, EVALUATION_BATCH)
-    outputs = (model(scaled(some.to(device))).cpu() for some in blocks)
-    measure = _value_metrics if targets.is_floating_point() else _class_metrics
-    found = measure(outputs, targets)
-    if not all(map(math.isfinite, found.values())):
+    blocks = (
+        (prediction(model(scaled(some.to(device)))).cpu(), wanted)
+        for some, wanted in zip(
+            *(torch.split(one, EVALUATION_BATCH) for one in (inputs, targets)), strict=True
+        )
+        if len(some)
+    )
+    try:
+        return count_values(blocks) if targets.is_floating_point() else count_classes(blocks)
+    except AttemptFailed:
         check_complete(data)
-        raise AttemptFailed(NO_LOSS, summary=NO_LOSS)
-    return found
+        raise
 
 
 def check_complete(data: object) -> None:
@@ -146,10 +147,10 @@ def _pairs(data: object) -> tuple[Tensor, Tensor]:
             )
 
 
-def _loss(outputs: Tensor, targets: Tensor, reduction: str = "mean") -> Tensor:
+def _loss(outputs: Tensor, targets: Tensor) -> Tensor:
     if targets.is_floating_point():
-        return nn.functional.mse_loss(outputs.reshape(targets.shape), targets, reduction=reduction)
-    return nn.functional.cross_entropy(outputs, targets.long(), reduction=reduction)
+        return nn.functional.mse_loss(outputs.reshape(targets.shape), targets)
+    return nn.functional.cross_entropy(outputs, targets.long())
 
 
 def _gradients(
@@ -159,7 +160,7 @@ def _gradients(
     """Return the gradients of the loss times ``factor``."""
     is_half = job.precision == "bf16"
     with torch.autocast(batch.device.type, torch.bfloat16) if is_half else nullcontext():
-        loss = _loss(model(batch), answers)
+        loss = _loss(prediction(model(batch)), answers)
     loss = loss if factor == 1.0 else loss * factor
     return torch.autograd.grad(loss, trained, allow_unused=True, materialize_grads=True)
 
@@ -173,24 +174,3 @@ def _step(
             parameter.add_(gradient, alpha=-job.learning_rate)
         for parameter, more in zip(trained, correction, strict=bool(correction)):
             parameter.add_(more, alpha=-job.learning_rate)
-
-
-def _class_metrics(outputs: Iterable[Tensor], targets: Tensor) -> dict[str, float]:
-    answers, loss, classes = [], 0.0, 0
-    for some, wanted in zip(outputs, torch.split(targets, EVALUATION_BATCH), strict=True):
-        answers.append(some.argmax(1).flatten())
-        loss += float(_loss(some, wanted, "sum"))
-        classes = some.shape[1]
-    answered, wanted = torch.cat(answers), targets.long().flatten()
-    given, there = (torch.bincount(one, minlength=classes).double() for one in (answered, wanted))
-    count = len(wanted)
-    # With a single class every answer counts as equally likely.
-    is_single = int(there.max()) == count
-    chance = 1 / classes if is_single else float((given * there).sum()) / count**2
-    right = int((answered == wanted).sum())
-    return {"accuracy": right / count, "loss": loss / count, "chance": chance}
-
-
-def _value_metrics(outputs: Iterable[Tensor], targets: Tensor) -> dict[str, float]:
-    errors = torch.cat([one.flatten() for one in outputs]).double() - targets.flatten()
-    return {"mae": float(errors.abs().mean()), "mse": float(errors.square().mean())}

@@ -9,6 +9,7 @@ from fnmatch import fnmatchcase
 
 import torch
 from torch import Tensor, nn
+from torch.nn.modules.batchnorm import _NormBase
 
 from agent.training.code_report_filter import CANNOT_TRAVEL, NOTHING_SHARED
 from agent.training.trainer_messages import AttemptFailed
@@ -62,6 +63,26 @@ def fill(model: nn.Module, parameters: Parameters) -> None:
         for name, tensor in parameters.tensors.items():
             value, place = torch.from_numpy(tensor.copy()), state[name]
             place.copy_(value if place.is_floating_point() else value.round())
+
+
+def freeze_statistics(model: nn.Module, share: Sequence[str]) -> None:
+    """Keep pretrained BatchNorm layers that do not travel in evaluation mode, also after ``model.train()``.
+
+    Otherwise each site would train the rest of the model for statistics of its own, which the result lacks.
+    """
+    for path, layer in model.named_modules():
+        if not isinstance(layer, _NormBase) or layer.running_mean is None:
+            continue
+        start = f"{path}." if path else ""
+        trained = (name for name, one in layer.named_parameters() if one.requires_grad)
+        is_personal = not all(is_shared(start + name, share) for name in trained)
+        is_fixed = not is_personal and not is_shared(f"{start}running_mean", share)
+        if is_fixed and layer.running_mean.any():  # new layers have zeros
+            layer.register_forward_pre_hook(_evaluation_mode)
+
+
+def _evaluation_mode(layer: nn.Module, _inputs: object) -> None:
+    layer.eval()
 
 
 def frozen_names(model: nn.Module) -> Collection[str]:

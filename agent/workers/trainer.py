@@ -13,8 +13,9 @@ import os
 import shutil
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +25,7 @@ from torch.nn.parameter import is_lazy
 
 from agent.drivers.blocking_channel import BlockingChannel
 from agent.foundation.errors import Malformed, UsageError
+from agent.training.built_in_metrics import all_metrics
 from agent.training.code_bundle import BUNDLE_BYTES_MAX, CHECKPOINT, CodeBundle, parse_bundle
 from agent.training.code_report_filter import (
     BASE_DIFFERS,
@@ -38,6 +40,8 @@ from agent.training.trainer_messages import (
     FROM_TRAINER,
     TO_TRAINER,
     AttemptFailed,
+    CheckReply,
+    CheckRequest,
     EvaluateReply,
     EvaluateRequest,
     ExportRequest,
@@ -46,7 +50,6 @@ from agent.training.trainer_messages import (
     LoadReply,
     LoadRequest,
     LocalData,
-    Metrics,
     PrepareReply,
     PrepareRequest,
     Rank,
@@ -64,12 +67,13 @@ from agent.workers.data.local_data import read_local_data
 from agent.workers.data_parallel import Processes
 from agent.workers.dataloader_patch import load_without_workers
 from agent.workers.default_training_loop import check_complete, evaluate, scaled, train_locally
-from agent.workers.export import Inputs, to_onnx
+from agent.workers.export import Inputs, call, named_inputs, to_onnx
+from agent.workers.export_check import ExportCheck
 from agent.workers.fedprox import proximal_term
 from agent.workers.freed_memory_wiping import overwritten
 from agent.workers.gpu_files import gpu_devices
 from agent.workers.job_code import JobCode, takes_table
-from agent.workers.metrics_validation import numbers
+from agent.workers.metrics_validation import differing, results
 from agent.workers.out_of_memory import is_out_of_memory
 from agent.workers.package_path import add_packages
 from agent.workers.parameter_files import (
@@ -82,7 +86,13 @@ from agent.workers.parameter_files import (
 )
 from agent.workers.sandbox import confine, confine_further, refuse_cuda_socket
 from agent.workers.seeding import seed_everything, seed_secretly
-from agent.workers.state_dicts import fill, parameters_of, personal_of, set_parameters
+from agent.workers.state_dicts import (
+    fill,
+    freeze_statistics,
+    parameters_of,
+    personal_of,
+    set_parameters,
+)
 from agent.workers.system_call_filter import DENIED, UNCOUNTED
 from agent.workers.tensors_kept_between_rounds import KeptTensors
 from agent.workers.torch_distributed_setup import prepare_rank
@@ -96,6 +106,8 @@ CPU time by session (sched(7), "The autogroup feature"), so no process of a site
 SINGLE_PROCESS = Rank()
 PROGRESS_EVERY_S = 1.0
 """Interval of progress reports, seconds; far below any time-out."""
+CHECKED_ROWS = 64
+"""Held-out rows on which an export is compared with PyTorch if ``evaluate`` does not call the model itself."""
 CODE_PREFIX = "code-"
 """Start of the name of the source files' folder; the process id follows, since an export is a second process."""
 
@@ -160,7 +172,7 @@ class Trainer:
         finally:
             torch.cuda.empty_cache()  # the models that this site serves may need it
 
-    def _answer(self, message: object, descriptors: list[int]) -> object:
+    def _answer(self, message: object, descriptors: list[int]) -> object:  # noqa: PLR0911 - one case a request
         match message, descriptors:
             case PrepareRequest(), [*files]:
                 return self._prepare(message, files)
@@ -171,7 +183,9 @@ class Trainer:
             case TrainRequest() as train, [base, *carried]:
                 return self._train(train, base, carried)
             case EvaluateRequest(), [parameters]:
-                return EvaluateReply(self._evaluate(self._model(read(parameters))))
+                return self._evaluate_result(read(parameters))
+            case CheckRequest(), [parameters, exported]:
+                return self._check(read(parameters), exported)
             case ExportRequest(file=file), [parameters]:
                 return self._export(file, parameters)
             case _:
@@ -250,9 +264,9 @@ class Trainer:
             label = parameters.label
             table = recipes.table_for(label, job.recipe, table)
         model = self._build(table)
-        set_parameters(model, parameters, label, self._share)
         if (personal := self._personal.newest(before)) is not None:
             fill(model, personal)
+        set_parameters(model, parameters, label, self._share)  # last: a tied weight is in both
         return model
 
     def _build(self, table: ColumnTable | None) -> nn.Module:
@@ -272,7 +286,7 @@ class Trainer:
         inputs = self._example(model, NO_SHAPE)
         seed_everything("initial", self._prepared_job().seed)
         with code.reported(), torch.no_grad():
-            model.eval()(*inputs.values())  # BatchNorm does not count it
+            call(model.eval(), inputs)  # BatchNorm does not count it
         model.train()
 
     def _initialise(self, file: str) -> Written:
@@ -286,7 +300,7 @@ class Trainer:
             raise UsageError("this trainer was given no data")
         parameters = read(base)
         model = self._model(parameters, train.round)
-        metrics = self._evaluate(model, train.round)
+        found = self._evaluate(model, train.round)
         model.to(self._device(code.function("train")))
         corrected = None
         if job.correction == "scaffold":
@@ -296,6 +310,7 @@ class Trainer:
                 scaffold.newest(self._folder, train.round),
             )
         model.train()
+        freeze_statistics(model, self._share)
         seed = self._seed("round", train.round, train.site_seed)
         began, steps = time.monotonic(), 0
         checkpoint = checkpoints.path_for(
@@ -348,9 +363,9 @@ class Trainer:
                 scaffold.keep(self._folder, train.round, update.label, controls)
         if personal.tensors and self._is_first:
             self._personal.keep(train.round, personal)
-        return TrainReply(metrics, train_s)
+        return TrainReply(found.metrics, train_s, found.counts)
 
-    def _evaluate(self, model: nn.Module, round_: int = 0) -> Metrics:
+    def _evaluate(self, model: nn.Module, round_: int = 0) -> EvaluateReply:
         """Evaluate the model on the hold-out, with the code's function or the default one; round 0: at the end."""
         code, (_, held_out) = self._loaded_code(), self._loaded
         if self._tables is None:
@@ -359,7 +374,38 @@ class Trainer:
         model.eval().to(self._device(own))
         self._seed("evaluate", round_)
         with code.reported(), torch.no_grad():
-            return numbers((own or evaluate)(model, held_out))
+            return EvaluateReply(
+                *(results(own(model, held_out)) if own else evaluate(model, held_out))
+            )
+
+    def _evaluate_result(self, parameters: Parameters) -> EvaluateReply:
+        """Evaluate parameters, and find out whether others would get the same without what stays here."""
+        bare = None
+        if self._personal.newest(ROUNDS_MAX + 1) is not None:
+            try:
+                bare = self._evaluate(self._model(parameters, before=0)).metrics
+            except AttemptFailed:
+                bare = ()
+        found = self._evaluate(self._model(parameters))
+        return replace(found, is_personal=bare is not None and bool(differing(found.metrics, bare)))
+
+    def _check(self, parameters: Parameters, exported: int) -> CheckReply:
+        """Evaluate the exported file; unless it gives the outputs of this site's model, compare their metrics."""
+        check = ExportCheck(bytes(mapped(exported)), model := self._model(parameters))
+        with check.answering():
+            of_file = self._evaluate(model)
+        if not check.has_answered:
+            with self._loaded_code().reported():
+                check.compare(self._example(model, rows=CHECKED_ROWS))
+        if check.is_equal or not check.has_answered:
+            return CheckReply(check.is_equal)
+        del check, model
+        figures, others = map(all_metrics, (self._evaluate(self._model(parameters)), of_file))
+        if (name := differing(figures, others)) is None:
+            return CheckReply(bool(figures))
+        return CheckReply(
+            False, *(tuple(one for one in some if one[0] == name) for some in (figures, others))
+        )
 
     def _seed(self, *step: object) -> int:
         """Seed a step that sees this site's data, because the code may protect them with noise."""
@@ -391,8 +437,8 @@ class Trainer:
         self._place(file).write_bytes(content)
         return Written(error_max)
 
-    def _example(self, model: nn.Module, missing: str = NO_EXAMPLE) -> Inputs:
-        """Return an input for the model: from the code's ``example``, or else the first held-out sample.
+    def _example(self, model: nn.Module, missing: str = NO_EXAMPLE, rows: int = 1) -> Inputs:
+        """Return an input for the model: from the code's ``example``, or else the first held-out ``rows``.
 
         Raises:
             AttemptFailed: there is none; the text is ``missing``.
@@ -404,15 +450,15 @@ class Trainer:
             else:
                 match self._loaded[1]:
                     case (Tensor() as inputs, _) if len(inputs):
-                        found = inputs[:1] if code.function("train") else scaled(inputs[:1])
+                        is_raw = code.function("train") and code.function("evaluate")
+                        found = inputs[:rows] if is_raw else scaled(inputs[:rows])
                     case (tuple() as inputs, _) if all(map(_has_rows, inputs)):
-                        found = tuple(one[:1] for one in inputs)
+                        found = tuple(one[:rows] for one in inputs)
+                    case (Mapping() as inputs, _) if all(map(_has_rows, inputs.values())):
+                        found = {name: one[:rows] for name, one in inputs.items()}
                     case _:
                         raise AttemptFailed(missing, summary=missing)
-            given = found if isinstance(found, tuple) else (found,)
-            if not all(isinstance(one, Tensor) for one in given):
-                raise TypeError("example returns neither a tensor nor a tuple of tensors")
-            return dict(zip(inspect.signature(model.forward).parameters, given, strict=False))
+            return named_inputs(model, found)
 
     def _write(self, parameters: Parameters, file: str) -> Written:
         if self._is_first:

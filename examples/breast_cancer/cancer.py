@@ -1,5 +1,4 @@
 import torch
-from sklearn.metrics import roc_auc_score
 from torch import nn
 
 
@@ -28,4 +27,4 @@ def train(model, data):
 
 def evaluate(model, data):
     inputs, labels = data
-    return {"auc": roc_auc_score(labels, model(inputs))}
+    return {"logits": model(inputs), "targets": labels}

@@ -13,12 +13,14 @@ const DOING = {
   fetched: ["good", "delivered"],
   withdrawn: ["bad", "gave up"],
   out: ["warning", "takes no part"],
+  offline: ["bad", "offline"],
 };
-const OUTSTANDING = ["invited", "waiting", "training", "offering", "offered"];
+const OUTSTANDING = ["invited", "waiting", "training", "offering", "offered", "offline"];
 const NAMED_MAX = 5;
 const ENDED = ["finished", "failed", "cancelled"];
 const ENDS = { finished: "all rounds are done", cancelled: "an admin has cancelled it" };
 const LINES = 7;
+const MEAN = "mean over sites";
 const OWN_KEYS = new Set(["site", "name", "update", "samples", "round", "region", "until", "left_out"]);
 
 export const mount = (root, site) => mountItems(root, site, showAll, showJob);
@@ -34,7 +36,7 @@ function showAll(place, site) {
       { title: "Job", value: (row) => row.id },
       { title: "State", value: (row) => `${ENDED.indexOf(row.state)} ${row.state}`, show: (row) => badge(KINDS[row.state] ?? "off", row.state) },
       { title: "Rounds", value: (row) => row.round / row.rounds, show: (row) => rounds(row) },
-      { title: "Result", value: (row) => Object.values(row.metrics)[0], show: (row) => measured(row.metrics) },
+      { title: "Result", value: (row) => Object.values(row.metrics)[0], show: (row) => measured(row.metrics, row.mean_over_sites) },
       { title: "Aggregator", value: (row) => row.aggregator, show: (row) => row.aggregator ?? "–" },
       { title: "Now", value: (row) => row.reason, show: (row) => [row.reason, left(row)].filter(Boolean).join("; ") || "–" },
     ],
@@ -51,7 +53,7 @@ function showAll(place, site) {
 }
 
 const left = (row) => (row.left_s && !ENDED.includes(row.state) ? `about ${duration(row.left_s)} left` : "");
-const measured = (metrics) => Object.entries(metrics ?? {}).slice(0, 2).map(([name, value]) => `${name} ${name === "accuracy" ? percent(value) : number(value)}`).join(", ") || "–";
+const measured = (metrics, means) => Object.entries(metrics ?? {}).slice(0, 2).map(([name, value]) => `${name} ${name === "accuracy" ? percent(value) : number(value)}${means?.includes(name) ? ` (${MEAN})` : ""}`).join(", ") || "–";
 
 function rounds(row) {
   return element(
@@ -161,7 +163,7 @@ function doing(row) {
 /** All hold-outs together, then the site `only` or those with most samples. The updates of a round judge the parameters before it. */
 export function curves(job, metric, only) {
   const done = job.rounds_done;
-  const whole = { name: "all sites", points: done.map((one) => [one.round, one.metrics[metric] ?? null]) };
+  const whole = { name: job.mean_over_sites?.includes(metric) ? MEAN : "all sites", points: done.map((one) => [one.round, one.metrics[metric] ?? null]) };
   const sites = new Map();
   for (const one of done) {
     for (const update of one.counted) {
@@ -233,10 +235,11 @@ function drawResult(place, job) {
     element("li", {}, element("a", { href: `/data/job/result/${part}?job=${encodeURIComponent(job.id)}`, download: "" }, text));
   return place.replaceChildren(
     element("h3", {}, "Result"),
-    element("p", {}, job.final ? `${measured(job.final.metrics)} on ${number(job.final.held_out)} samples held out` : "It was not evaluated."),
+    element("p", {}, job.final ? `${measured(job.final.metrics, job.mean_over_sites)} on ${number(job.final.held_out)} samples held out` : "It was not evaluated."),
     element(
       "ul",
       {},
+      job.final?.is_personal && element("li", {}, "These metrics need tensors that stay at each site; the result's files lack them."),
       job.published && element("li", {}, "Published as ", element("a", { href: `#/models/${encodeURIComponent(job.published.split(":")[0])}` }, job.published)),
       link("model", "Save the model (ONNX)"),
       link("final", "Save the last parameters (safetensors)"),

@@ -55,10 +55,10 @@ def test_each_mistake_is_told_with_its_line():
 
 
 def test_keys_of_code_do_not_go_with_a_recipe():
-    text = JOB.replace('code = "cancer.py"', 'recipe = "mnist-2nn"')
+    text = JOB.replace('code = "cancer.py"', 'recipe = "mnist-2nn"').replace('"auc"', '"dice"')
     assert problems(text) == [
         "line 4: needs does nothing without code",
-        "line 5: best must be accuracy or -loss: recipes have no other metric",
+        "line 5: best must be one of accuracy, precision, recall, f1, auc, -loss: recipes have no other metric",
         "line 7: classes does nothing without code",
         "line 10: arguments does nothing without code",
     ]

@@ -26,10 +26,12 @@ from agent.federation.events import (
     Trained,
 )
 from agent.federation.job_register_transitions import Contribution, Contributions
-from agent.federation.participant import ATTEMPTS_MAX, Participant, Update
+from agent.federation.participant import ATTEMPTS_MAX, COUNTS_KEY, Participant, Update
 from agent.federation.update_submission import RETRY_AFTER_MAX_S, OfferListener
+from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.state_machine_interface import NEVER
-from agent.wire.mesh_calls import Declined, Done, Offer, OfferReply, Withdraw
+from agent.wire.mesh_calls import Declined, Done, MetricCounts, Offer, OfferReply, Withdraw
+from agent.wire.messagepack_codec import pack
 
 
 class Bench:
@@ -391,3 +393,15 @@ def test_what_an_outer_optimizer_carries_on_is_nothing_to_the_sites() -> None:
     bench.participant.follow(value(round=1, parameters=digest("p1"), carried=digest("c1")), 0.0)
     (train,) = of(bench.outbox.take(), Train)
     assert train.carried is None
+
+
+def test_counts_are_offered_and_stored_as_long_as_their_update_is_open() -> None:
+    bench, counts = Bench(), MetricCounts(4, 2.0)
+    bench.participant.follow(value(), 0.0)
+    bench.around.held.add(digest("u1"))
+    bench.participant.trained(Trained(1, digest("p0"), digest("u1"), 5, (), (), counts), 1.0)
+    effects, key = bench.outbox.take(), COUNTS_KEY + job().id
+    assert Put("meta", {"key": key, "value": pack(counts)}) in of(effects, Persist)[0].writes
+    assert asked(effects, Offer)[0].message.counts == counts
+    bench.participant.give_up()
+    assert Delete("meta", (key,)) in of(bench.outbox.take(), Persist)[0].writes

@@ -67,4 +67,4 @@ def evaluate(model: nn.Module, dataset: Dataset) -> dict[str, float]:
         torch.from_numpy(dataset.holdout_images), torch.from_numpy(dataset.holdout_labels)
     )  # fmt: skip
     with torch.no_grad():
-        return default_training_loop.evaluate(model.eval(), pair)
+        return dict(default_training_loop.evaluate(model.eval(), pair)[0])

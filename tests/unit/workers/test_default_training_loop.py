@@ -98,12 +98,12 @@ def test_values_are_learned_too_whatever_the_models_output_is_shaped_like() -> N
     targets = inputs @ torch.tensor([1.0, -2.0, 0.5, 3.0])
     model = nn.Sequential(nn.BatchNorm1d(4), nn.Linear(4, 1))
     with torch.no_grad():
-        before = default_training_loop.evaluate(model.eval(), (inputs, targets))
+        before = dict(default_training_loop.evaluate(model.eval(), (inputs, targets))[0])
     # 301 samples leave one for the last batch, of which BatchNorm has no variance.
     job = replace(JOB, epochs=20, batch=10, learning_rate=0.05)
     assert default_training_loop.train_locally(model.train(), (inputs, targets), job, 1) == 600
     with torch.no_grad():
-        after = default_training_loop.evaluate(model.eval(), (inputs, targets))
+        after = dict(default_training_loop.evaluate(model.eval(), (inputs, targets))[0])
         error = model(inputs).squeeze(1) - targets
     assert after["mse"] < 0.02 < before["mse"]
     assert after["mae"] == pytest.approx(float(error.abs().mean()), rel=1e-5)

@@ -1,5 +1,7 @@
 """The comparison of an exported model with PyTorch; the exporter itself runs in tests/process, as it takes 6 s."""
 
+from contextlib import nullcontext
+
 import numpy as np
 import pytest
 import torch
@@ -47,6 +49,15 @@ def test_a_model_that_answers_differently_is_refused(
     monkeypatch.setattr(export, "_exported", lambda layer, *_: by_hand(layer, error))
     with pytest.raises(AttemptFailed, match="differs from PyTorch"):
         export.to_onnx(model(), IMAGE, "logits")
+
+
+@pytest.mark.parametrize(("size", "error", "passes"), [(1e6, 1.0, True), (1e-6, 1e-7, False)])
+def test_the_tolerance_follows_the_size_of_the_outputs(size, error, passes, monkeypatch) -> None:
+    scaled = model()
+    scaled.load_state_dict({name: one * size for name, one in scaled.state_dict().items()})
+    monkeypatch.setattr(export, "_exported", lambda layer, *_: by_hand(layer, error))
+    with nullcontext() if passes else pytest.raises(AttemptFailed, match="differs from PyTorch"):
+        export.to_onnx(scaled, IMAGE, "logits")
 
 
 @pytest.mark.parametrize(

@@ -3,19 +3,23 @@
 import hashlib
 import os
 import sys
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
 import onnx
+import onnxruntime
 import pytest
 import torch
 from recipes_bench import JOB
-from safetensors.torch import save_file
+from safetensors.torch import load_file, save_file
 
 from agent.training.code_bundle import Classes, CodeBundle, SourceFile
 from agent.training.trainer_messages import (
     AttemptFailed,
+    CheckReply,
+    CheckRequest,
     EvaluateRequest,
     ExportRequest,
     InitialiseRequest,
@@ -400,3 +404,112 @@ def model():
         AttemptFailed, match=r"sites download nothing: .* name its weights with base"
     ):
         prepared(tmp_path, data, main)
+
+
+BACKBONE = """
+import torch
+from torch import nn
+
+def model():
+    return nn.Sequential(nn.BatchNorm1d(2), nn.Linear(2, 2))
+
+def load(table):
+    return torch.stack([table["age"], table["bmi"]], 1), table["ill"]
+"""
+OWN_LOOP = """
+def train(model, data):
+    model.train()
+    optimizer = torch.optim.SGD(model[1].parameters(), 0.1)
+    for _ in range(30):
+        optimizer.zero_grad()
+        nn.functional.cross_entropy(model(data[0]), data[1]).backward()
+        optimizer.step()
+"""
+
+
+def asked(trainer: Trainer, request: object, *files: Path):
+    with ExitStack() as stack:
+        return trainer.answer(
+            request, [stack.enter_context(one.open("rb")).fileno() for one in files]
+        )
+
+
+@pytest.mark.parametrize("train", ["", OWN_LOOP], ids=["default", "own"])
+def test_a_frozen_backbone_keeps_its_statistics(train, data, tmp_path) -> None:
+    """The reference is the model as a user builds it from the base and the result."""
+    norm = torch.nn.BatchNorm1d(2)
+    norm.running_mean, norm.running_var = torch.tensor([30.0, 30.0]), torch.tensor([900.0, 100.0])
+    save_file(norm.state_dict(), tmp_path / "base")
+    job = {"main": BACKBONE + train, "share": ("1.*",), "base": tmp_path / "base"}
+    trained(tmp_path, data, rounds=3, **job)
+    trainer = prepared(tmp_path, data, **job)
+    found = asked(trainer, EvaluateRequest(), tmp_path / "3")
+    model = torch.nn.Sequential(norm, torch.nn.Linear(2, 2)).eval()
+    model.load_state_dict(load_file(tmp_path / "3"), strict=False)
+    inputs, labels = trainer._loaded[1]
+    loss = torch.nn.functional.cross_entropy(model(inputs), labels).item()
+    assert dict(found.metrics)["loss"] == pytest.approx(loss, rel=1e-5)
+    assert dict(found.metrics)["accuracy"] > 0.8
+    assert not found.is_personal
+
+
+EVALUATIONS = {
+    "default": "",
+    "own": "return {'error': (model(data[0]).softmax(1)[:, 1] - data[1]).abs().mean()}",
+    "layers": "return {'size': model[1](model[0](data[0])).abs().mean()}",
+    "batch statistics": "return {'size': model.train()(data[0]).abs().mean()}",
+    "clock": "import time; model(data[0]); return {'ns': time.perf_counter_ns() % 1000}",
+}
+
+
+@pytest.mark.slow
+def test_the_exported_file_is_evaluated_as_the_job_evaluates(data, tmp_path) -> None:
+    def check(evaluation: str, **job: object) -> CheckReply:
+        body = EVALUATIONS[evaluation]
+        main = BACKBONE + (body and f"def evaluate(model, data):\n    {body}")
+        trainer = prepared(tmp_path, data, main, **job)
+        return asked(trainer, CheckRequest(), tmp_path / "1", tmp_path / "model.onnx")
+
+    def export(**job: object) -> Trainer:
+        trained(tmp_path, data, main=BACKBONE, **job)
+        trainer = prepared(tmp_path, data, BACKBONE, **job)
+        asked(trainer, ExportRequest("model.onnx"), tmp_path / "1")
+        return trainer
+
+    export()
+    assert [name for name in EVALUATIONS if not check(name).agrees] == ["batch statistics"]
+
+    share = ("*.weight", "*.bias")  # without the statistics
+    trainer = export(share=share)
+    evaluated, found = (
+        asked(trainer, EvaluateRequest(), tmp_path / "1"),
+        check("default", share=share),
+    )
+    assert evaluated.is_personal
+    inputs, labels = (one.numpy() for one in trainer._loaded[1])
+    session = onnxruntime.InferenceSession(
+        tmp_path / "model.onnx", providers=["CPUExecutionProvider"]
+    )
+    real = (session.run(None, {"input": inputs})[0].argmax(1) == labels).mean()
+    assert found == CheckReply(False, evaluated.metrics[:1], (("accuracy", real),))
+    assert check("own", share=share).figure[0][0] == "error"
+    assert check("layers", share=share) == CheckReply(False)
+
+
+def test_a_tied_weight_that_travels_under_one_name_is_the_mean(data, tmp_path) -> None:
+    main = (
+        BACKBONE
+        + """
+def model():
+    layers = nn.Sequential(nn.Linear(2, 2), nn.Linear(2, 2))
+    layers[1].weight = layers[0].weight
+    return layers
+
+def evaluate(model, data):
+    return {"weight": model[0].weight[0, 0]}
+"""
+    )
+    job = {"main": main, "share": ("0.*", "1.bias"), "job": replace(OWN, learning_rate=1e-4)}
+    trained(tmp_path, data, **job)
+    found = asked(prepared(tmp_path, data, **job), EvaluateRequest(), tmp_path / "0")
+    assert found.metrics == (("weight", load_file(tmp_path / "0")["0.weight"][0, 0].item()),)
