@@ -1,6 +1,7 @@
 """Confines answers to a JSON schema, and calls of functions to theirs, with llguidance."""
 
 import json
+import re
 from collections.abc import Callable, Sequence
 from itertools import count
 from typing import Any, Final
@@ -18,6 +19,10 @@ from agent.workers.vocabulary import Vocabulary
 
 BLANKS: Final = r"[ \n]{1,40}"
 """Blanks in an answer by a JSON schema. They have a limit because weak models write nothing else for ever."""
+LEXER_FUEL: Final = 10_000_000
+"""Work for the patterns of a grammar. llguidance's default ends at 500 whole numbers, which a list of tools may have."""
+_POSITION = re.compile(r"^at \d+\(\d+\): ")
+"""In our grammar, which the client has not seen."""
 
 Advance = Callable[[int, int], bytes]
 """Takes the number of an answer and its next token; returns a bit for each token that may follow, or none at the end."""
@@ -104,7 +109,7 @@ class Grammars:
             raise
 
     def _compiled(self, grammar: str) -> Grammar:
-        limits = llguidance.LLParserLimits(verbose_errors=False)
+        limits = llguidance.LLParserLimits(initial_lexer_fuel=LEXER_FUEL, verbose_errors=False)
         first = llguidance.LLMatcher(self._tokens, grammar, log_level=0, limits=limits)
         matchers: dict[int, llguidance.LLMatcher] = {}
 
@@ -126,6 +131,6 @@ def _with_options(schema: dict[str, Any]) -> str:
 def _mask(matcher: llguidance.LLMatcher) -> bytes:
     found = b"" if matcher.is_stopped() else matcher.compute_bitmask()
     if matcher.is_error():
-        why = matcher.get_error().partition("\n")[0].removeprefix("at 1(8): ")
+        why = _POSITION.sub("", matcher.get_error().partition("\n")[0])
         raise UsageError("no answer can follow this JSON schema", why=why[:300])
     return found

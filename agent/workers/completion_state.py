@@ -1,6 +1,6 @@
 """One answer of a language model while it is generated.
 
-Thoughts come first, and nothing that a request says about the answer applies to them: no grammar, no stop text, and no
+Thoughts come first, and nothing that a request says about the answer applies to them: no grammar, no stop text, no bias, and no
 calls are looked for. So a model whose answer has a grammar is free until it is clear that the answer begins.
 """
 
@@ -102,7 +102,7 @@ class Completion:
             UsageError: nothing can follow the JSON schema.
         """
         if self._grammar is None:
-            token = self._sampler.draw(scores)
+            token = self._draw(scores)
         elif not self._is_answering and (free := self._before_answer(scores)) is not None:
             token = free
         elif self._begin_answer(sequence):
@@ -126,13 +126,18 @@ class Completion:
         if self.finish:
             self._write_rest()
 
+    def _draw(self, scores: Scores) -> int:
+        """Return a token without regard to the grammar. Within thoughts, ``logit_bias`` can only concern their end."""
+        ends = (*self._language.thinking.end_tokens[:1], *self._language.limits.eos)
+        return self._sampler.draw(scores, ends if self._thinking.part == "thoughts" else None)
+
     def _before_answer(self, scores: Scores) -> int | None:
         """Return a token of the thoughts, their tags or the blanks beside them; None if the answer begins."""
         if self._forced:
             return self._forced.pop(0)
         part, eos = self._thinking.part, self._language.limits.eos
         while True:
-            token, then = self._sampler.draw(scores), replace(self._thinking)
+            token, then = self._draw(scores), replace(self._thinking)
             then.add(written := self._written(token))
             if part != "thoughts" or then.part != "answer":
                 break

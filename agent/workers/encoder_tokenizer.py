@@ -14,6 +14,8 @@ NOTE = "atoll.language.tokenizer"
 """Key of ``tokenizer.json`` in the file's metadata."""
 CHARS_MAX = 1 << 18
 """Longer texts are refused before they are tokenized, which would take seconds."""
+QUERY_CHARS_MAX = 1 << 24
+"""Of the query times the documents, since it is tokenized with each; as much as a body can have."""
 
 
 class EncoderTokenizer:
@@ -59,9 +61,14 @@ class EncoderTokenizer:
 
         Raises:
             PromptTooLong: a pair has more tokens than the model takes.
-            UsageError: a pair has no tokens.
+            UsageError: a pair has no tokens, or all together are too long.
         """
         first = self._settings.prompt + query
+        if len(query) * len(documents) > QUERY_CHARS_MAX:
+            raise UsageError(
+                f"a query of {len(query)} characters is too long for {len(documents)} documents",
+                mend="send fewer documents at once",
+            )
         return [
             self._encoded(f"documents[{index}] with the query", first, one)
             for index, one in enumerate(documents)

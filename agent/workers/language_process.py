@@ -38,7 +38,7 @@ from agent.workers.tool_call_format import CallFormat
 from agent.workers.vocabulary import Vocabulary
 
 PREPARING_S: Final = 3.0
-"""CPU time for a prompt, and again for a grammar. 128 functions with 20 parameters each take a tenth of it."""
+"""CPU time for a prompt, and again for a grammar. 128 functions take 0.1 to 0.6 s, most for whole numbers."""
 REQUEST_BYTES_MAX: Final = 256 << 20
 """Memory for both."""
 CONTEXT_TOKEN_S, CONTEXT_TOKEN_BYTES = 20e-6, 1024

@@ -7,7 +7,7 @@ Theory of operation. A worker starts as an ordinary process, opens and imports w
   inherited socket, keep working),
 - make, connect, bind or accept a socket; inherited sockets keep working, and CUDA may listen on one that
   nobody is accepted from (seccomp),
-- start a program or a process, trace or signal others, mount, load kernel code (seccomp),
+- start a program or (without ``may_fork``) a process, trace or signal others, mount, load kernel code (seccomp),
 - gain privileges by a set-user-id file (``no_new_privs``), dump core, or hold unbounded memory.
 
 Protections that the kernel lacks are listed in the result, so that the caller can report them.

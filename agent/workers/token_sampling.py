@@ -33,26 +33,23 @@ class Sampler:
         self._random = np.random.default_rng(None if seed is None else seed % (1 << 64))
         self._seen = set(prompt) if wanted.repetition_penalty != 1 else None
         self._bias = dict(wanted.logit_bias)
-        """What is added to the scores of tokens."""
-        self._chosen: set[int] = set()
+        self._penalties: dict[int, float] = {}
+        """Both are added to the scores of tokens."""
         self._has_penalties = bool(wanted.frequency_penalty or wanted.presence_penalty)
 
-    def choose(self, scores: Scores) -> int:
-        """Draw the next token and note it."""
-        token = self.draw(scores)
-        self.note(token)
-        return token
-
-    def draw(self, scores: Scores) -> int:
-        """Return a token; a score of minus infinity excludes one.
+    def draw(self, scores: Scores, biased: Sequence[int] | None = None) -> int:
+        """Return a token; a score of minus infinity excludes one. ``biased``: ``logit_bias`` applies only to these.
 
         Raises:
             RunFailed: the model has calculated with numbers that were too large for it.
         """
         if np.isnan(scores.max()):
             raise RunFailed("the model failed on this input", why="its scores are not numbers")
-        if self._bias:
-            scores = self._biased(scores)
+        bias = self._bias
+        if biased is not None:
+            bias = {token: bias[token] for token in biased if token in bias}
+        for added in filter(None, (bias, self._penalties)):
+            scores = _added(scores, added)
         return self._choose(scores if self._seen is None else self._penalized(scores, self._seen))
 
     def note(self, token: int) -> None:
@@ -62,19 +59,11 @@ class Sampler:
         if self._has_penalties:
             self._penalize(token)
 
-    def _biased(self, scores: Scores) -> Scores:
-        tokens = np.array([token for token in self._bias if token < len(scores)], np.int64)
-        found = scores.copy()
-        found[tokens] += np.array([self._bias[token] for token in tokens.tolist()], np.float32)
-        return found
-
     def _penalize(self, token: int) -> None:
         """Make the token less probable from now on, as OpenAI's API describes it."""
         wanted = self._wanted
-        if token not in self._chosen:
-            self._chosen.add(token)
-            self._bias[token] = self._bias.get(token, 0.0) - wanted.presence_penalty
-        self._bias[token] -= wanted.frequency_penalty
+        former = self._penalties.get(token, -wanted.presence_penalty)
+        self._penalties[token] = former - wanted.frequency_penalty
 
     def _penalized(self, scores: Scores, seen: set[int]) -> Scores:
         """Make tokens that have been there less probable (Keskar et al. 2019, "CTRL", section 4.1)."""
@@ -110,6 +99,13 @@ class Sampler:
     def _draw(self, sums: npt.NDArray[np.float64]) -> int:
         at = np.searchsorted(sums, self._random.random() * sums[-1], side="right")
         return int(min(at, len(sums) - 1))
+
+
+def _added(scores: Scores, added: dict[int, float]) -> Scores:
+    tokens = np.array([token for token in added if token < len(scores)], np.int64)
+    found = scores.copy()
+    found[tokens] += np.array([added[token] for token in tokens.tolist()], np.float32)
+    return found
 
 
 def log_probabilities(scores: Scores) -> Scores:

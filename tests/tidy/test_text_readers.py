@@ -71,8 +71,8 @@ MACHINES = {
     "workers/inference_models.py": {"MemoryReader.__init__"},  # of its own process
     "cli/encoder_conversion.py": {"_embedding"},
     "serving/non_onnx_file_detection.py": {"_of_transformers"},
+    "cli/tokenizer_files.py": {"_object", "_templates"},
     "cli/language_conversion.py": {
-        "_chat_template",
         "_check_download",
         "_opened",
         "is_language_model",

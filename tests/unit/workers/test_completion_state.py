@@ -251,3 +251,8 @@ def test_a_client_may_begin_the_thoughts() -> None:
     begun = [{"role": "user", "content": "?"}, {"role": "assistant", "content": "<think>First,"}]
     found = pieces(" so.</think>Yes.", messages=begun)
     assert (thoughts_of(found), text_of(found)) == (" so.", "Yes.")
+
+
+def test_a_bias_concerns_the_answer_only() -> None:
+    found = pieces("So?</think>No", logit_bias={str(ord("Y")): 100}, max_tokens=13, **OPENED)
+    assert (thoughts_of(found), text_of(found)) == ("So?", "YY")

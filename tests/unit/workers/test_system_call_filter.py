@@ -56,11 +56,12 @@ def verdict(
     *arguments: int,
     arch: int | None = None,
     has_devices: bool = False,
+    may_fork: bool = False,
     denied: Mapping[str, tuple[int, int]] = DENIED,
 ) -> int:
     padded = [*arguments, *[0] * (6 - len(arguments))]
     call = struct.pack("<iIQ6Q", number, arch or AUDIT_ARCH[machine], 0, *padded)
-    code = filter_program(machine, ME, denied, has_devices=has_devices)
+    code = filter_program(machine, ME, denied, has_devices=has_devices, may_fork=may_fork)
     program = list(struct.iter_unpack("<HBBI", code))
     at, loaded = 0, 0
     while True:
@@ -193,3 +194,13 @@ def test_a_process_with_a_network_of_its_own_gets_tcp_and_nothing_else(machine: 
         assert verdict(machine, SOCKET[machine], *arguments) == REFUSE
     for arguments in refused:
         assert verdict(machine, SOCKET[machine], *arguments, denied=denied) == REFUSE, arguments
+
+
+@pytest.mark.parametrize("machine", MACHINES)
+def test_a_process_that_may_fork_gets_no_namespaces_and_limits_only_itself(machine: str) -> None:
+    sigchld, new_user, new_network = 17, 0x10000000, 0x40000000
+    assert verdict(machine, CLONE[machine], sigchld, may_fork=True) == ALLOW
+    for flag in (new_user, new_network):
+        assert verdict(machine, CLONE[machine], sigchld | flag, may_fork=True) == REFUSE
+    assert verdict(machine, PRLIMIT64[machine], 0, 2, 0x1000, may_fork=True) == ALLOW
+    assert verdict(machine, PRLIMIT64[machine], OTHER, 2, 0x1000, may_fork=True) == REFUSE

@@ -377,6 +377,16 @@ def test_an_encoder_gets_the_tokens_of_transformers(load, kind: str) -> None:
     found = tokenizer.pairs("Where?", TEXTS)
     assert [one.ids for one in found] == pairs["input_ids"]
     assert [one.types for one in found] == pairs["token_type_ids"]
+    with pytest.raises(UsageError, match="too long for 2048 documents"):
+        tokenizer.pairs(" " * 10_000, ["a"] * 2048)
+
+
+def test_an_encoder_that_lowers_its_texts_still_finds_special_tokens() -> None:
+    tokenizer = byte_level()
+    tokenizer.add_special_tokens(["[SEP]"])
+    settings = EncoderSettings(task="embedding", context=CONTEXT, pad=0, is_lowercase=True)
+    found = EncoderTokenizer({"atoll.language.tokenizer": tokenizer.to_str()}, settings)
+    assert found.texts(["The[SEP]ΟΔΟΣ"])[0].ids == tokenizer.encode("the[SEP]οδοσ").ids
 
 
 def test_a_vocabulary_of_sentencepiece_gives_the_tokens_of_sentencepiece(tmp_path) -> None:
