@@ -36,6 +36,7 @@ from agent.foundation.valid_name_patterns import JURISDICTION, MODEL, NAME
 from agent.training.code_bundle import (
     PROCESSES_MAX,
     RECIPE,
+    TYPED_COLUMNS_MAX,
     Classes,
     CodeBundle,
     SourceFile,
@@ -86,6 +87,8 @@ class JobSpec:
     """A folder beside the job file with these wheels, instead of pip's index; for the agent, the digest of their blob."""
     classes: Annotated[dict[str, Any], LengthLimit(64)] = field(default_factory=dict)
     """The classes of each column that has some, in the order of their numbers."""
+    types: Annotated[dict[str, Any], LengthLimit(TYPED_COLUMNS_MAX)] = field(default_factory=dict)
+    """The type of each column that is not to get its default one."""
     arguments: dict[str, Any] = field(default_factory=dict)
     """Keyword arguments of the code's ``train``."""
     share: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_PATTERN)] = ()
@@ -182,6 +185,7 @@ class JobSpec:
             needs=(),
             wheels="",
             classes={},
+            types={},
             arguments={},
             share=(),
             processes=1,
@@ -201,6 +205,7 @@ class JobSpec:
             self.share,
             self.processes,
             self.time_column,
+            types=tuple(self.types.items()),
         )
 
     def dated(self, job: Job, now_s: float) -> Job:

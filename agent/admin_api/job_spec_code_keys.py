@@ -2,15 +2,17 @@
 
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from typing import Any
 
 from packaging.requirements import InvalidRequirement, Requirement
 
 from agent.foundation.toml_reading import Matches, Problem
 from agent.training.code_bundle import ARGUMENTS_CHARS_MAX, CLASSES_MAX, TEXT_CHARS_MAX
+from agent.training.column_kinds import TYPES
 
-BUNDLED = ("needs", "classes", "arguments", "share", "processes", "time_column")
+BUNDLED = ("needs", "classes", "types", "arguments", "share", "processes", "time_column")
 """Keys that travel in the code's bundle, not in the job."""
 LOWER_IS_BETTER = ("loss", "mae", "mse", "rmse")
 OF_RECIPES = ("accuracy", "precision", "recall", "f1", "auc", "-loss")
@@ -42,7 +44,11 @@ def problems_of_code(raw: Mapping[str, Any]) -> Iterator[Problem]:
     elif (best := raw.get("best")) in LOWER_IS_BETTER:
         text = f'best = "{best}" selects the round with the highest {best}; write best = "-{best}"'
         yield Problem(("best",), text)
-    for key, check in (("classes", _problem_of_classes), ("arguments", _problem_of_argument)):
+    checks: dict[str, Callable[[str, object], str]] = {
+        "classes": _problem_of_classes, "arguments": _problem_of_argument,
+        "types": partial(_problem_of_type, raw.get("classes")),
+    }  # fmt: skip
+    for key, check in checks.items():
         if isinstance(table := raw.get(key), dict):
             for name, value in table.items():
                 if text := check(name, value):
@@ -72,6 +78,17 @@ def _problem_of_classes(column: str, names: object) -> str:
     if not 0 < len(names) <= CLASSES_MAX:
         return f"has {len(names)} classes; it must have from 1 to {CLASSES_MAX}"
     is_long = max(map(len, (column, *names))) > TEXT_CHARS_MAX
+    return f"has a name of more than {TEXT_CHARS_MAX} characters" if is_long else ""
+
+
+def _problem_of_type(classes: object, column: str, name: object) -> str:
+    if name not in TYPES:
+        return f"is {name!r}; it must be one of {', '.join(TYPES)}"
+    if isinstance(classes, dict) and column.casefold() in map(str.casefold, classes):
+        return "is also in classes, which makes it int64; remove one of them"
+    if column.casefold() != "image" and name in ("grey", "rgb"):
+        return f"is {name!r}, which is only for the column image of a folder"
+    is_long = len(column) > TEXT_CHARS_MAX
     return f"has a name of more than {TEXT_CHARS_MAX} characters" if is_long else ""
 
 

@@ -78,6 +78,8 @@ def _print(bundle: dict[str, Any], files: dict[str, bytes]) -> None:
     print(f"needs      {clean(bundle['needs'])}")
     for column, names in bundle["classes"].items():
         print(f"classes    {clean(column)}: {clean(names)}")
+    for column, name in bundle.get("types", {}).items():
+        print(f"type       {clean(column)}: {clean(name)}")
     print(f"arguments  {clean(bundle['arguments'])}")
     if share := bundle.get("share"):  # older agents do not report it
         print(f"shares     {clean(share)} of the parameters")

@@ -71,4 +71,4 @@ def _read(bound: DatasetPart, form: Format) -> Finding:
         return problem(f"{error['what']}: {error['why']}", error["mend"])
     columns = abridged(found["columns"], NAMES_SHOWN)
     evidence = f"{bound.path}, {form}: {found['rows']} rows with {columns}"
-    return fine(evidence, "; ".join(found["unclear"][:3]))
+    return fine(evidence, "; ".join([*found["unclear"][:3], *found["warnings"]]))

@@ -98,11 +98,13 @@ def column_problems(summary: Mapping[str, Any], bundle: CodeBundle) -> list[str]
     """
     columns: list[str] = summary.get("columns", [])
     found: Mapping[str, list[str]] = summary.get("classes", {})
-    declared = {one.column.casefold() for one in bundle.classes}
+    named = [("classes", one.column) for one in bundle.classes]
+    named += [("types", column) for column, _ in bundle.types]
+    declared = {column.casefold() for _, column in named}
     wrong = [
-        f"classes names {one.column!r}, which is not a column of the data; the columns are: {', '.join(columns)}"
-        for one in bundle.classes
-        if columns and one.column.casefold() not in columns
+        f"{key} names {column!r}, which is not a column of the data; the columns are: {', '.join(columns)}"
+        for key, column in named
+        if columns and column.casefold() not in columns
     ]
     source = b"\n".join(one.content for one in bundle.files).decode(errors="replace").lower()
     missing = {

@@ -102,7 +102,7 @@ def show(args: argparse.Namespace) -> int:
             " rounds that only the lost members knew are gone"
         )
     _print_rounds(answer)
-    for line in _left_out(answer):
+    for line in (*_left_out(answer), *_warnings(answer)):
         print(line)
     _print_missing(answer)
     _print_participants(answer["participants"])
@@ -208,6 +208,14 @@ def _left_out(answer: dict[str, Any]) -> list[str]:
     ]
 
 
+def _warnings(answer: dict[str, Any]) -> list[str]:
+    """Each warning once, with the sites that it is about; agents of older versions report none."""
+    names: dict[str, list[str]] = {}
+    for one in answer.get("warnings", []):
+        names.setdefault(one["text"], []).append(one["name"])
+    return [f"WARNING: {clean(sites)}: {clean(text)}" for text, sites in names.items()]
+
+
 def _dates(answer: dict[str, Any]) -> list[str]:
     """Deadlines to begin and to end; agents of older versions do not report them."""
     lines = []
@@ -264,7 +272,7 @@ def follow(client: AdminClient, job: str, *, as_json: bool) -> int:
             if not as_json:
                 shown = client.get(f"/1/jobs/{job}")
                 sites = _by_site(shown.get("final_sites", []), change)
-                for line in (*sites, *_outcome(change), *_left_out(shown)):
+                for line in (*sites, *_outcome(change), *_left_out(shown), *_warnings(shown)):
                     print(line, flush=True)
             break
     return 0 if state == "finished" else 1

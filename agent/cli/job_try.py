@@ -34,6 +34,7 @@ from agent.foundation.errors import UsageError
 from agent.foundation.ids import JobId
 from agent.foundation.toml_reading import parse_toml
 from agent.training.code_bundle import CodeBundle
+from agent.training.column_kinds import caveat_warnings
 from agent.training.missing_packages import lacking
 from agent.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import Job
@@ -43,6 +44,16 @@ PRINTED_CHARS_MAX = 20_000
 COLUMN = 10
 LOGS = "; see `atoll job logs`"
 """End of a trainer's message; here the log is shown."""
+ACROSS_ROWS = (
+    "load computes across rows: what it makes of a row depends on other rows, as with a fitted scaler, a mean for empty"
+    " cells, or codes for the values that occur. That differs at each site and on the held-out rows, and it is missing in"
+    " the model, which will do worse than reported. Instead, scale inside the model (nn.BatchNorm1d as its first layer),"
+    " write constants into the code, list categories under classes in the job file, and give texts a fixed tokenizer."
+)
+LOAD_UNCHECKED = (
+    "could not find out whether load computes across rows; make sure that it converts each row by itself"
+    " (docs/train.md, Preprocessing)"
+)
 
 
 @dataclass(slots=True)
@@ -52,6 +63,7 @@ class _Results:
     samples: list[int] = field(default_factory=list)
     rounds: list[TriedRound] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
 
 
 def try_job(args: argparse.Namespace) -> int:
@@ -86,6 +98,7 @@ async def _try(
         try:
             await _train(trial, results, as_json=args.json)
             _show_printed(trial, 0)
+            results.warnings = await _warnings(trial)
             await _export(trial, results, publish=job.publish, as_json=args.json)
             if args.out is not None:
                 _copy_results(trial, args.out)
@@ -128,6 +141,15 @@ def _show_round(one: TriedRound, *, is_first: bool) -> None:
         print("round", *(f"{name:>{COLUMN}}" for name in known), f"{'time':>{COLUMN}}")
     values = (f"{number(value):>{max(COLUMN, len(name))}}" for name, value in known.items())
     print(f"{one.round:>5}", *values, f"{one.took_s:>{COLUMN - 2}.1f} s", flush=True)
+
+
+async def _warnings(trial: JobTrial) -> list[str]:
+    """What may make the model wrong although the job runs."""
+    report, verdict = await trial.report(), await trial.check_load()
+    found = [*caveat_warnings(report.columns)] if report is not None else []
+    if verdict == "unknown":
+        print(f"atoll: {LOAD_UNCHECKED}", file=sys.stderr)
+    return [ACROSS_ROWS, *found] if verdict == "dependent" else found
 
 
 async def _export(trial: JobTrial, results: _Results, *, publish: str, as_json: bool) -> None:
@@ -183,6 +205,7 @@ def _conclude(trial: JobTrial, best_by: str, results: _Results, args: argparse.N
                 ],
                 "best": None if best is None else best.round, "problems": results.problems,
                 "mean_over_sites": [*trial.means],
+                "warnings": results.warnings,
             }
         )  # fmt: skip
         return
@@ -194,6 +217,8 @@ def _conclude(trial: JobTrial, best_by: str, results: _Results, args: argparse.N
         )
     if args.out is not None:
         print(f"{', '.join(trial.files)} are in {args.out}")
+    for warning in results.warnings:
+        print(f"\nWARNING: {warning}")
     if results.problems:
         print("\nThis will fail in a cluster:")
         for problem in results.problems:

@@ -25,6 +25,7 @@ from agent.training.built_in_metrics import metrics_from
 from agent.training.code_bundle import PROCESSES_MAX, CodeBundle
 from agent.training.trainer_messages import AttemptFailed, LocalData, Metrics
 from agent.wire.catalog_documents import Job
+from agent.wire.data_report import DataReport
 
 T = TypeVar("T")
 NO_DIGEST = Digest(b"")
@@ -91,6 +92,20 @@ class JobTrial:
             SiteFailed: the data or the code is unusable.
         """
         return await self._everywhere(lambda job, data: self._trainers.warm(job, data, self._code))
+
+    async def report(self) -> DataReport | None:
+        """The columns that the code has read at the first site."""
+        return await self._trainers.report(self._jobs[0])
+
+    async def check_load(self) -> str:
+        """Whether ``load`` computes across rows, as ``LoadCheckReply`` tells it."""
+        if self._code is None:
+            return "independent"
+        job, whole = replace(self._jobs[0], id=JobId("load-check")), replace(self._data[0], parts=1)
+        try:
+            return (await self._trainers.check_load(job, whole, self._code)).verdict
+        except AttemptFailed:
+            return "unknown"
 
     async def rounds(self) -> AsyncIterator[TriedRound]:
         """Train; ``files`` has the last and the best parameters after each round.

@@ -133,7 +133,7 @@ class AdminCode:
         return {
             "digest": found.hex(), "main": bundle.main, "needs": list(bundle.needs),
             "classes": {one.column: list(one.names) for one in bundle.classes},
-            "arguments": bundle.arguments, "share": list(bundle.share),
+            "types": dict(bundle.types), "arguments": bundle.arguments, "share": list(bundle.share),
             "processes": bundle.processes, "time_column": bundle.time_column,
             "wheels": [
                 {"file": one.file, "bytes": one.size, "sha256": one.sha256.hex()}

@@ -27,6 +27,7 @@ from agent.daemon.admin_job_metrics import (
     underway,
 )
 from agent.daemon.admin_job_participants import JobCohorts
+from agent.daemon.admin_job_warnings import job_warnings
 from agent.daemon.site_names import name_of
 from agent.daemon.store_queries import read_rows
 from agent.drivers.clock import monotonic_s, wall_s
@@ -120,6 +121,7 @@ class AdminJobs:
 
         Keys: those of ``jobs()``, and committee [site name], committee_trouble (why a change of it
         waits), recoveries, value (the register's value as a dict, or None), participants [{site, name, state, reason}],
+        warnings [{site, name, text}] (about its columns or its GPU),
         rounds_done [{round, epoch, aggregator, parameters, committed_at,
         counted [{site, name, samples, update, and of a late one round, of a region's region and
         until, and its metrics by name}], accuracy and loss (or None), metrics}], region (None, or what this site's region does: id, name, aggregator,
@@ -147,6 +149,11 @@ class AdminJobs:
             "end_by": machine.job.end_by_s or None,
             "value": None if value is None else _plain(asdict(value)),
             "participants": participants,
+            "warnings": await job_warnings(
+                machine,
+                self._parts.blobs,
+                self._name,
+            ),
             "waiting_for": waiting_for,
             "rounds_done": rounds,
             **outcome(machine),

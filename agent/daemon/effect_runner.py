@@ -361,6 +361,7 @@ class EffectRunner:
                 ),
                 await self._code(the_job),
             )  # fmt: skip
+            report = await self._trainers.report(the_job)
             digest, parts = await self._store_update(the_job, trained.update)
             event: job.JobEvent = job.Trained(
                 effect.round,
@@ -370,13 +371,19 @@ class EffectRunner:
                 trained.metrics,
                 parts,
                 trained.counts,
+                data=report,
             )
             self._stored(digest, *parts)
         except (AtollError, OSError) as error:
             _log.warning("job %s: no update for round %d: %s", the_job.id, effect.round, error)
             is_final = isinstance(error, TrainingTooLong)
             event = job.AttemptEnded(
-                effect.round, str(error), summary_of(error), is_final, cause_of(error)
+                effect.round,
+                str(error),
+                summary_of(error),
+                is_final,
+                cause_of(error),
+                await self._trainers.report(the_job),
             )
         self._feed(JobEventReceived(the_job.id, event))
 

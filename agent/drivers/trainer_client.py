@@ -36,6 +36,7 @@ from agent.training.code_report_filter import (
     is_of_code,
     summary_for_others,
 )
+from agent.training.data_report_filter import data_report
 from agent.training.parameter_header import HEADER_BYTES_MAX, LENGTH_BYTES, header_of_update
 from agent.training.trainer_messages import (
     AttemptFailed,
@@ -48,8 +49,11 @@ from agent.training.trainer_messages import (
     PrepareRequest,
     TrainProgress,
     TrainReply,
+    UseReply,
+    UseRequest,
 )
 from agent.wire.catalog_documents import Job
+from agent.wire.data_report import ColumnInfo, DataReport
 
 ReplyT = TypeVar("ReplyT")
 
@@ -136,6 +140,7 @@ class JobTrainer:
             for one in workers:
                 one.idle_looks = WAITING_LOOKS
         self.samples = self.holdout = 0
+        self._columns: Sequence[ColumnInfo] = ()
         self._job: Job | None = None
         self._folder = folder
         self._training_cpu_s = 0.0
@@ -150,8 +155,10 @@ class JobTrainer:
         """End all processes."""
         await asyncio.gather(*(one.end() for one in self.workers))
 
-    async def prepare(self, job: Job, site_secret: bytes = b"") -> None:
+    async def prepare(self, job: Job, site_secret: bytes = b"", *, is_loaded: bool = True) -> None:
         """Read the data and load the job's code, unless that was done; ``site_secret``: see ``job_secret``.
+
+        ``is_loaded``: False leaves own code to the next request.
 
         Raises:
             AttemptFailed: the data or the code is unusable, or this site cannot confine the code.
@@ -170,12 +177,25 @@ class JobTrainer:
                 files = (self.code.files.code, self.code.files.base)
                 given = [opening.enter_context(opened(one)) for one in files if one is not None]
                 await self._read_data(request, given)
+            if not is_loaded:
+                return
             await self.ask(LoadRequest(), expect=LoadReply, timeout_s=self.code.limits.request_s)
         self._job = job
 
     async def _read_data(self, request: PrepareRequest, code: Sequence[int]) -> None:
         reply = await self._ask_all(request, code, expect=PrepareReply, timeout_s=PREPARE_S_MAX)
         self.samples, self.holdout = reply.samples, reply.holdout
+        self._columns = reply.columns
+
+    async def report(self, *, has_gpu: bool) -> DataReport:
+        """Return what other sites may know about the use of this site's data.
+
+        Raises:
+            AttemptFailed: the process does not answer.
+        """
+        use = await self.ask(UseRequest(has_gpu), expect=UseReply, timeout_s=PREPARE_S_MAX)
+        words = None if self.code is None else self.code.words
+        return await asyncio.to_thread(data_report, self._columns, use, words)
 
     async def ask(
         self,

@@ -42,6 +42,8 @@ from agent.training.trainer_messages import (
     EvaluateRequest,
     ExportRequest,
     InitialiseRequest,
+    LoadCheckReply,
+    LoadCheckRequest,
     LocalData,
     OutOfMemory,
     Rank,
@@ -52,6 +54,7 @@ from agent.training.trainer_messages import (
     Written,
 )
 from agent.wire.catalog_documents import Job
+from agent.wire.data_report import DataReport
 from agent.wire.mesh_calls import MetricCounts
 
 TRAINERS_MAX = 8
@@ -134,7 +137,7 @@ class Trainers:
         self._jobs_dir = jobs_dir.absolute()
         self._packages = UnpackedWheels(packages_dir or self._jobs_dir / ".packages")
         self._threads, self._code_limits = threads, code_limits
-        self._memory_bytes = memory_bytes
+        self._memory_bytes, self._has_gpu = memory_bytes, gpu >= 0
         self.memory = TrainerMemoryLimits(memory_bytes)
         self.logs = JobLogs(self._jobs_dir)
         self._fork_server = ForkServerClient(
@@ -247,6 +250,27 @@ class Trainers:
         if name not in built_in_metrics.NAMES:
             trainer.checked(reply.figure)
         return f"{name} {dict(reply.of_file).get(name, math.nan):.4g} instead of {figure:.4g}"
+
+    async def report(self, job: Job) -> DataReport | None:
+        """Return how the job's code has used the data so far, also if it has failed; None if its trainer has ended."""
+        if (slot := self._slots.get(job.id)) is None:
+            return None
+        async with self._locked(slot):
+            if slot.trainer is None or not all(one.is_alive for one in slot.trainer.workers):
+                return None
+            with contextlib.suppress(AttemptFailed):
+                return await slot.trainer.report(has_gpu=self._has_gpu)
+        return None
+
+    async def check_load(self, job: Job, data: LocalData, code: JobFiles) -> LoadCheckReply:
+        """Find out in a separate process whether the code's ``load`` computes across rows.
+
+        Raises:
+            AttemptFailed: the code cannot be imported, or exceeds a limit.
+        """
+        async with self._single_use_trainer(job, data, code, is_loaded=False) as trainer:
+            request = LoadCheckRequest()
+            return await trainer.ask(request, expect=LoadCheckReply, timeout_s=PREPARE_S_MAX)
 
     async def initialise(
         self, job: Job, data: LocalData | None = None, code: JobFiles | None = None
@@ -394,9 +418,9 @@ class Trainers:
 
     @contextlib.asynccontextmanager
     async def _single_use_trainer(
-        self, job: Job, data: LocalData | None, code: JobFiles | None
+        self, job: Job, data: LocalData | None, code: JobFiles | None, *, is_loaded: bool = True
     ) -> AsyncIterator[JobTrainer]:
-        """Start a trainer for one request."""
+        """Start a trainer for one request; ``is_loaded``: see ``JobTrainer.prepare``."""
         self._check_open()
         own = await self._own_code(code)
         if own is not None and own.files.base is not None:
@@ -407,7 +431,7 @@ class Trainers:
         self._single_use[worker] = job.id
         try:
             self._check_open()
-            await trainer.prepare(job, self._secret)
+            await trainer.prepare(job, self._secret, is_loaded=is_loaded)
             yield trainer
         except OutOfMemory as error:
             self._check_open()

@@ -257,7 +257,7 @@ class Aggregator:
             self._start("export", now)
         notice = replace(self._notice(self._value), evaluate=parameters)
         allowed = [one for one in self._context.alive() if self._context.may_hold(self._job, one)]
-        self._evaluation.begin(allowed, notice, now)
+        self._evaluation.begin(self._cohort.fitting(allowed, self._value.round), notice, now)
 
     def _finish(self, now: float) -> None:
         """End the job once its result is evaluated and, if it is to be published, exported and checked."""
@@ -406,7 +406,9 @@ class Aggregator:
         """Note that the site will have no update for this round."""
         is_counted = any(one.site == sender for one in self._counted)
         if message.round == self._value.round + 1 and not is_counted:
-            self._cohort.withdrawn(sender, message.reason, is_final=message.is_final)
+            self._cohort.withdrawn(
+                sender, message.reason, is_final=message.is_final, data=message.data
+            )
             self._consider(now)
 
     def blob_arrived(self, digest: Digest, now: float) -> None:
@@ -442,6 +444,7 @@ class Aggregator:
         """Start to average once the round waits for no more updates."""
         if self.phase != "collecting":
             return
+        self._cohort.compare_data(self._value.round + 1)
         status = self._cohort.status()
         self._timers.pop("consider", None)
         self._timers.pop("invite", None)
@@ -636,6 +639,7 @@ class Aggregator:
             value.contributions, kept,
             value.above.round + 1 if value.above is not None and not value.alone else 0,
             self.left_out, pooled, counts if self._whole_job else None,
+            self._cohort.data_check(round_, self._counted),
         )  # fmt: skip
         metrics = () if self._whole_job else metrics_of_round(content).metrics
         data = pack(content)

@@ -70,6 +70,10 @@ class JobContext(Protocol):
         """The region in the certificate of ``site``; empty if the site is not known."""
         ...
 
+    def name(self, site: SiteId) -> str:
+        """The name of ``site``, for people."""
+        ...
+
     def is_gone(self, site: SiteId) -> bool:
         """Whether the trust log has revoked or retired the site: it never comes back."""
         ...

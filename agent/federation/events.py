@@ -9,6 +9,7 @@ from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import Woke
 from agent.training.error_summary import Cause
 from agent.wire.catalog_documents import Job
+from agent.wire.data_report import DataReport
 from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.mesh_calls import Call, MetricCounts, Reply, Summand
 
@@ -73,6 +74,7 @@ class Trained:
     parts: tuple[Digest, ...] = ()
     """The parts that ``update`` names, if it is cut."""
     counts: MetricCounts | None = None
+    data: DataReport | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +102,7 @@ class AttemptEnded:
     is_final: bool = False
     """Another attempt would end the same way."""
     cause: Cause = ""
+    data: DataReport | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -214,6 +217,8 @@ class FromRegion:
     metrics: Metrics = ()
     """Metrics of the whole job's parameters that the region's rounds started from, averaged over the region's sites."""
     counts: MetricCounts | None = None
+    data: DataReport | None = None
+    """The columns that the region's sites agree on."""
 
 
 @dataclass(frozen=True, slots=True)

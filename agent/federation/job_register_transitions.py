@@ -20,6 +20,7 @@ from agent.election.proposer import Refusal
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
 from agent.wire.catalog_documents import BlobDigest, Job
+from agent.wire.data_report import DataCheck
 from agent.wire.limits import CHUNK_BYTES
 from agent.wire.membership_records import Counter, Name, Site
 from agent.wire.mesh_calls import JobName, MetricCounts
@@ -271,6 +272,8 @@ class Contributions:
     """The built-in metrics of ``base`` on all hold-outs together."""
     counts: MetricCounts | None = omitted(None)
     """In a region: the counts behind them, for the whole job."""
+    data: DataCheck | None = omitted(None)
+    """What the comparison of the sites' columns has found so far."""
 
 
 Change = Callable[[bytes | None], bytes | Refusal]

@@ -35,6 +35,7 @@ from agent.foundation.database_write_requests import Delete, Put, Scalar, Write
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.update_ranges import parts_of
+from agent.wire.data_report import DataReport
 from agent.wire.mesh_calls import Done, MetricCounts, Offer, Reply, Withdraw
 from agent.wire.messagepack_codec import pack
 
@@ -90,6 +91,8 @@ class Participant:
         self._awaiting: Digest | None = None
         self._failures = 0
         self._reason = self._summary = ""
+        self._data: DataReport | None = None
+        """Of the last attempt that had one."""
         self._is_final = False
         """True if further attempts would fail too (``Withdraw``)."""
         self.trouble = ""
@@ -235,6 +238,7 @@ class Participant:
     def trained(self, event: Trained, now: float) -> None:
         """Make the update durable, then offer it."""
         self._training, self.progress, self._is_stopping = None, None, False
+        self._data = event.data or self._data
         update = Update(
             event.round,
             event.base,
@@ -306,6 +310,7 @@ class Participant:
             self._is_final = has_code_failed or (event.cause == "site" and value.round == 0)
             is_last = event.is_final or has_code_failed
             self._failures = ATTEMPTS_MAX if is_last else self._failures + 1
+            self._data = event.data or self._data
             self._reason, self._summary = reason, event.summary or "the attempt failed"
             self.trouble = f"no update for round {round_}: {reason}"
             self._activity = f"attempt failed: {reason}"[:400]
@@ -322,7 +327,12 @@ class Participant:
             return
         self._activity = f"gave up: {self._reason}"[:400]
         message = Withdraw(
-            self._job.id, value.epoch, value.round + 1, self._summary[:400], self._is_final
+            self._job.id,
+            value.epoch,
+            value.round + 1,
+            self._summary[:400],
+            self._is_final,
+            self._data,
         )
         if value.aggregator == self._me:
             self._withdrawn = key
@@ -376,7 +386,7 @@ class Participant:
     def _offer(self, update: Update, value: JobValue, now: float) -> None:
         offer = Offer(
             self._job.id, value.epoch, update.round, update.base, update.digest, update.samples,
-            update.metrics, parts=update.parts, counts=update.counts,
+            update.metrics, parts=update.parts, counts=update.counts, data=self._data,
         )  # fmt: skip
         self._update_offer.offer(offer, now)
         self._activity = "offering"

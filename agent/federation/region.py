@@ -115,6 +115,10 @@ class RegionContext:
         """Whether ``site`` is in the region and the residency of the whole job allows it."""
         return self._is_within(site) and self._around.may_hold(self._whole, site)
 
+    def name(self, site: SiteId) -> str:
+        """See ``JobContext``."""
+        return self._around.name(site)
+
     def is_gone(self, site: SiteId) -> bool:
         """See ``JobContext``."""
         return self._around.is_gone(site)

@@ -27,6 +27,7 @@ from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.built_in_metrics import NOT_AVERAGED
 from agent.wire.catalog_documents import Job, Region
+from agent.wire.data_report import DataReport
 from agent.wire.mesh_calls import MetricCounts, Offer
 
 ALONE_AFTER_S = 5.0
@@ -69,11 +70,13 @@ class WholeJobLink:
         blobs = set() if value is None else value.blobs - {value.contributions}
         is_here = all(context.is_held(blob) for blob in blobs)
         found = None if first is None else first.round_metrics
+        check = first.content.data if isinstance(first, CommittedRound) else None
+        data = check and DataReport(check.columns, "", check.misfits, check.warnings)
         metrics = () if found is None else found.metrics
         if found is not None and found.is_pooled:
             metrics = tuple(one for one in metrics if one[0] not in NOT_AVERAGED)
         counts = first.content.counts if isinstance(first, CommittedRound) else None
-        news = FromRegion(value, speaks, is_here, metrics, counts)
+        news = FromRegion(value, speaks, is_here, metrics, counts, data)
         if news != self._last_news:
             self._last_news = news
             self._outbox.emit(Tell(self._parent, news))
@@ -162,6 +165,7 @@ class RegionDelegate:
         self._is_here = False
         self._metrics: Metrics = ()
         self._counts: MetricCounts | None = None
+        self._data: DataReport | None = None
         self._silent_since: float | None = None
         self._last_news: FromWhole | None = None
 
@@ -178,6 +182,7 @@ class RegionDelegate:
             self._last_news = None
         self._region, self.speaks, self._metrics = event.value, event.speaks, event.metrics
         self._is_here, self._counts = event.is_here, event.counts
+        self._data = event.data or self._data
         if self._value is not None:
             self._go_on(self._value, now)
         else:
@@ -263,7 +268,7 @@ class RegionDelegate:
         assert region.parameters is not None, "a region's round has made some"
         return Offer(
             self._job.id, value.epoch, made_for, base, region.parameters, above.samples,
-            self._metrics, counted, region.round, counts=self._counts,
+            self._metrics, counted, region.round, counts=self._counts, data=self._data,
         )  # fmt: skip
 
     # --- events that concern the region's machine only -------------------------------------------

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from agent.federation.blob_pins import BlobPins
+from agent.federation.data_comparison import DataComparison
 from agent.federation.effect_queue import JobEnv
 from agent.federation.events import Doubt, FetchBlob, Progressed
 from agent.federation.job_register_transitions import (
@@ -27,6 +28,7 @@ from agent.federation.update_weighting import CountedUpdate, late_by
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.update_ranges import parts_of
+from agent.wire.data_report import DataCheck, DataReport
 from agent.wire.mesh_calls import NoticeReply, Offer, OfferReply, Reply, UpdateParts
 from agent.wire.messagepack_codec import pack
 
@@ -64,6 +66,8 @@ class CohortMember:
     """True if it has withdrawn, and further attempts would fail too (``Withdraw``)."""
     awaits_approval: bool = False
     """True if it takes no part until its operator approves the job's code."""
+    objection: str = ""
+    """The part of ``reason`` that says how its columns differ from those of other sites."""
 
     @property
     def blobs(self) -> tuple[Digest, ...]:
@@ -97,6 +101,7 @@ class Cohort:
         self._regions = {region.name: region_id(region.name) for region in env.job.regions}
         self.entries: dict[SiteId, CohortMember] = {}
         """By site; by ``region.region_id`` for a region."""
+        self._comparison = DataComparison()
         self._paces = SitePaces()
         self.training_progress = TrainingProgress(env.job.round_timeout_s)
         self.opened_at = 0.0
@@ -109,6 +114,7 @@ class Cohort:
     def open(self, now: float) -> None:
         """A round begins."""
         self.entries, self._arrived_s, self.opened_at = {}, [], now
+        self._comparison = DataComparison()
         self._refetch.clear()
         self.training_progress.open()
         self._has_doubted = False
@@ -175,12 +181,53 @@ class Cohort:
         name = self._context.region(site) if self._regions else ""
         return name if name in self._regions else ""
 
-    def withdrawn(self, sender: SiteId, reason: str, *, is_final: bool = False) -> None:
+    def fitting(self, sites: Iterable[SiteId], round_: int) -> list[SiteId]:
+        """Those of ``sites`` whose columns were not found to differ up to ``round_``, nor those of their region."""
+        check = self._data_check(round_)
+        misfits = set(check.misfits if check else ())
+        return [one for one in sites if misfits.isdisjoint((one, self._place(one)))]
+
+    def _place(self, site: SiteId) -> SiteId:
+        return self._regions.get(self.region(site), site)
+
+    def withdrawn(
+        self, sender: SiteId, reason: str, *, is_final: bool = False, data: DataReport | None = None
+    ) -> None:
         """The site will have no update for this round; its region may still have one."""
         if not self.region(sender):
             self.entries[sender] = CohortMember(
                 "withdrawn", sender, reason=reason[:400], is_final=is_final
             )
+            self._comparison.add(sender, data, 0)
+
+    def compare_data(self, round_: int) -> None:
+        """Leave out updates that were trained on other columns than those of the others, and say so.
+
+        In the first round this may change with each update, because the majority does.
+        """
+        objections = self._comparison.objections(self._data_check(round_ - 1))
+        for place, entry in self.entries.items():
+            if entry.objection:
+                entry.reason = entry.reason.removesuffix(entry.objection)
+                entry.state, entry.objection = "fetched" if entry.offer else "withdrawn", ""
+            has_update = entry.state == "fetched"
+            if place in objections and (has_update or entry.offer is None):
+                who = f"region {entry.region}" if entry.region else self._context.name(entry.site)
+                entry.objection = f"{'' if has_update else '; '}{who} {objections[place]}"
+                entry.state, entry.reason = "withdrawn", entry.reason + entry.objection
+
+    def data_check(self, round_: int, counted: Iterable[CountedUpdate]) -> DataCheck | None:
+        """The outcome of ``compare_data``, for the round that counts these updates."""
+        places = {self._regions[one.region] if one.region else one.site for one in counted}
+        before = self._data_check(round_ - 1)
+        # A region that is counted has told anew what there is to say about its sites.
+        named = (*before.misfits, *(one.site for one in before.warnings)) if before else ()
+        places |= {one for one in named if self._place(one) in places}
+        return self._comparison.outcome(before, places)
+
+    def _data_check(self, round_: int) -> DataCheck | None:
+        content = self._known(round_)
+        return None if content is None else content.data
 
     def refuse(self, updates: Collection[Digest], reason: str) -> bool:
         """Leave out updates that no mean can be made with; return whether any was to be counted."""
@@ -258,6 +305,8 @@ class Cohort:
         self, place: SiteId, entry: CohortMember, offer: Offer, late: int, now: float
     ) -> None:
         entry.state, entry.offer, entry.late_by, entry.fetches = "offered", offer, late, 0
+        entry.reason = entry.objection = ""
+        self._comparison.add(place, offer.data, offer.samples, entry.region)
         # Also for this site's own update, as it may make a newer one meanwhile.
         for blob in entry.blobs:
             self._blob_pins.borrow(blob)

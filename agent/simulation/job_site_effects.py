@@ -103,6 +103,10 @@ class SimulatedContext:
         """The region that follows from the site's number."""
         return self._world.region(self._world.index[site])
 
+    def name(self, site: SiteId) -> str:
+        """The site's number."""
+        return str(self._world.index[site])
+
     def is_gone(self, site: SiteId) -> bool:
         """Whether the site was revoked."""
         return site in self._world.revoked

@@ -19,7 +19,7 @@ from agent.federation.region import RegionContext, RegionPlace, region_of, regio
 from agent.federation.tombstone import Tombstone
 from agent.foundation.database_write_requests import Write
 from agent.foundation.errors import NotFound
-from agent.foundation.ids import Digest, JobId, SiteId
+from agent.foundation.ids import Digest, JobId, SiteId, short
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.identity.certificates import Identity
 from agent.identity.known_identities import KnownIdentities
@@ -177,6 +177,11 @@ class SiteJobContext:
         """The region in the certificate of ``site``; empty if the site is unknown."""
         identity = self._identity_of(site)
         return "" if identity is None else identity.claims.region
+
+    def name(self, site: SiteId) -> str:
+        """The name in the certificate of ``site``; the beginning of its id if the site is unknown."""
+        identity = self._identity_of(site)
+        return short(site) if identity is None else identity.claims.name
 
     def is_gone(self, site: SiteId) -> bool:
         """Whether the trust log has revoked or retired ``site``."""

@@ -5,10 +5,11 @@ import json
 import re
 import tokenize
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated, Any, Final
 
 from agent.foundation.errors import Malformed
+from agent.training.column_kinds import TYPES, toml_key
 from agent.training.locked_wheels import WHEELS_MAX, Wheel, check_lock
 from agent.wire.messagepack_codec import AtMost, Range, omitted, pack, unpack
 
@@ -26,6 +27,9 @@ WORD_CHARS_MAX: Final = 32
 ARGUMENTS_CHARS_MAX: Final = 10_000
 TEXT_CHARS_MAX: Final = 200
 CLASSES_MAX: Final = 10_000
+TYPED_COLUMNS_MAX: Final = 1000
+NEEDS_TYPES: Final = "a version of Atoll that knows types in job files"
+"""Stands among the packed ``needs`` of a bundle with ``types``. Versions that would ignore them refuse the job for it."""
 PROCESSES_MAX: Final = 16
 """The most GPUs that a machine usually has."""
 
@@ -52,8 +56,7 @@ class Classes:
 def declaration(classes: Mapping[str, Sequence[str]]) -> str:
     """Return the line of a job file that declares these classes, by column."""
     entries = (
-        f"{name if re.fullmatch('[A-Za-z0-9_-]+', name) else json.dumps(name, ensure_ascii=False)}"
-        f" = {json.dumps([*names], ensure_ascii=False)}"
+        f"{toml_key(name)} = {json.dumps([*names], ensure_ascii=False)}"
         for name, names in classes.items()
     )
     return f"classes = {{ {', '.join(entries)} }}"
@@ -80,10 +83,12 @@ class CodeBundle:
     """Column by which the rows are sorted, and the last ones held out; empty: any rows are."""
     wheels: Annotated[tuple[Wheel, ...], AtMost(WHEELS_MAX)] = omitted(())
     """Packages for sites that lack some of ``needs``, in the order of the blob that holds them."""
+    types: Annotated[tuple[tuple[Text, Text], ...], AtMost(TYPED_COLUMNS_MAX)] = omitted(())
+    """Columns that do not get their default type, each with one of ``TYPES``."""
 
     def packed(self) -> bytes:
         """The blob's bytes."""
-        return pack(self)
+        return pack(replace(self, needs=(*self.needs, NEEDS_TYPES)) if self.types else self)
 
 
 def parse_bundle(content: bytes) -> CodeBundle:
@@ -105,7 +110,11 @@ def parse_bundle(content: bytes) -> CodeBundle:
         )
     check_lock(bundle.wheels)
     keyword_arguments(bundle)
-    return bundle
+    if unknown := {one for _, one in bundle.types} - {*TYPES}:
+        raise Malformed(
+            f"the code names the type {min(unknown)!r}", why="a newer version may know it"
+        )
+    return replace(bundle, needs=tuple(one for one in bundle.needs if one != NEEDS_TYPES))
 
 
 def _is_utf8(source: SourceFile) -> bool:
@@ -146,11 +155,19 @@ class Words:
         """``text``: all source files."""
         self._text = text
 
+    def has_string(self, text: str) -> bool:
+        """Whether ``text`` stands in the source between quotes."""
+        return f'"{text}"' in self._text or f"'{text}'" in self._text
+
+    def casefold(self) -> "Words":
+        """The same words in lower case, as the names of columns are."""
+        return Words(self._text.casefold())
+
     def __contains__(self, word: str) -> bool:
         """Whether ``word`` stands in the source, as an identifier or between quotes."""
         if not 0 < len(word) <= WORD_CHARS_MAX or not word.isprintable():
             return False
-        if f'"{word}"' in self._text or f"'{word}'" in self._text:
+        if self.has_string(word):
             return True
         return word.isidentifier() and re.search(rf"{word}\b(?<=\b{word})", self._text) is not None
 

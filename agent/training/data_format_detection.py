@@ -3,6 +3,7 @@
 import os
 import re
 import zlib
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from enum import StrEnum
@@ -50,8 +51,10 @@ JSON_SUFFIXES = {".json", ".jsonl", ".ndjson"}
 _CONTROLS = re.compile(r"[\0-\x08\x0e-\x1f]")
 CONTROLS_SHARE_MAX = 0.05
 """Share of control characters in text; exports leave some."""
-_CLUTTER = {"thumbs.db", "desktop.ini", "__macosx"}
-"""What Windows and macOS leave in folders; hidden files are left out too."""
+_CLUTTER = {
+    "thumbs.db", "desktop.ini", "$recycle.bin", "system volume information", "__macosx", "lost+found", "@eadir",
+}  # fmt: skip
+"""What Windows, macOS, Linux and Synology's storage leave in folders; hidden files are left out too."""
 
 
 class FormatUnsupported(ConfigError):
@@ -60,8 +63,8 @@ class FormatUnsupported(ConfigError):
     summary = "the site's data set has a format that cannot be read"
 
 
-def format_of(path: Path) -> Format:
-    """Return the format of a file or folder.
+def format_of(path: Path, *, wants_paths: bool = False) -> Format:
+    """Return the format of a file or folder; ``wants_paths``: see ``format_of_files``.
 
     Raises:
         FormatUnsupported: a known one that cannot be read; the text says how to convert it.
@@ -70,7 +73,7 @@ def format_of(path: Path) -> Format:
     if path.is_dir():
         if find(path, TRAINED_ON, "images") is not None:
             return Format.IDX
-        return format_of_files(list(files_in(path)))
+        return format_of_files(list(files_in(path)), wants_paths=wants_paths)
     with path.open("rb") as file:
         head = file.read(HEAD_BYTES)
     for start, what in _UNSUPPORTED.items():
@@ -96,20 +99,84 @@ def _unsupported(path: Path, why: str) -> FormatUnsupported:
 
 
 def files_in(folder: Path) -> Iterator[Path]:
-    """Yield all files below a folder in alphabetical order, as paths relative to it."""
-    for parent, folders, names in os.walk(folder):
-        folders[:] = sorted(name for name in folders if _is_data(name))
-        for name in sorted(filter(_is_data, names)):
-            yield Path(parent, name).relative_to(folder)
+    """Yield all files below a folder in alphabetical order, as paths relative to it; symbolic links are followed.
+
+    Raises:
+        OSError: a folder cannot be read, or a link leads nowhere.
+    """
+    return (file for file, entry in _walk(folder) if entry.is_file())
 
 
-def format_of_files(files: Sequence[Path]) -> Format:
-    """Return what a folder's files are. If it has subfolders, files beside them describe the data."""
-    labelled = [file for file in files if len(file.parts) > 1] or files
-    for found, suffixes in _SUFFIXES.items():
-        if labelled and all(file.suffix.lower() in suffixes for file in labelled):
+def links_out_of(folder: Path) -> Iterator[tuple[Path, Path]]:
+    """Yield the symbolic links that ``files_in`` follows out of a folder, each with its target. Raises as that does."""
+    inside = folder.resolve()
+    for link, entry in _walk(folder):
+        if entry.is_symlink() and not (target := Path(entry.path).resolve()).is_relative_to(inside):
+            yield link, target
+
+
+def _walk(folder: Path) -> Iterator[tuple[Path, os.DirEntry[str]]]:
+    """Yield what is below a folder; links to a folder above them, or to one that their class has already, are left out."""
+    seen: set[tuple[str, Path]] = set()
+    waiting: list[tuple[Path, tuple[Path, ...]]] = [(Path(), (folder.resolve(),))]
+    while waiting:
+        parent, way = waiting.pop()
+        with os.scandir(folder / parent) as listing:
+            entries = sorted(
+                (one for one in listing if _is_data(one.name)), key=lambda one: one.name
+            )
+        below = []
+        for entry in entries:
+            path = parent / entry.name
+            if entry.is_symlink():
+                entry.stat()  # a class on a disk that is not mounted must not just be missing
+            if entry.is_dir():
+                real = Path(entry.path).resolve()
+                if (path.parts[0], real) in seen or any(one.is_relative_to(real) for one in way):
+                    continue
+                seen.add((path.parts[0], real))
+                below.append((path, (*way, real)))
+            yield path, entry
+        waiting += reversed(below)
+
+
+def format_of_files(files: Sequence[Path], *, wants_paths: bool = False) -> Format:
+    """Return what a folder's files are: images or texts if those are the most frequent, as others describe the data.
+
+    ``wants_paths``: only if there are no others among them.
+    """
+    labelled = [file for file in files if len(file.parts) > 1]
+    kinds = {_kind(file) for file in labelled or files}
+    if kinds == {Format.IMAGES}:
+        return Format.IMAGES
+    if wants_paths:
+        return Format.TEXTS if kinds == {Format.TEXTS} else Format.FILES
+    counts = Counter(map(_kind, files))
+    for found in _SUFFIXES:
+        others = max((count for kind, count in counts.items() if kind != found), default=0)
+        # A file beside each image holds its label, unless the subfolders are the labels.
+        if counts[found] > others or (labelled and counts[found] == others and found in kinds):
             return found
     return Format.FILES
+
+
+def samples_among(files: Sequence[Path], form: Format) -> list[Path]:
+    """Return the files that become rows; if some are in subfolders, only those."""
+    if form is Format.FILES:
+        return list(files)
+    found = [file for file in files if _kind(file) == form]
+    return [file for file in found if len(file.parts) > 1] or found
+
+
+def _kind(file: Path) -> str:
+    """Return the format of an image or a text, and the suffix of any other file."""
+    suffix = file.suffix.lower()
+    return next((found for found, suffixes in _SUFFIXES.items() if suffix in suffixes), suffix)
+
+
+def is_text_file(file: Path) -> bool:
+    """Whether a file is named like those of a folder of texts."""
+    return _kind(file) == Format.TEXTS
 
 
 def _is_data(name: str) -> bool:
@@ -117,6 +184,17 @@ def _is_data(name: str) -> bool:
 
 
 def paths_read(path: Path) -> tuple[Path, ...]:
-    """Return the paths that a process needs to read a data set: SQLite has a log beside the file while it is open."""
-    beside = (path.with_name(f"{path.name}{end}") for end in ("-wal", "-shm"))
-    return (path, *(one for one in beside if one.exists()))
+    """Return the paths that a process needs to read a data set; a job's code must not keep the access to them.
+
+    SQLite has a log beside the file while it is open. A folder may have links to other places; for a linked file, this
+    names the folder that it is in, because a sandbox cannot hold a rule for each of a million files.
+    """
+    found = [path]
+    if path.is_dir():
+        with suppress(OSError):  # the reader tells
+            for _, target in links_out_of(path):
+                found.append(target if target.is_dir() else target.parent)
+    else:
+        beside = (path.with_name(f"{path.name}{end}") for end in ("-wal", "-shm"))
+        found += [one for one in beside if one.exists()]
+    return tuple(dict.fromkeys(found))

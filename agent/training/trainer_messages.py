@@ -11,8 +11,10 @@ from typing import Annotated, Literal
 from agent.foundation.errors import UsageError
 from agent.training.code_bundle import PROCESSES_MAX
 from agent.training.code_failure_location import CodeFault
+from agent.training.column_kinds import GpuState
 from agent.training.error_summary import Cause
 from agent.wire.catalog_documents import RANGES_MAX, Job
+from agent.wire.data_report import ColumnInfo
 from agent.wire.membership_records import Counter
 from agent.wire.mesh_calls import MetricCounts
 from agent.wire.messagepack_codec import AtMost, Range, Tagged, omitted
@@ -29,6 +31,9 @@ GPUS_MAX = 63
 UPDATES_MAX = 10_000
 """One for each member of the largest mesh."""
 Metrics = Annotated[tuple[tuple[Annotated[str, AtMost(32)], float], ...], AtMost(16)]
+COLUMNS_KNOWN_MAX = 65_536
+"""More than a human has genes; further columns are not compared between sites."""
+ColumnNumbers = Annotated[tuple[Counter, ...], AtMost(COLUMNS_KNOWN_MAX)]
 SILENCE_S_MIN = 60.0
 """Shortest time-out of a trainer: it loads and evaluates the parameters before its first progress report."""
 
@@ -148,6 +153,19 @@ class CheckRequest:
     """Evaluate an export on the hold-out; answered by ``CheckReply``. Descriptors: the parameters, the ONNX file."""
 
 
+@dataclass(frozen=True, slots=True)
+class UseRequest:
+    """Tell what the job's code has used so far, also if it has failed; answered by ``UseReply``."""
+
+    has_gpu: bool = False
+    """The site has given it a GPU."""
+
+
+@dataclass(frozen=True, slots=True)
+class LoadCheckRequest:
+    """Instead of ``LoadRequest``: find out if ``load`` computes across rows; answered by ``LoadCheckReply``."""
+
+
 # --- trainer -> control --------------------------------------------------------------------------
 @dataclass(frozen=True, slots=True)
 class TrainerReady:
@@ -165,11 +183,31 @@ class PrepareReply:
 
     samples: Counter
     holdout: Counter
+    columns: Annotated[tuple[ColumnInfo, ...], AtMost(COLUMNS_KNOWN_MAX)] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class LoadReply:
     """The job's code can be used."""
+
+
+@dataclass(frozen=True, slots=True)
+class UseReply:
+    """The columns that the code has read, by their places in ``PrepareReply.columns``."""
+
+    read: ColumnNumbers
+    """In the order in which it first read them."""
+    by_name: ColumnNumbers
+    """Those that it has asked for with a name that is not from a loop over the table."""
+    gpu: GpuState = ""
+    """As in ``DataReport``."""
+
+
+@dataclass(frozen=True, slots=True)
+class LoadCheckReply:
+    """Whether what ``load`` makes of a row depends on other rows."""
+
+    verdict: Literal["independent", "dependent", "unknown"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -381,12 +419,14 @@ TO_TRAINER = Tagged(
         5: EvaluateRequest,
         6: LoadRequest,
         7: CheckRequest,
+        10: UseRequest,
+        11: LoadCheckRequest,
     }
 )
 FROM_TRAINER = Tagged(
     {
         1: TrainerReady, 2: PrepareReply, 3: Written, 4: TrainReply, 5: RequestFailed, 6: EvaluateReply, 7: TrainProgress,
-        8: LoadReply, 9: CheckReply,
+        8: LoadReply, 9: CheckReply, 10: UseReply, 11: LoadCheckReply,
     }
 )  # fmt: skip
 TO_AGGREGATION = Tagged(

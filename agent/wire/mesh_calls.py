@@ -11,6 +11,7 @@ from typing import Annotated, Literal
 
 from agent.wire.audit_witness_messages import Receipt, Testimony
 from agent.wire.catalog_documents import RANGES_MAX, BlobDigest, Document, Key, Stamp
+from agent.wire.data_report import DataReport
 from agent.wire.limits import (
     ANSWER_BYTES_MAX,
     DOCUMENTS_MAX,
@@ -350,6 +351,8 @@ class Offer:
     ``update`` is then a blob that lists them (``UpdateParts``)."""
     counts: MetricCounts | None = omitted(None)
     """Those behind ``metrics``, if the job has built-in metrics."""
+    data: DataReport | None = omitted(None)
+    """The columns that it was trained on; None: an older version."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -362,6 +365,8 @@ class Withdraw:
     reason: Annotated[str, AtMost(400)]
     is_final: bool = omitted(False)
     """Other attempts of this site would fail, too: because of the job's code, or because its data were never readable."""
+    data: DataReport | None = omitted(None)
+    """The columns that the code had read when it failed."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -47,6 +47,8 @@ from agent.training.trainer_messages import (
     ExportRequest,
     ForkRequest,
     InitialiseRequest,
+    LoadCheckReply,
+    LoadCheckRequest,
     LoadReply,
     LoadRequest,
     LocalData,
@@ -57,13 +59,14 @@ from agent.training.trainer_messages import (
     TrainProgress,
     TrainReply,
     TrainRequest,
+    UseRequest,
     Written,
 )
 from agent.wire.catalog_documents import Job
 from agent.workers import checkpoints, recipes, scaffold
 from agent.workers.base_model import BaseModel
 from agent.workers.data.column_table import ColumnTable
-from agent.workers.data.local_data import read_local_data
+from agent.workers.data.data_use import DataUse, read_for_job
 from agent.workers.data_parallel import Processes
 from agent.workers.dataloader_patch import load_without_workers
 from agent.workers.default_training_loop import check_complete, evaluate, scaled, train_locally
@@ -73,6 +76,7 @@ from agent.workers.fedprox import proximal_term
 from agent.workers.freed_memory_wiping import overwritten
 from agent.workers.gpu_files import gpu_devices
 from agent.workers.job_code import JobCode, takes_table
+from agent.workers.load_check import check_load
 from agent.workers.metrics_validation import differing, results
 from agent.workers.out_of_memory import is_out_of_memory
 from agent.workers.package_path import add_packages
@@ -151,6 +155,7 @@ class Trainer:
         self._data: LocalData | None = None
         self._tables: tuple[ColumnTable, ColumnTable] | None = None
         """Samples to train on, and those held out."""
+        self._use = DataUse()
         self._loaded: tuple[Any, Any] = (None, None)
         """What the job's code has made of the tables."""
 
@@ -178,6 +183,10 @@ class Trainer:
                 return self._prepare(message, files)
             case LoadRequest(), []:
                 return self._load()
+            case UseRequest(has_gpu), []:
+                return self._use.reply(has_gpu=has_gpu)
+            case LoadCheckRequest(), []:
+                return self._check_load()
             case InitialiseRequest(file=file), []:
                 return self._initialise(file)
             case TrainRequest() as train, [base, *carried]:
@@ -199,17 +208,15 @@ class Trainer:
         if files[1:]:
             self._base = _base(files[1])
         if prepare.data is not None and prepare.data != self._data:
-            classes = {one.column: one.names for one in self._bundle.classes}
-            is_recipe = not prepare.job.code
             with overwritten():  # the code must not find in memory what a query leaves out
-                self._tables = read_local_data(
-                    prepare.data, classes, self._bundle.time_column, is_for_recipe=is_recipe
+                self._tables = read_for_job(
+                    prepare.data, self._bundle, is_recipe=not prepare.job.code
                 )
-            self._data = prepare.data
+            self._data, self._use = prepare.data, DataUse(self._tables)
         self._job, self._share, self._secret = prepare.job, self._bundle.share, prepare.secret
         if self._tables is None:
             return PrepareReply(0, 0)
-        return PrepareReply(*(one.count for one in self._tables))
+        return PrepareReply(self._tables[0].count, self._tables[1].count, self._use.columns)
 
     def _load(self) -> LoadReply:
         job = self._prepared_job()
@@ -247,6 +254,14 @@ class Trainer:
                 ColumnTable({}, self._tables[1].count),
             )
         return LoadReply()
+
+    def _check_load(self) -> LoadCheckReply:
+        if self._bundle is None or self._tables is None:
+            raise UsageError("this trainer was given no data")
+        self._seal()
+        return check_load(
+            self._bundle, self._folder / f"{CODE_PREFIX}{os.getpid()}", self._tables[0]
+        )
 
     def _initial(self) -> tuple[nn.Module, str]:
         """Build the model with its initial parameters; return it with their label."""

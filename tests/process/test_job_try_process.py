@@ -41,7 +41,7 @@ def test_an_example_learns(
     out = tmp_path / "out"
     given = (EXAMPLES / name / "job.toml", "--data", tmp_path / data, *more)
     told = json.loads(try_job(*given, "--sites", 2, "--out", out, "--json"))
-    assert told["problems"] == []
+    assert told["problems"] == told["warnings"] == []
     reached = told["rounds"][-1]["metrics"][metric.removeprefix("-")]
     assert (-reached if metric.startswith("-") else reached) >= least
     assert {path.name for path in out.iterdir()} == RESULTS
@@ -57,3 +57,27 @@ def test_an_error_is_shown_with_its_line_and_what_the_job_file_lacks(tmp_path: P
     assert 'File "cancer.py", line 13, in load' in told
     assert "AttributeError: 'list' object has no attribute 'float'" in told
     assert 'add classes = { diagnosis = ["benign", "malignant"] }' in told
+
+
+def test_a_scaler_in_a_module_and_merged_numbers_are_warned_of(tmp_path: Path) -> None:
+    rows = "".join(f"{400_100_000 + n},{2 * 10**9 + n},{n % 7},{n % 3}\n" for n in range(60))
+    (tmp_path / "rows.csv").write_text(f"patient,unread,size,target\n{rows}")
+    (tmp_path / "code").mkdir()
+    (tmp_path / "code/fitted.py").write_text("means = []\n")
+    source = (
+        "import torch\nfrom fitted import means\nmodel = lambda: torch.nn.Linear(1, 3)\ndef load(table):\n"
+        "    print(table['patient'].dtype)\n    means.append(table['size'].mean())\n"
+        "    return table['size'][:, None] - means[0], table['target'].long()\n"
+    )
+    job = 'name = "a"\ncode = "code"\ndataset = "a"\nrounds = 1\n'
+
+    def warnings(source: str, job: str) -> list[str]:
+        (tmp_path / "code/main.py").write_text(source)
+        (tmp_path / "job.toml").write_text(job)
+        given = (tmp_path / "job.toml", "--data", tmp_path / "rows.csv", "--sites", 1, "--json")
+        return json.loads(try_job(*given))["warnings"]
+
+    across, merged = warnings(source, job)
+    assert across.startswith("load computes across rows")
+    assert merged.startswith("column 'patient': different whole numbers become equal")
+    assert warnings(source.replace("means[0]", "3"), job + 'types = { patient = "int64" }') == []

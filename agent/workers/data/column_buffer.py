@@ -15,6 +15,8 @@ Part = str | NDArray[np.float64]
 END = "\0"
 CELLS_UNPACKED_MAX = 100_000
 """Cells held as Python objects of some 60 bytes each."""
+EXACT_MAX = 2**53
+"""float64 holds every whole number below it."""
 MISSING = frozenset(
     ("", "na", "n/a", "nan", "null", "none", "-", "--", "?", ".", r"\n", "#n/a", "#nv")
 )
@@ -30,6 +32,8 @@ class Cells:
         self.columns: list[list[Part]] = [[] for _ in names]
         self.has_sure_text = True
         """False if characters outside ASCII may be others than they seem."""
+        self.opaque: set[int] = set()
+        """Columns of bytes, written in hexadecimal: they are text, even if they have only digits."""
         self.rows_packed = max(1, CELLS_UNPACKED_MAX // max(1, len(names)))
         """Rows that are packed together."""
         self._numbers = array("Q")
@@ -67,10 +71,12 @@ def _is_missing(cell: Cell) -> bool:
 
 def _packed(cells: Sequence[Cell]) -> Part:
     if not any(isinstance(cell, str) for cell in cells):
-        return np.array([nan if cell is None else cell for cell in cells], np.float64)
+        numbers = np.array([nan if cell is None else cell for cell in cells], np.float64)
+        if not (np.abs(numbers) >= EXACT_MAX).any() or int not in map(type, cells):
+            return numbers
     try:
         joined = END.join(cast("Sequence[str]", cells))
-    except TypeError:  # numbers among texts, as SQLite and JSON allow
+    except TypeError:  # numbers among texts, as SQLite and JSON allow, or very long ones
         joined = END.join(cell if isinstance(cell, str) else written(cell) for cell in cells)
     if joined.count(END) >= len(cells):  # fixed-width exports leave such characters
         texts = (cell if isinstance(cell, str) else written(cell) for cell in cells)

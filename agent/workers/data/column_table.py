@@ -1,11 +1,12 @@
 """The table that a job's code gets: a site's samples by column."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 import torch
 
 from agent.foundation.errors import ConfigError
 from agent.training.code_report_filter import COLUMN_UNCLEAR
+from agent.wire.data_report import ColumnInfo
 
 Column = torch.Tensor | list[str] | list[torch.Tensor]
 NOTE_CHARS_MAX = 600
@@ -44,14 +45,22 @@ class ColumnTable(Mapping[str, Column]):
     Unicode's for comparison (``str.casefold``), because ``ß`` is ``SS`` in capitals.
     """
 
-    def __init__(self, columns: Mapping[str, Column | ColumnUnclear], count: int) -> None:
-        """``count``: number of rows. An unclear column is raised when it is used."""
+    def __init__(
+        self,
+        columns: Mapping[str, Column | ColumnUnclear],
+        count: int,
+        infos: Iterable[ColumnInfo] = (),
+    ) -> None:
+        """``count``: number of rows. ``infos``: what the columns hold. An unclear column is raised when it is used."""
         self._columns = {
             name.casefold(): columns[name] for name in sorted(columns, key=str.casefold)
         }
         self.count = count
+        self.infos = tuple(infos)
         self.texts_used: set[str] = set()
         """Columns of text that were asked for."""
+        self.reads: dict[str, bool] = {}
+        """Columns in the order in which they were first asked for; True if by a name that is not from a loop over the table."""
 
     def __getitem__(self, name: str) -> Column:
         """Return a column.
@@ -67,6 +76,8 @@ class ColumnTable(Mapping[str, Column]):
             raise error
         if isinstance(column, ColumnUnclear):
             raise column
+        was_asked_by_name = self.reads.get(name.casefold(), False)
+        self.reads[name.casefold()] = was_asked_by_name or not isinstance(name, ColumnName)
         if isinstance(column, list) and column and isinstance(column[0], str):
             self.texts_used.add(name.casefold())
         return column

@@ -4,25 +4,47 @@ A column has the one reading that fits all its cells: ``1.234`` beside ``0.5`` i
 ``1.234,5`` it is above a thousand. If several readings fit and give different numbers, the other columns decide,
 because one program writes all numbers and dates of a file in one way. If they do not settle it, the column is
 unclear. It is also unclear if few of its cells differ from the others, such as a word among numbers.
+
+Numbers and dates become float32, unless the job names another type for the column.
 """
 
 import re
 import unicodedata
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from itertools import chain, islice
+from math import inf, isnan
+from typing import Any
 
 import numpy as np
 import torch
 from numpy.typing import NDArray
 
-from agent.workers.data.column_buffer import END, MISSING, Cells, Part, written
+from agent.training.column_kinds import (
+    CLASSES,
+    CODES,
+    DATES,
+    DIGITS,
+    EMPTY,
+    FRACTIONS,
+    NUMBERS,
+    SERIAL_DATES,
+    SPELLINGS,
+    TEXT,
+    TIMES,
+)
+from agent.workers.data.column_buffer import END, EXACT_MAX, MISSING, Cells, Part, written
+from agent.workers.data.column_caveats import are_merged, differ_in_zeros, may_be_serial_dates
 from agent.workers.data.column_table import Column, ColumnUnclear
 from agent.workers.data.label_encoding import LabelEncoder
 from agent.workers.data.number_and_date_parsing import (
+    DATE_READINGS,
+    INTEGERS,
     READINGS,
     REMEDIES,
     SHORT_YEARS,
     UNAMBIGUOUS,
+    Numbers,
     Reading,
     plain,
 )
@@ -33,57 +55,110 @@ MISFITS_SHARE = 10
 CELL_CHARS_SHOWN = 40
 ROWS_SUMMED_MIN, COLUMNS_SUMMED_MIN = 4, 2
 """Below that, a sample can be the sum of others by chance."""
+SERIAL_OF_1970, SERIALS_END = 25_569, 2_958_466
+"""Excel's numbers of 1970-01-01 and of the day after 9999-12-31."""
+SERIAL_OF_NO_DAY = 60
+"""Excel counts a 29 February 1900, which did not exist."""
 UNNAMED = re.compile(r"|unnamed: \d+|__index_level_\d+__")
 """Columns without a name, also as pandas names them. They number the rows, which says nothing about a sample."""
 
 
+@dataclass(frozen=True, slots=True)
+class Typed:
+    """A column, and what its cells were found to mean."""
+
+    values: Column | ColumnUnclear
+    kind: str = TEXT
+    """See ``agent.training.column_kinds``, also for ``caveat``."""
+    caveat: str = ""
+    ranks: torch.Tensor | None = None
+    """Of the column that orders the rows: the place of each cell among the exact values, which ``values`` may merge."""
+
+
 def columns_of(
-    cells: Cells, classes: Mapping[str, Sequence[str]]
-) -> dict[str, Column | ColumnUnclear]:
+    cells: Cells, classes: Mapping[str, Sequence[str]], types: Mapping[str, str], time_column: str
+) -> dict[str, Typed]:
     """Return the columns of ``cells``, which loses them: both need not fit into memory at once.
 
     Args:
         cells: all rows.
         classes: column name to its classes; a cell becomes the number of its class.
+        types: column name to the type that the job wants.
+        time_column: the column that gets ``ranks``.
 
     Raises:
         ClassUndeclared: a cell has a class that is not declared.
     """
-    declared = {name.casefold(): names for name, names in classes.items()}
-    names = [
-        " ".join(unicodedata.normalize("NFC", name).split()).casefold() for name in cells.names
-    ]
+    declared = {column_name(name): names for name, names in classes.items()}
+    names = list(map(column_name, cells.names))
+    wanted = dict.fromkeys((names[at] for at in cells.opaque), "text")
+    wanted |= {column_name(name): one for name, one in types.items()}
     fitting = [
-        [] if name in declared else _fitting(parts)
+        [] if name in declared or wanted.get(name) == "text" else _fitting(parts)
         for name, parts in zip(names, cells.columns, strict=True)
     ]
     settled = {readings[0] for readings in fitting if len(readings) == 1}
-    columns: dict[str, Column | ColumnUnclear] = {}
+    columns: dict[str, Typed] = {}
     for name, parts, readings in zip(names, cells.columns, fitting, strict=True):
         if UNNAMED.fullmatch(name):
             continue
         if name in columns:
-            columns[name] = ColumnUnclear(
-                f"{cells.source} has two columns {name!r}", mend="rename or delete one of them"
-            )
+            twice = f"{cells.source} has two columns {name!r}"
+            columns[name] = Typed(ColumnUnclear(twice, mend="rename or delete one of them"))
         elif name in declared:
             columns[name] = _classes(cells, parts, LabelEncoder(name, declared[name]))
         else:
             known = [one for one in readings if one in settled]
+            column = _Source(cells, name, parts, wanted.get(name, ""))
             try:
-                columns[name] = _values(cells, name, parts, known if len(known) == 1 else readings)
+                columns[name] = (
+                    _as_numbers(column, known if len(known) == 1 else readings, time_column)
+                    if readings
+                    else _as_text(column)
+                )
             except ColumnUnclear as unclear:
-                columns[name] = unclear
+                columns[name] = Typed(unclear)
         parts.clear()
-    _check_total(cells, columns)
+    _check_total(cells, [one.values for one in columns.values()])
     return columns
 
 
-def _check_total(cells: Cells, columns: Mapping[str, Column | ColumnUnclear]) -> None:
+def column_name(written_name: str) -> str:
+    """Return a name as the table has it."""
+    return " ".join(unicodedata.normalize("NFC", written_name).split()).casefold()
+
+
+@dataclass(frozen=True, slots=True)
+class _Source:
+    """The cells of one column."""
+
+    cells: Cells
+    name: str
+    parts: Sequence[Part]
+    wanted: str
+    """The type that the job names; empty: none."""
+
+    def texts(self) -> Iterator[str]:
+        """Yield the cells; numbers are written so that they have one meaning."""
+        return chain.from_iterable(_text(part).split(END) for part in self.parts)
+
+    def unclear(
+        self, row: int, why: str, mend: str = "correct the cell, or empty it"
+    ) -> ColumnUnclear:
+        """Return the error for a cell."""
+        cell = next(islice(self.texts(), row, None))
+        what = f"cannot read column {self.name!r} in {self.cells.place(row)}"
+        return ColumnUnclear(what, why=f"{cell[:CELL_CHARS_SHOWN]!r} {why}", mend=mend)
+
+    def unfit(self, row: int) -> ColumnUnclear:
+        """Return the error for a cell that does not have the wanted type."""
+        why = f"does not fit the type {self.wanted}, which the job names"
+        return self.unclear(row, why, "correct the cell, or types in the job file")
+
+
+def _check_total(cells: Cells, columns: Sequence[Column | ColumnUnclear]) -> None:
     """Refuse a last row with the sums of the others, as people add in spreadsheets."""
-    tensors = [
-        one for one in columns.values() if isinstance(one, torch.Tensor) and one.is_floating_point()
-    ]
+    tensors = [one for one in columns if isinstance(one, torch.Tensor) and one.is_floating_point()]
     summed = [one for one in tensors if cells.count >= ROWS_SUMMED_MIN and not one[-1].isnan()]
     if len(summed) >= COLUMNS_SUMMED_MIN and all(_ends_with_sum(one.numpy()) for one in summed):
         raise DatasetUnreadable(
@@ -113,70 +188,131 @@ def _fitting(parts: Sequence[Part]) -> list[Reading]:
     return fitting[:1] if set(UNAMBIGUOUS) & set(fitting) else fitting
 
 
-def _values(cells: Cells, name: str, parts: Sequence[Part], readings: Sequence[Reading]) -> Column:
-    if not readings:
-        _check_misfits(cells, name, parts)
-        texts = [cell.strip() for part in parts for cell in _text(part).split(END)]
-        if not cells.has_sure_text and not all(map(str.isascii, texts)):
-            row = next(row for row, text in enumerate(texts) if not text.isascii())
-            raise _unclear(
-                cells, name, parts, row, "may be other letters: the file does not tell its code page",
-                "save the file as UTF-8; in Excel: Save as, CSV UTF-8",
-            )  # fmt: skip
-        return texts
-    numbers, *others = (_numbers(cells, name, parts, reading) for reading in readings)
+def _as_text(column: _Source) -> Typed:
+    if column.wanted != "text":
+        _check_misfits(column)
+    if column.wanted not in ("", "text"):
+        fits = (any(one.cell.fullmatch(plain(cell)) for one in READINGS) for cell in column.texts())
+        raise column.unfit(next((row for row, does in enumerate(fits) if not does), 0))
+    texts = [cell.strip() for part in column.parts for cell in _as_written(part)]
+    if not column.cells.has_sure_text and not all(map(str.isascii, texts)):
+        raise column.unclear(
+            next(row for row, text in enumerate(texts) if not text.isascii()),
+            "may be other letters: the file does not tell its code page",
+            "save the file as UTF-8; in Excel: Save as, CSV UTF-8",
+        )
+    return Typed(texts)
+
+
+def _as_written(part: Part) -> list[str]:
+    if isinstance(part, str):
+        return _text(part).split(END)
+    return [repr(one) if one % 1 > 0 else written(one) for one in part.tolist()]
+
+
+def _as_numbers(column: _Source, readings: Sequence[Reading], time_column: str) -> Typed:
+    numbers, *others = (_numbers(column, reading) for reading in readings)
     for other in others:
         if len(differ := np.flatnonzero(~np.isclose(numbers, other, 0, 0, equal_nan=True))):
-            raise _unclear(
-                cells, name, parts, int(differ[0]), "has two meanings, and no other cell tells which",
-                REMEDIES[readings[0]],
-            )  # fmt: skip
-    return torch.from_numpy(numbers)
+            why = "has two meanings, and no other cell tells which"
+            raise column.unclear(int(differ[0]), why, REMEDIES[readings[0]])
+    is_known = ~np.isnan(numbers)
+    kind = (DATES if readings[0] in DATE_READINGS else NUMBERS) if is_known.any() else EMPTY
+    if column.wanted in ("grey", "rgb") or (column.wanted == "date" and kind == NUMBERS):
+        raise column.unfit(int(is_known.argmax()))
+    if column.wanted == "excel_date" and kind == NUMBERS:
+        numbers, kind = _days_of_serials(column, numbers), DATES
+    exact = _exact(column, numbers) if readings[0] is INTEGERS else numbers
+    if column.wanted == "int64":
+        kept: NDArray[Any] = _integers(column, numbers, exact)
+    else:
+        with np.errstate(over="ignore"):  # above 3e38: infinity
+            kept = numbers.astype(np.float32) if column.wanted in ("", "float32") else numbers
+    ranks = None
+    if column.name == column_name(time_column):
+        ranks = torch.from_numpy(np.unique(exact, return_inverse=True)[1])
+    return Typed(torch.from_numpy(kept), kind, _caveat(column, kind, numbers, exact, kept), ranks)
 
 
-def _numbers(
-    cells: Cells, name: str, parts: Sequence[Part], reading: Reading
-) -> NDArray[np.float32]:
-    numbers, row = np.empty(cells.count, np.float32), 0
-    for part in parts:
+def _caveat(
+    column: _Source, kind: str, numbers: Numbers, exact: NDArray[Any], kept: NDArray[Any]
+) -> str:
+    if kind == EMPTY or column.wanted in ("float32", "int64"):
+        return ""
+    is_whole = bool(np.array_equal(numbers, np.rint(numbers), equal_nan=True))
+    if kind == NUMBERS and not column.wanted:
+        if differ_in_zeros(column.parts):
+            return CODES
+        if may_be_serial_dates(column.name, numbers):
+            return SERIAL_DATES
+    if are_merged(exact, kept, is_discrete=is_whole or kind == DATES):
+        return TIMES if kind == DATES else DIGITS if is_whole else FRACTIONS
+    return ""
+
+
+def _numbers(column: _Source, reading: Reading) -> Numbers:
+    numbers, row = np.empty(column.cells.count, np.float64), 0
+    for part in column.parts:
         text = plain(part) if isinstance(part, str) else ""
         try:
             some = reading.numbers(text) if isinstance(part, str) else part
         except ValueError as error:
             at = row + text.split(END).index(str(error))
-            raise _unclear(cells, name, parts, at, "is a day that does not exist") from None
-        with np.errstate(over="ignore"):  # above 3e38: infinity
-            numbers[row : row + len(some)] = some
+            raise column.unclear(at, "is a day that does not exist") from None
+        numbers[row : row + len(some)] = some
         row += len(some)
     return numbers
 
 
-def _check_misfits(cells: Cells, name: str, parts: Sequence[Part]) -> None:
+def _exact(column: _Source, numbers: Numbers) -> NDArray[Any]:
+    """Return whole numbers that are too long for float64 as Python's integers, and others as they are."""
+    if not (np.abs(numbers) >= EXACT_MAX).any():
+        return numbers
+    pairs = zip(column.texts(), numbers.tolist(), strict=True)
+    return np.array(
+        [int(plain(cell)) if EXACT_MAX <= abs(one) < inf else 0 if isnan(one) else one for cell, one in pairs],
+        object,
+    )  # fmt: skip
+
+
+def _integers(column: _Source, numbers: Numbers, exact: NDArray[Any]) -> NDArray[np.int64]:
+    if (is_empty := np.isnan(numbers)).any():
+        why, mend = (
+            "is empty, which int64 cannot hold",
+            'fill the cell, or name the type "float64" or "text"',
+        )
+        raise column.unclear(int(is_empty.argmax()), why, mend)
+    most = EXACT_MAX if exact is numbers else 2**63
+    if (is_unfit := (numbers != np.rint(numbers)) | (exact >= most) | (exact < -most)).any():
+        raise column.unfit(int(is_unfit.argmax()))
+    return exact.astype(np.int64)
+
+
+def _days_of_serials(column: _Source, serials: Numbers) -> Numbers:
+    if (is_unfit := (serials < 1) | (serials >= SERIALS_END)).any():
+        raise column.unfit(int(is_unfit.argmax()))
+    return serials - SERIAL_OF_1970 + (serials < SERIAL_OF_NO_DAY)
+
+
+def _check_misfits(column: _Source) -> None:
     """Raise ``ColumnUnclear`` if a column looks like text only because of a few cells, or of short years."""
     for reading in (SHORT_YEARS, *READINGS):
         misfits, others = [], 0
-        texts = chain.from_iterable(_text(part).split(END) for part in parts)
-        for row, cell in enumerate(map(plain, texts)):
+        for row, cell in enumerate(map(plain, column.texts())):
             if not reading.cell.fullmatch(cell):
                 misfits.append(row)
-                if len(misfits) > 1 + cells.count // MISFITS_SHARE:
+                if len(misfits) > 1 + column.cells.count // MISFITS_SHARE:
                     break
             elif cell.strip() not in MISSING:
                 others += 1
         if not misfits:  # only short years: with another reading the column would be no text
             why = "has a year of two digits: its century is unknown"
-            raise _unclear(cells, name, parts, 0, why, "save dates as 2024-12-31")
+            raise column.unclear(0, why, "save dates as 2024-12-31")
         if others > 1 and len(misfits) <= max(1, others // MISFITS_SHARE):
-            why = f"does not fit the other {others} values of the column"
-            raise _unclear(cells, name, parts, misfits[0], why)
-
-
-def _unclear(
-    cells: Cells, name: str, parts: Sequence[Part], row: int, why: str, mend: str = "correct the cell, or empty it",
-) -> ColumnUnclear:  # fmt: skip
-    cell = next(islice((cell for part in parts for cell in _text(part).split(END)), row, None))
-    what = f"cannot read column {name!r} in {cells.place(row)}"
-    return ColumnUnclear(what, why=f"{cell[:CELL_CHARS_SHOWN]!r} {why}", mend=mend)
+            raise column.unclear(
+                misfits[0], f"does not fit the other {others} values of the column",
+                'correct the cell, or empty it; for codes, have the job name the type "text"',
+            )  # fmt: skip
 
 
 def _text(part: Part) -> str:
@@ -186,8 +322,9 @@ def _text(part: Part) -> str:
     return part if part.isascii() else unicodedata.normalize("NFC", part).replace("\xa0", " ")
 
 
-def _classes(cells: Cells, parts: Sequence[Part], classes: LabelEncoder) -> torch.Tensor:
+def _classes(cells: Cells, parts: Sequence[Part], classes: LabelEncoder) -> Typed:
     numbers, row = np.empty(cells.count, np.int64), 0
+    spellings: dict[int, set[str]] = {}
     for part in parts:
         texts = list(map(str.strip, _text(part).split(END)))
         known = {cell: classes.number(cell) for cell in set(texts)}
@@ -197,4 +334,8 @@ def _classes(cells: Cells, parts: Sequence[Part], classes: LabelEncoder) -> torc
             raise classes.undeclared(cells.place(row + at), [texts[at], *undeclared])
         numbers[row : row + len(texts)] = [known[cell] for cell in texts]
         row += len(texts)
-    return torch.from_numpy(numbers)
+        for cell, number in known.items():
+            if not classes.is_for_others(number):
+                spellings.setdefault(number, set()).add(cell)
+    is_merged = any(differ_in_zeros([END.join(one)]) for one in spellings.values() if len(one) > 1)
+    return Typed(torch.from_numpy(numbers), CLASSES, SPELLINGS if is_merged else "")

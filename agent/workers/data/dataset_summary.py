@@ -1,18 +1,20 @@
 """Reads a data set as a trainer would and prints what it found, for ``atoll doctor`` and ``atoll job try``.
 
 ``python -m agent.workers.data.dataset_summary PATH [QUERY]``. The output is a JSON object: ``rows`` and ``columns``;
-``unclear``, a text for each column that jobs cannot use; ``classes``, the values of each column of text that seems to
-have some; ``sorted``, the columns in whose order the rows are; or ``error`` with ``what``, ``why`` and ``mend``.
+``unclear``, a text for each column that jobs cannot use; ``warnings``; ``classes``, the values of each column of text that
+seems to have some; ``sorted``, the columns in whose order the rows are; or ``error`` with ``what``, ``why`` and ``mend``.
 """
 
 import argparse
 import json
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 from torch import Tensor
 
 from agent.foundation.errors import AtollError
+from agent.training.column_kinds import caveat_warnings
 from agent.training.data_format_detection import LABEL, files_in, paths_read
 from agent.training.trainer_messages import LocalData
 from agent.workers.data.column_buffer import MISSING
@@ -46,14 +48,15 @@ def check(data: LocalData) -> dict[str, object]:
         ConfigError: the data cannot be read.
     """
     path = Path(data.path)
-    files = files_in(path) if path.is_dir() else ()
-    labels = sorted({file.parts[0] for file in files if len(file.parts) > 1})
+    labels = []
+    with suppress(OSError):  # no folder; else the reader tells
+        labels = sorted({file.parts[0] for file in files_in(path) if len(file.parts) > 1})
     trained, held = read_local_data(data, {LABEL: labels} if labels else {})
     unclear = [why for name in trained if (why := _unclear(trained, name))]
     classes = {name: found for name in trained if (found := _classes(trained, held, name))}
     return {
         "rows": trained.count + held.count, "columns": list(trained), "unclear": unclear,
-        "classes": classes, "sorted": [name for name in trained if _is_sorted(trained, name)],
+        "warnings": list(caveat_warnings(trained.infos)), "classes": classes, "sorted": [name for name in trained if _is_sorted(trained, name)],
     }  # fmt: skip
 
 

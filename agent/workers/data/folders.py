@@ -10,7 +10,17 @@ from numpy.typing import NDArray
 from PIL import Image, ImageOps
 
 from agent.foundation.text_file_encoding import decode_text
-from agent.training.data_format_detection import LABEL, Format, files_in
+from agent.training import column_kinds
+from agent.training.column_kinds import CLASSES, OTHER_FILES, TEXT
+from agent.training.data_format_detection import (
+    LABEL,
+    Format,
+    files_in,
+    is_text_file,
+    links_out_of,
+    samples_among,
+)
+from agent.wire.data_report import ColumnInfo
 from agent.workers.data.column_table import Column, ColumnTable
 from agent.workers.data.label_encoding import LabelEncoder
 from agent.workers.idx_dataset import DatasetUnreadable, ImagesUnsuitable
@@ -19,6 +29,23 @@ ORIENTATION = 0x0112
 """EXIF tag of photos; 5 and above: stored on their side."""
 ON_SIDE = 5
 GREY, COLOUR = "L", "RGB"
+MODES = {"grey": GREY, "rgb": COLOUR}
+NO_SAMPLES = {
+    "",
+    ".txt",
+    ".md",
+    ".csv",
+    ".tsv",
+    ".json",
+    ".jsonl",
+    ".xml",
+    ".yaml",
+    ".yml",
+    ".xlsx",
+    ".py",
+    ".log",
+}
+"""Suffixes of files that describe the samples, so that leaving them out is worth no warning."""
 DEEP = ("I", "F")
 """Pillow's modes of more than 8 bits a pixel begin with these."""
 
@@ -26,26 +53,41 @@ DEEP = ("I", "F")
 class Folder:
     """The files of a folder, in the order in which they become rows."""
 
-    def __init__(self, folder: Path, form: Format, classes: Mapping[str, Sequence[str]]) -> None:
-        """``form``: images, text files or any files.
+    def __init__(
+        self,
+        folder: Path,
+        form: Format,
+        classes: Mapping[str, Sequence[str]],
+        types: Mapping[str, str],
+    ) -> None:
+        """``form``: images, text files or any files. ``types``: may name the channels of ``image``.
 
         Raises:
             ClassUndeclared: a subfolder is not a class of the job.
             ImagesUnsuitable: an image has more than 8 bits a channel.
-            DatasetUnreadable: an image is damaged.
+            DatasetUnreadable: an image is damaged, or a link leads to a file that jobs may not see.
         """
         self._folder, self._format = folder, form
-        self._files = list(files_in(folder))
+        files = list(files_in(folder))
+        self._files = samples_among(files, form)
+        _check_links(folder, form)
+        others = {one.suffix.lower() for one in {*files} - {*self._files}}
+        caveat = OTHER_FILES if others - NO_SAMPLES else ""
+        self._infos = [ColumnInfo("text" if form is Format.TEXTS else "path", TEXT, caveat)]
         self._labels: torch.Tensor | None = None
-        if form is not Format.FILES and (
-            labelled := [one for one in self._files if one.parent.name]
-        ):
-            self._files = labelled
+        if form is not Format.FILES and self._files[0].parent.name:
             declared = {name.casefold(): names for name, names in classes.items()}
-            self._labels = _labels(folder, labelled, LabelEncoder(LABEL, declared.get(LABEL, ())))
+            self._labels = _labels(
+                folder, self._files, LabelEncoder(LABEL, declared.get(LABEL, ()))
+            )
+            self._infos.append(ColumnInfo(LABEL, CLASSES))
         if form is Format.IMAGES:
             found = [self._size_and_mode(file) for file in self._files]
-            self._mode = COLOUR if any(mode == COLOUR for _, mode in found) else GREY
+            wanted = {name.casefold(): one for name, one in types.items()}.get("image", "")
+            has_colour = any(mode == COLOUR for _, mode in found)
+            self._mode = MODES.get(wanted, COLOUR if has_colour else GREY)
+            kind = column_kinds.COLOUR if self._mode == COLOUR else column_kinds.GREY
+            self._infos[0] = ColumnInfo("image", kind, caveat)
             sizes = {size for size, _ in found}
             self._size = sizes.pop() if len(sizes) == 1 else None
 
@@ -67,7 +109,7 @@ class Folder:
                 columns["text"] = [self._text(file) for file in files]
             case _:
                 columns["path"] = [str(self._folder / file) for file in files]
-        return ColumnTable(columns, len(files))
+        return ColumnTable(columns, len(files), self._infos)
 
     def _text(self, file: Path) -> str:
         return decode_text((self._folder / file).read_bytes(), file, DatasetUnreadable)
@@ -113,6 +155,26 @@ class Folder:
                 why=str(error),
                 mend="replace or delete the image",
             ) from None
+
+
+def _check_links(folder: Path, form: Format) -> None:
+    """Refuse links by which whoever may write to the folder could show a job any file of the agent, such as its key.
+
+    Images are no such files, and neither are files that are named like texts. A job's code opens paths itself.
+    """
+    if form is Format.IMAGES:
+        return
+    for link, target in links_out_of(folder):
+        if form is Format.FILES:
+            why = "a job's code opens these files itself, and may read nothing outside the data set's folder"
+        elif is_text_file(link) and not (target.is_dir() or is_text_file(target)):
+            why = "that is not named like a text file"
+        else:
+            continue
+        raise DatasetUnreadable(
+            f"cannot follow the link {folder / link} to {target}", why=why,
+            mend="replace the link with a copy, a hard link or a bind mount",
+        )  # fmt: skip
 
 
 def _labels(folder: Path, files: Sequence[Path], classes: LabelEncoder) -> torch.Tensor:

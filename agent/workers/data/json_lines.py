@@ -13,6 +13,8 @@ from agent.workers.data.text_encoding_detection import CODE_PAGE, encoding_of_fi
 from agent.workers.idx_dataset import DatasetUnreadable
 
 Object = Mapping[str, object]
+DIGITS_MAX = 20
+"""Of a number of 64 bits."""
 SPACE_CHARS_MAX = 1000
 """Blank characters before a list."""
 
@@ -61,9 +63,13 @@ def _parsed(path: Path, line: int, text: str) -> Any:
         return orjson.loads(text)
     except orjson.JSONDecodeError:
         try:
-            return json.loads(text, parse_int=float)  # also takes NaN, which Python writes
+            return json.loads(text, parse_int=_whole)  # also takes NaN, which Python writes
         except ValueError as error:
             raise _bad(path, f"line {line}", str(error)) from None
+
+
+def _whole(digits: str) -> float:
+    return int(digits) if len(digits) <= DIGITS_MAX else float(digits)
 
 
 def _cell(value: object) -> Cell:

@@ -1,6 +1,8 @@
 """Numbers a column's classes as the job declares them, so that a class has one number at all sites."""
 
+import re
 from collections.abc import Sequence
+from decimal import Decimal, InvalidOperation
 
 from agent.foundation.errors import ConfigError
 from agent.training.code_bundle import declaration
@@ -42,6 +44,10 @@ class LabelEncoder:
         others = self._exact.get(OTHERS, -1)
         return self._exact.get("", others) if cell.lower() in MISSING else others
 
+    def is_for_others(self, number: int) -> bool:
+        """Whether this is the class of all values that are not declared."""
+        return number == self._exact.get(OTHERS)
+
     def undeclared(self, where: str, cells: Sequence[str]) -> ClassUndeclared:
         """Return the error for classes that are not declared. Its text is for this site only."""
         if cells[0].lower() in MISSING:
@@ -61,12 +67,14 @@ class LabelEncoder:
         )
 
 
-def _key(text: str) -> str:
-    """Return what equal classes have in common, whatever program wrote them: 1, 1.0 and true."""
+def _key(text: str) -> str | Decimal:
+    """Return what equal classes have in common, whatever program wrote them: 1, 1.0 and true.
+
+    No program adds zeros in front of a number, so ``038.9`` is a code, and another one than ``38.9``.
+    """
     found = plain(text).strip()
-    if found in TRUTH:
-        return str(TRUTH[found])
     try:
-        return str(float(found))
-    except ValueError:
+        number = Decimal(TRUTH.get(found, found))
+    except InvalidOperation:
         return found
+    return number if number.is_finite() and not re.match(r"0\d", found) else found

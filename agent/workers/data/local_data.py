@@ -4,16 +4,19 @@ import zlib
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from random import Random
+from types import MappingProxyType
 
 import torch
 
 from agent.foundation.errors import ConfigError
+from agent.training.column_kinds import CLASSES, IDX
 from agent.training.data_format_detection import Format, format_of
 from agent.training.trainer_messages import LocalData
+from agent.wire.data_report import ColumnInfo
 from agent.workers import idx_dataset
 from agent.workers.data.column_buffer import Cells
 from agent.workers.data.column_table import Column, ColumnTable, ColumnUnclear
-from agent.workers.data.column_type_inference import columns_of
+from agent.workers.data.column_type_inference import Typed, column_name, columns_of
 from agent.workers.data.delimited_text import read_delimited
 from agent.workers.data.json_lines import read_json
 from agent.workers.data.sqlite_query import read_query
@@ -47,6 +50,8 @@ def read_local_data(
     classes: Mapping[str, Sequence[str]],
     time_column: str = "",
     *,
+    types: Mapping[str, str] = MappingProxyType({}),
+    wants_paths: bool = False,
     is_for_recipe: bool = False,
 ) -> tuple[ColumnTable, ColumnTable]:
     """Return the rows to train on and those held out, the same at each start and from each format.
@@ -55,17 +60,25 @@ def read_local_data(
         data: the data set as the operator has bound it.
         classes: column name to its classes, which become their numbers in this order.
         time_column: sort the rows by it, and hold out the last ones; empty: hold out any.
+        types: column name to its type, where that is not the default.
+        wants_paths: give a folder of several kinds of files as their paths, even if most are images or texts.
         is_for_recipe: refuse labels of IDX files that the shipped recipes do not know.
 
     Raises:
         ConfigError: the data cannot be read, or have a class that is not declared. The text is for this site only.
     """
     try:
-        idx_classes = idx_dataset.CLASSES if is_for_recipe else IDX_CLASSES_MAX
-        return _read(Path(data.path), data, classes, time_column, idx_classes)
+        path = Path(data.path)
+        form = format_of(path, wants_paths=wants_paths)
+        _check_fit(path, form, data.query, time_column)
+        if form is Format.IDX:
+            return _idx_images(data, idx_dataset.CLASSES if is_for_recipe else IDX_CLASSES_MAX)
+        if path.is_dir():
+            return _folder_tables(data, form, classes, types)
+        return _file_tables(data, form, classes, types, time_column)
     except (OSError, EOFError, zlib.error) as error:  # the last two: damaged gzip
         raise DatasetUnreadable(
-            f"cannot read {data.path}", why=getattr(error, "strerror", None) or str(error),
+            f"cannot read {getattr(error, 'filename', None) or data.path}", why=getattr(error, "strerror", None) or str(error),
             mend="correct the path of the data set in the configuration, or the file and its permissions",
         ) from None  # fmt: skip
     except ImportError as error:
@@ -83,29 +96,35 @@ def read_local_data(
         ) from None  # fmt: skip
 
 
-def _read(
-    path: Path, data: LocalData, classes: Mapping[str, Sequence[str]], time_column: str, idx_classes: int
-) -> tuple[ColumnTable, ColumnTable]:  # fmt: skip
-    form = format_of(path)
+def _check_fit(path: Path, form: Format, query: str, time_column: str) -> None:
     if time_column and path.is_dir():
         raise TimeColumnUnsuitable(time_column, path, "a folder has no such column")
-    if data.query and form is not Format.SQLITE:
+    if query and form is not Format.SQLITE:
         raise DatasetUnreadable(
             f"cannot query {path}", why=f"it is {form}, and only SQLite databases can be queried",
             mend="remove query from the data set's configuration, or import the file into a database",
         )  # fmt: skip
-    if form is Format.IDX:
-        return _idx_images(data, idx_classes)
-    if form in {Format.IMAGES, Format.TEXTS, Format.FILES}:
-        from agent.workers.data.folders import Folder  # noqa: PLC0415 - Pillow
 
-        folder = Folder(path, form, classes)
-        chances = [Random(name).random() for name in folder.names]  # noqa: S311 - not a secret
-        trained, held = _split(data, chances)
-        return folder.table(trained), folder.table(held)
+
+def _folder_tables(
+    data: LocalData, form: Format, classes: Mapping[str, Sequence[str]], types: Mapping[str, str]
+) -> tuple[ColumnTable, ColumnTable]:
+    from agent.workers.data.folders import Folder  # noqa: PLC0415 - Pillow
+
+    folder = Folder(Path(data.path), form, classes, types)
+    chances = [Random(name).random() for name in folder.names]  # noqa: S311 - not a secret
+    trained, held = _split(data, chances)
+    return folder.table(trained), folder.table(held)
+
+
+def _file_tables(
+    data: LocalData, form: Format, classes: Mapping[str, Sequence[str]], types: Mapping[str, str], time_column: str
+) -> tuple[ColumnTable, ColumnTable]:  # fmt: skip
+    path = Path(data.path)
     cells = _cells(path, form, data.query)
     random, count = Random(0), cells.count  # noqa: S311 - not a secret
-    columns = columns_of(cells, classes)
+    columns = columns_of(cells, classes, types, time_column)
+    infos = [ColumnInfo(name, one.kind, one.caveat) for name, one in sorted(columns.items())]
     if time_column:
         rows = _split_by_time(data, _times(columns, time_column, path))
     else:
@@ -114,8 +133,8 @@ def _read(
     while columns:  # column by column, so that at most one is in memory twice
         name, column = columns.popitem()
         for part, chosen in zip(parts, rows, strict=True):
-            part[name] = _rows(column, chosen)
-    return ColumnTable(parts[0], len(rows[0])), ColumnTable(parts[1], len(rows[1]))
+            part[name] = _rows(column.values, chosen)
+    return ColumnTable(parts[0], len(rows[0]), infos), ColumnTable(parts[1], len(rows[1]), infos)
 
 
 def _cells(path: Path, form: Format, query: str) -> Cells:
@@ -171,28 +190,27 @@ def _held_out(data: LocalData, count: int) -> int:
     return min(max(data.parts, int(count * data.holdout)), count - data.parts)
 
 
-def _times(columns: Mapping[str, Column | ColumnUnclear], name: str, path: Path) -> torch.Tensor:
-    """Return the column by which the rows are sorted.
+def _times(columns: Mapping[str, Typed], name: str, path: Path) -> torch.Tensor:
+    """Return numbers in the order of the exact values of the column by which the rows are sorted.
 
     Raises:
         TimeColumnUnsuitable, ColumnUnclear: there is no such column of numbers or dates, or it has empty cells.
     """
-    found = columns.get(name.casefold())
-    if isinstance(found, ColumnUnclear):
-        raise found
-    if found is None:
+    if (column := columns.get(column_name(name))) is None:
         raise TimeColumnUnsuitable(name, path, f"the columns are: {', '.join(columns)}")
+    if isinstance(found := column.values, ColumnUnclear):
+        raise found
     if not isinstance(found, torch.Tensor):
         raise TimeColumnUnsuitable(name, path, "it is text, neither dates nor numbers")
     if found.isnan().any():
         raise TimeColumnUnsuitable(name, path, "it has empty cells")
-    return found
+    return found if column.ranks is None else column.ranks
 
 
 def _split_by_time(data: LocalData, times: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
     """Return the numbers of the rows to train on, and of the latest, both in the order of time.
 
-    Times that are too close for float32 keep the order of the file, which may begin with the latest.
+    Equal times keep the order of the file, which may begin with the latest.
     """
     held = _held_out(data, len(times))
     steps = times.diff()
@@ -231,4 +249,7 @@ def _idx_images(data: LocalData, classes: int) -> tuple[ColumnTable, ColumnTable
 
 def _image_table(images: idx_dataset.Bytes, labels: idx_dataset.Bytes, side: int) -> ColumnTable:
     pixels = torch.from_numpy(images).view(-1, side, side)
-    return ColumnTable({"image": pixels, "label": torch.from_numpy(labels).long()}, len(labels))
+    infos = ColumnInfo("image", IDX), ColumnInfo("label", CLASSES)
+    return ColumnTable(
+        {"image": pixels, "label": torch.from_numpy(labels).long()}, len(labels), infos
+    )

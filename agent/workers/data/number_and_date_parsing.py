@@ -154,6 +154,7 @@ SHORT_YEARS = _reading(
 
 UNAMBIGUOUS = (INTEGERS, BOOLEANS, YEAR_FIRST)
 """Readings that no other can contradict."""
+DATE_READINGS = (YEAR_FIRST, DAY_FIRST, MONTH_FIRST)
 READINGS = (*UNAMBIGUOUS, POINT, COMMA, DAY_FIRST, MONTH_FIRST)
 REMEDIES: Mapping[Reading, str] = {
     POINT: "save the numbers without thousands separators, and 1.234 as 1.2340",

@@ -1,13 +1,25 @@
 """Reads tables from Parquet files."""
 
+import json
+from collections.abc import Callable
+from datetime import date, time, timedelta
+from decimal import Decimal
 from itertools import chain
 from pathlib import Path
+from typing import Any
+from uuid import UUID
 
-from arro3.core import Array, DataType
+from arro3.core import Array, DataType, Field
 from arro3.io import read_parquet as open_parquet
 
 from agent.workers.data.column_buffer import Cell, Cells
 from agent.workers.idx_dataset import DatasetUnreadable
+
+Convert = Callable[[Array], list[Cell]]
+EXTENSION = "ARROW:extension:name"
+_BINARY = (
+    DataType.is_binary, DataType.is_large_binary, DataType.is_binary_view, DataType.is_fixed_size_binary,
+)  # fmt: skip
 
 
 def read_parquet(path: Path) -> Cells:
@@ -17,11 +29,17 @@ def read_parquet(path: Path) -> Cells:
         DatasetUnreadable: it is damaged, or uses something that the reader does not support.
     """
     try:
-        cells = Cells(path.name, [field.name for field in open_parquet(path).schema], "row")
-        batches = open_parquet(path, batch_size=cells.rows_packed)
+        schema = open_parquet(path).schema
+        fields = [schema.field(at) for at in range(len(schema))]
+        cells = Cells(path.name, [field.name for field in fields], "row")
+        cells.opaque = _opaque_columns(path, fields, cells.rows_packed)
+        converters = [
+            _converter(one, is_opaque=at in cells.opaque) for at, one in enumerate(fields)
+        ]
         rows = chain.from_iterable(
-            zip(*map(_values, batch.columns), strict=True) for batch in batches
-        )
+            zip(*(convert(one) for convert, one in zip(converters, batch.columns, strict=True)), strict=True)
+            for batch in open_parquet(path, batch_size=cells.rows_packed)
+        )  # fmt: skip
         for number, row in enumerate(rows, start=1):
             cells.add(row, number)
     except (MemoryError, KeyboardInterrupt):
@@ -34,10 +52,75 @@ def read_parquet(path: Path) -> Cells:
     return cells
 
 
-def _values(column: Array) -> list[Cell]:
-    """Return numbers as they are, and the rest as text like in a CSV file: dates, categories and lists too."""
-    is_number = DataType.is_numeric(column.type) or DataType.is_boolean(column.type)
-    values: list[Cell] = column.cast(
-        DataType.float64() if is_number else DataType.utf8()
-    ).to_pylist()
-    return values
+def _opaque_columns(path: Path, fields: list[Field], rows: int) -> set[int]:
+    """Return the binary columns that are not text; older programs store text as binary, too."""
+    binary = {at for at, one in enumerate(fields) if _is_binary(_plain_type(one))}
+    opaque = {at for at in binary if _is_uuid(fields[at])}
+    for batch in open_parquet(path, batch_size=rows):
+        if opaque == binary:
+            break
+        opaque |= {at for at in binary - opaque if not all(map(_is_text, batch[at].to_pylist()))}
+    return opaque
+
+
+def _is_text(value: bytes | None) -> bool:
+    try:
+        return value is None or "".join(value.decode().split()).isprintable()
+    except UnicodeDecodeError:
+        return False
+
+
+def _plain_type(field: Field) -> DataType:
+    """Return the type of a column's values, also if they are stored in a dictionary."""
+    values = field.type.value_type if DataType.is_dictionary(field.type) else None
+    return field.type if values is None else values
+
+
+def _is_binary(kind: DataType) -> bool:
+    return any(is_it(kind) for is_it in _BINARY)
+
+
+def _is_uuid(field: Field) -> bool:
+    return bool(field.metadata_str.get(EXTENSION) == "arrow.uuid")
+
+
+def _converter(field: Field, *, is_opaque: bool) -> Convert:  # noqa: PLR0911 - one for each kind of type
+    """Numbers stay as they are, and the rest becomes text like in a CSV file: dates, categories and lists too."""
+    kind = _plain_type(field)
+    if _is_uuid(field):
+        return _each(lambda value: str(UUID(bytes=value)))
+    if _is_binary(kind):
+        return _each(bytes.hex if is_opaque else bytes.decode)
+    if DataType.is_struct(kind) or DataType.is_map(kind):
+        return _each(lambda value: json.dumps(_for_json(value, field), ensure_ascii=False))
+    if DataType.is_decimal(kind):
+        return _each(lambda value: int(value) if value == int(value) else float(value))
+    if DataType.is_numeric(kind) or DataType.is_boolean(kind):
+        return lambda column: column.to_pylist()
+    if DataType.is_fixed_size_list(kind) and (item := kind.value_field) is not None:
+        return lambda column: column.cast(DataType.list(item)).cast(DataType.utf8()).to_pylist()
+    return lambda column: column.cast(DataType.utf8()).to_pylist()
+
+
+def _each(convert: Callable[[Any], Cell]) -> Convert:
+    return lambda column: [None if one is None else convert(one) for one in column.to_pylist()]
+
+
+def _for_json(value: Any, field: Field | None) -> object:
+    """Return a value in the types that JSON has; ``field`` is None inside a map, whose types arro3 does not tell."""
+    if value is None or isinstance(value, (str, int, float)):
+        return value
+    if isinstance(value, bytes):
+        return str(UUID(bytes=value)) if field is not None and _is_uuid(field) else value.hex()
+    if isinstance(value, dict):
+        fields = {} if field is None else {one.name: one for one in field.type.fields}
+        return {name: _for_json(one, fields.get(name)) for name, one in value.items()}
+    if not isinstance(value, list):
+        return float(value) if isinstance(value, Decimal) else _iso(value)
+    if tuple in map(type, value[:1]) or (field is not None and DataType.is_map(field.type)):
+        return {str(_for_json(key, None)): _for_json(one, None) for key, one in value}
+    return [_for_json(one, None if field is None else field.type.value_field) for one in value]
+
+
+def _iso(value: date | time | timedelta) -> str:
+    return f"PT{value.total_seconds():.15g}S" if isinstance(value, timedelta) else value.isoformat()

@@ -30,6 +30,8 @@ def read_query(path: Path, query: str) -> Cells:
                 raise _bad(path, "the query has no result")
             cells = Cells("the query's result", [column[0] for column in rows.description], "row")
             for number, row in enumerate(rows, start=1):
+                if bytes in map(type, row):
+                    cells.opaque.update(at for at, one in enumerate(row) if isinstance(one, bytes))
                 cells.add([one.hex() if isinstance(one, bytes) else one for one in row], number)
     except (sqlite3.Error, sqlite3.Warning) as error:  # Python 3.11 warns of a second statement
         raise _bad(path, str(error)) from None

@@ -62,3 +62,12 @@ def test_keys_of_code_do_not_go_with_a_recipe():
         "line 7: classes does nothing without code",
         "line 10: arguments does nothing without code",
     ]
+
+
+def test_types_are_checked():
+    text = JOB + '\n[types]\nid = "long"\nDiagnosis = "text"\nscan = "rgb"\nday = "date"\n'
+    assert [one.partition(": ")[2] for one in problems(text)] == [
+        "types.id is 'long'; it must be one of float32, float64, int64, text, date, excel_date, grey, rgb",
+        "types.Diagnosis is also in classes, which makes it int64; remove one of them",
+        "types.scan is 'rgb', which is only for the column image of a folder",
+    ]

@@ -59,6 +59,9 @@ class Trainers:
     async def aggregate(self, *_: object) -> Path:
         return self._done()
 
+    async def report(self, _job: object) -> None:
+        return None
+
     async def train(self, *_: object) -> Path:
         self._done()
         raise AttemptFailed("no data")

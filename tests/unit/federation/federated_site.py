@@ -117,6 +117,9 @@ class Around:
     def may_hold(self, job: Job, site: SiteId) -> bool:  # noqa: ARG002
         return site not in self.outlaws
 
+    def name(self, site: SiteId) -> str:
+        return site.hex()[:4]
+
     def is_gone(self, site: SiteId) -> bool:
         return site in self.gone
 

@@ -1,4 +1,5 @@
 import tomllib
+from dataclasses import replace
 
 import pytest
 
@@ -11,6 +12,8 @@ from agent.training.code_bundle import (
     parse_bundle,
     words,
 )
+from agent.training.missing_packages import lacking
+from agent.wire.messagepack_codec import unpack
 
 
 def test_a_bundle_is_read_as_it_was_written() -> None:
@@ -53,3 +56,12 @@ def test_source_in_a_hidden_encoding_is_refused():
 def test_the_line_that_declares_classes_is_toml():
     classes = {"größe in cm": ["", "über 150"], "kind": ["a"]}
     assert tomllib.loads(declaration(classes)) == {"classes": classes}
+
+
+def test_a_version_that_ignores_types_lacks_what_such_a_bundle_needs() -> None:
+    bundle = CodeBundle("a.py", (SourceFile("a.py", b""),), ("numpy",), types=(("id", "int64"),))
+    assert parse_bundle(bundle.packed()) == bundle
+    as_older_versions_read_it = unpack(CodeBundle, bundle.packed())
+    assert "knows types" in lacking(as_older_versions_read_it.needs, lambda _: "1")
+    with pytest.raises(Malformed, match="the type 'int128'"):
+        parse_bundle(replace(bundle, types=(("id", "int128"),)).packed())

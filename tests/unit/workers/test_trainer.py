@@ -17,7 +17,6 @@ from agent.training.trainer_messages import (
     LoadReply,
     LoadRequest,
     LocalData,
-    PrepareReply,
     PrepareRequest,
     TrainProgress,
     TrainReply,
@@ -68,7 +67,8 @@ def test_an_attempt_leaves_an_update_and_tells_of_the_hold_out(
     data: Path, base: int, tmp_path: Path
 ) -> None:
     trainer = Trainer(tmp_path)
-    assert trainer.answer(PrepareRequest(JOB, LocalData(str(data))), []) == PrepareReply(36, 4)
+    prepared = trainer.answer(PrepareRequest(JOB, LocalData(str(data))), [])
+    assert (prepared.samples, prepared.holdout) == (36, 4)
     trainer.answer(LoadRequest(), [])
     reply = trainer.answer(TrainRequest(1, 5, "update-1"), [base])
     assert isinstance(reply, TrainReply)

@@ -25,7 +25,6 @@ from agent.training.trainer_messages import (
     InitialiseRequest,
     LoadRequest,
     LocalData,
-    PrepareReply,
     PrepareRequest,
     TrainReply,
     TrainRequest,
@@ -110,7 +109,7 @@ def prepared(
     counts = trainer.answer(PrepareRequest(job, data, secret), files)
     for one in files:
         os.close(one)
-    assert counts == (PrepareReply(160, 40) if data else PrepareReply(0, 0))
+    assert (counts.samples, counts.holdout) == ((160, 40) if data else (0, 0))
     trainer.answer(LoadRequest(), [])
     return trainer
 

@@ -99,3 +99,70 @@ def test_errors_name_the_folder_the_file_and_the_line_to_add(tmp_path: Path) -> 
     deep.save(tmp_path / "cow" / "1.png")
     with pytest.raises(ConfigError, match=r"1.png; it has more than 8 bits"):
         both(tmp_path, {"label": ["cow"]})
+
+
+def values(folder: Path) -> list[tuple[int, int]]:
+    """The label and the value of each image."""
+    pairs = (
+        zip(one["label"].tolist(), one["image"][:, 0, 0, 0].tolist(), strict=True)
+        for one in both(folder)
+    )
+    return sorted(pair for some in pairs for pair in some)
+
+
+def test_links_are_followed_and_loops_are_not(tmp_path: Path) -> None:
+    """As in torchvision's ``ImageFolder``, a class has all images below its folder."""
+    data = tmp_path / "data"
+    for value, name in enumerate(
+        ["data/cat/a.png", "data/cat/young/b.png", "dogs/c.png", "single.png"]
+    ):
+        save(tmp_path / name, value)
+    links = {
+        "data/dog": "dogs", "data/cat/d.png": "single.png", "data/cat/again": "data/cat/young", "dogs/back": "data",
+        "dogs/itself": "dogs", "data/cat/up": ".",
+    }  # fmt: skip
+    for link, target in links.items():
+        (tmp_path / link).symlink_to(tmp_path / target)
+    assert values(data) == [(0, 0), (0, 1), (0, 3), (1, 2)]
+    (data / "horse").symlink_to(tmp_path / "not-mounted")
+    with pytest.raises(ConfigError, match="data/horse; No such file"):
+        both(data)
+
+
+def test_other_files_among_images_are_left_out(tmp_path: Path) -> None:
+    for at in range(3):
+        save(tmp_path / "cat" / f"{at}.png", at)
+    for name in ("cat/notes.txt", "cat/0.json", "docs/README.md"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text("about them")
+    assert values(tmp_path) == [(0, 0), (0, 1), (0, 2)]
+    assert both(tmp_path)[0].infos[0].caveat == ""
+    (tmp_path / "cat" / "3.heic").touch()
+    assert both(tmp_path)[0].infos[0].caveat == "other files"
+    as_paths = read_local_data(LocalData(str(tmp_path)), {}, wants_paths=True)
+    assert sum(len(one["path"]) for one in as_paths) == 7
+
+
+@pytest.mark.parametrize(
+    ("suffix", "why"), [("txt", "not named like a text"), ("wav", "nothing outside")]
+)
+def test_a_link_shows_a_job_no_other_kind_of_file(suffix: str, why: str, tmp_path: Path) -> None:
+    (tmp_path / "data").mkdir()
+    (tmp_path / "key.pem").write_text("secret")
+    (tmp_path / "data" / f"a.{suffix}").write_text("sample")
+    (tmp_path / "data" / f"b.{suffix}").symlink_to(f"a.{suffix}")
+    assert sum(one.count for one in both(tmp_path / "data")) == 2
+    (tmp_path / "data" / f"c.{suffix}").symlink_to(tmp_path / "key.pem")
+    with pytest.raises(ConfigError, match=f"cannot follow the link.*{why}"):
+        both(tmp_path / "data")
+
+
+@pytest.mark.parametrize(("mode", "wanted", "channels"), [("L", "rgb", 3), ("RGB", "grey", 1)])
+def test_the_job_may_name_the_channels(
+    mode: str, wanted: str, channels: int, tmp_path: Path
+) -> None:
+    for at in range(2):
+        save(tmp_path / f"{at}.png", 9, mode=mode)
+    trained, _ = read_local_data(LocalData(str(tmp_path)), {}, types={"image": wanted})
+    assert trained["image"].shape == (1, channels, 4, 6)
+    assert trained["image"].unique().tolist() == [9]

@@ -54,6 +54,8 @@ def outcomes(tmp_path_factory) -> dict[str, list[object]]:
         for at in range(5):
             pixels = np.full((4, 6, 3), at, np.uint8)
             Image.fromarray(pixels).save(folder / "images" / label / f"{at}.png")
+    (folder / "images" / "dog").rename(folder / "dogs")
+    (folder / "images" / "dog").symlink_to(folder / "dogs")
     (folder / "data.csv").write_text("age,bmi\n" + "34,22.5\n" * 10)
     (folder / "data.json").write_text('{"age": 34, "bmi": 22.5}\n' * 10)
     columns = [Array([34] * 10, DataType.int64()), Array([22.5] * 10, DataType.float64())]
@@ -92,7 +94,7 @@ def test_tables_are_read_in_the_sandbox(name: str, outcomes) -> None:
     assert outcomes[name] == [10, ["age", "bmi"]]
 
 
-def test_images_are_read_in_the_sandbox(outcomes) -> None:
+def test_images_are_read_in_the_sandbox_also_behind_a_link(outcomes) -> None:
     assert outcomes["images"] == [10, ["image", "label"]]
 
 

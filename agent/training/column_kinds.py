@@ -1,0 +1,70 @@
+"""The words for what a column holds and for what may have gone wrong when it was read, and the warnings about a site."""
+
+import json
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final, Literal
+
+from agent.wire.data_report import ColumnInfo
+
+TYPES: Final = ("float32", "float64", "int64", "text", "date", "excel_date", "grey", "rgb")
+"""What ``types`` in a job file may name; the last two are for the images of a folder."""
+
+NUMBERS, DATES, TEXT, CLASSES = "numbers", "dates", "text", "classes"
+EMPTY: Final = "empty cells"
+"""No cell has a value, so it may be numbers or dates."""
+GREY, COLOUR, IDX = "grey images", "colour images", "IDX images"
+IMAGES: Final = (GREY, COLOUR, IDX)
+
+DIGITS, FRACTIONS, TIMES, CODES = "digits", "fractions", "times", "codes"
+SERIAL_DATES, SPELLINGS, OTHER_FILES = "serial dates", "spellings", "other files"
+_CAVEATS: Final[Mapping[str, tuple[str, str]]] = {
+    DIGITS: ("different whole numbers become equal, because they have too many digits", '"int64", or "text"'),
+    FRACTIONS: ("different numbers become equal, because float32 keeps only seven digits", '"float64"'),
+    TIMES: ("different times become equal, because float32 has steps of three minutes", '"date"'),
+    CODES: ("cells that differ only in zeros, as codes do, become one number", '"text"'),
+    SERIAL_DATES: ("its numbers may be Excel's serial dates, which count from 1900", '"excel_date", or "float32"'),
+    SPELLINGS: ("cells that differ only in zeros become one class; if they mean two, list both in classes", ""),
+    OTHER_FILES: ("files of other formats in its folder are left out; convert those that are samples", ""),
+}  # fmt: skip
+"""What each caveat means, and the types that avoid it."""
+GpuState = Literal["", "no cuda", "unavailable", "unused"]
+_IDLE_GPU: Final[Mapping[str, str]] = {
+    "no cuda": "its PyTorch is built without CUDA; see Install in docs/operate.md",
+    "unavailable": "CUDA does not start, or there is no GPU with the number in [training] gpu; run atoll doctor there",
+    "unused": "the job's train does not move the model to it",
+}
+NAMES_SHOWN: Final = 4
+
+
+def caveat_warnings(columns: Iterable[ColumnInfo]) -> Iterator[str]:
+    """Describe each caveat that some of the columns have, and what to do about it."""
+    names: dict[str, list[str]] = {}
+    for one in columns:
+        if one.caveat in _CAVEATS:
+            names.setdefault(one.caveat, []).append(one.name)
+    for caveat, found in names.items():
+        what, types = _CAVEATS[caveat]
+        first, _, other = types.partition(", or ")
+        remedy = (
+            f"; set types = {{ {toml_key(found[0])} = {first} }} in the job file" if types else ""
+        )
+        yield f"{listed_columns(found)}: {what}{remedy}{f' (or {other})' if other else ''}"
+
+
+def gpu_warning(state: str) -> str:
+    """Describe ``DataReport.gpu``; empty if there is nothing to say."""
+    cause = _IDLE_GPU.get(state)
+    return f"was given a GPU, but trains on the CPU: {cause}" if cause else ""
+
+
+def listed_columns(names: list[str]) -> str:
+    """Name some columns: ``columns 'a', 'b', 'c', 'd' and 7 more``."""
+    more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
+    shown = ", ".join(repr(str(name)) for name in names[:NAMES_SHOWN])
+    return f"column{'s' * (len(names) > 1)} {shown}{more}"
+
+
+def toml_key(name: str) -> str:
+    """Write a column's name as a key of a job file."""
+    return name if re.fullmatch("[A-Za-z0-9_-]+", name) else json.dumps(name, ensure_ascii=False)

@@ -1,0 +1,72 @@
+"""What a site tells others about its data: the names and types of the columns that a job's code reads, never a cell."""
+
+from dataclasses import dataclass
+from typing import Annotated
+
+from agent.wire.membership_records import Name, Site
+from agent.wire.messagepack_codec import AtMost, omitted
+
+COLUMNS_MAX = 500
+"""The columns beyond are compared by one digest, because each offer and each round carries the list."""
+NAME_CHARS_MAX = 64
+WARNING_CHARS_MAX = 400
+WARNINGS_MAX = 100
+"""More than a person reads."""
+MISFITS_MAX = 1000
+"""As the sites that a round names as left out."""
+
+Word = Annotated[str, AtMost(16)]
+"""One of a few fixed words; not a ``Literal``, so that a newer version can add some."""
+
+
+@dataclass(frozen=True, slots=True)
+class ColumnInfo:
+    """A column without its cells."""
+
+    name: Annotated[str, AtMost(NAME_CHARS_MAX)]
+    kind: Word
+    """See ``agent.training.column_kinds``, also for ``caveat``."""
+    caveat: Word = omitted("")
+    """What may have gone wrong when it was read; empty: nothing."""
+    is_named: bool = omitted(False)
+    """The code asks for it by a name in its source, and does not just come across it in a loop over the table."""
+
+
+Columns = Annotated[tuple[ColumnInfo, ...], AtMost(COLUMNS_MAX + 1)]
+
+
+@dataclass(frozen=True, slots=True)
+class SiteWarning:
+    """Something about a site, or region, that the job's author should know."""
+
+    site: Site
+    text: Annotated[str, AtMost(WARNING_CHARS_MAX)]
+    region: Name = omitted("")
+
+
+Misfits = Annotated[tuple[Site, ...], AtMost(MISFITS_MAX)]
+Warnings = Annotated[tuple[SiteWarning, ...], AtMost(WARNINGS_MAX)]
+
+
+@dataclass(frozen=True, slots=True)
+class DataReport:
+    """How a job's code has used a site's data."""
+
+    columns: Columns
+    """In the order in which it first read them."""
+    gpu: Word = omitted("")
+    """Why it trained on the CPU although the site gave it a GPU (``column_kinds.GpuState``); else empty."""
+    misfits: Misfits = omitted(())
+    warnings: Warnings = omitted(())
+    """In a region's report: what it has found about its sites."""
+
+
+@dataclass(frozen=True, slots=True)
+class DataCheck:
+    """The outcome of comparing the sites' reports, up to and including one round."""
+
+    columns: Columns
+    """Those that the job's parameters were trained on."""
+    misfits: Misfits = ()
+    """Sites and regions whose last report had other columns."""
+    warnings: Warnings = ()

@@ -1,0 +1,77 @@
+"""Finds columns that lose something as numbers: different cells become equal, or dates are taken for amounts."""
+
+import re
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from agent.workers.data.column_buffer import END, Part
+
+GAP_MIN, GAP_SHARE_MIN = 0.009, 1e-4
+"""Fractions count as merged if they were a cent apart, or this share of their column's standard deviation. Among many
+measurements, some are always closer than float32's seventh digit."""
+ROUNDING = 1e-12
+"""Numbers that differ by a smaller share of their size are one number that was computed in two ways."""
+PADDED = re.compile(rf"(?:^|{END})[ \t]*([-+]?(?:0\d[\d.,]*|\d*[.,]\d+0))[ \t]*(?={END}|$)")
+HAS_PADDING = (re.compile(rf"{END}[ +-]*0\d"), re.compile(rf"[.,]\d+0[ \t]*{END}"))
+"""Find out faster than ``PADDED`` whether it matches at all."""
+ZEROS = re.compile(r"^([-+]?)0+(?=\d)|(?<=[.,]\d)(\d*?)0+$")
+PADDED_MAX = 100_000
+"""Different cells with padding that are kept for comparison; more than any list of codes has."""
+DATE_NAME = re.compile(
+    r"date(?![a-z])|(?<![a-z])(?:date|datum|fecha|day|dob|birth|born|timestamp|admitted|discharged)|datum|[_ ](?:at|on)$"
+)
+SERIALS, RECENT_SERIALS = (7306, 54789), (36526, 49310)
+"""Excel's numbers of the years 1920 to 2049, for columns that are named like dates, and of 2000 to 2034 for others."""
+RECENT_SERIALS_MIN = 20
+"""Fewer different numbers are in that range by chance."""
+
+
+def are_merged(exact: NDArray[Any], kept: NDArray[Any], *, is_discrete: bool) -> bool:
+    """Whether different numbers of ``exact`` are equal in ``kept``.
+
+    ``is_discrete``: they are whole numbers or times, of which no two may be confused.
+    """
+    is_known = ~np.isnan(kept)
+    exact, kept = exact[is_known], kept[is_known]
+    if exact.dtype.kind == "f" and (exact == kept).all():
+        return False
+    values = np.unique(exact)
+    with np.errstate(over="ignore"):
+        rounded = values.astype(kept.dtype)
+    is_merged = rounded[1:] == rounded[:-1]
+    if is_discrete or not is_merged.any():
+        return bool(is_merged.any())
+    with np.errstate(over="ignore", invalid="ignore"):
+        least = min(GAP_MIN, GAP_SHARE_MIN * float(np.std(values[np.isfinite(values)])))
+        gaps, sizes = np.diff(values)[is_merged], np.abs(values[1:][is_merged])
+    return bool((gaps >= np.maximum(least, sizes * ROUNDING)).any())
+
+
+def differ_in_zeros(parts: Sequence[Part]) -> bool:
+    """Whether two cells are one number with different padding: ``038.9`` and ``38.9``, or ``250.1`` and ``250.10``.
+
+    ``5`` and ``5.0`` are not, because programs write one measurement in both ways.
+    """
+    texts = [part for part in parts if isinstance(part, str)]
+    padded: set[str] = set()
+    for text in texts:
+        if len(padded) < PADDED_MAX and any(one.search(f"{END}{text}{END}") for one in HAS_PADDING):
+            padded.update(PADDED.findall(text))
+    bare = {ZEROS.sub(r"\1\2", cell) for cell in padded}
+    if len(bare) < len(padded):
+        return True
+    return bool(bare) and any(
+        not bare.isdisjoint(map(str.strip, text.split(END))) for text in texts
+    )
+
+
+def may_be_serial_dates(name: str, numbers: NDArray[np.float64]) -> bool:
+    """Whether a column of numbers looks like the dates of a spreadsheet whose cells have lost their format."""
+    low, high = np.nanmin(numbers), np.nanmax(numbers)
+    if DATE_NAME.search(name):
+        return bool(SERIALS[0] <= low and high < SERIALS[1])
+    is_recent = RECENT_SERIALS[0] <= low and high < RECENT_SERIALS[1]
+    return bool(is_recent and len(np.unique(numbers)) >= RECENT_SERIALS_MIN)

@@ -1,0 +1,71 @@
+"""Reads the data for a job, and keeps track of the columns that its code reads and of whether it uses its GPU."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from hashlib import sha256
+
+import torch
+
+from agent.training.code_bundle import CodeBundle, words
+from agent.training.column_kinds import GpuState, caveat_warnings, gpu_warning
+from agent.training.trainer_messages import COLUMNS_KNOWN_MAX, LocalData, UseReply
+from agent.wire.data_report import NAME_CHARS_MAX, ColumnInfo
+from agent.workers.data.column_table import ColumnTable
+from agent.workers.data.local_data import read_local_data
+
+DIGEST_CHARS = 8
+
+
+def read_for_job(
+    data: LocalData, bundle: CodeBundle, *, is_recipe: bool
+) -> tuple[ColumnTable, ColumnTable]:
+    """As ``read_local_data``, with what the job says about the data."""
+    source = words(bundle).casefold()
+    # Code that opens the files of a mixed folder itself gets all of them.
+    wants_paths = source.has_string("path") and not any(map(source.has_string, ("image", "text")))
+    return read_local_data(
+        data, {one.column: one.names for one in bundle.classes}, bundle.time_column,
+        types=dict(bundle.types), wants_paths=wants_paths, is_for_recipe=is_recipe,
+    )  # fmt: skip
+
+
+class DataUse:
+    """What a job's code has read of its tables; it does not keep their cells in memory."""
+
+    def __init__(self, tables: Sequence[ColumnTable] = ()) -> None:
+        """``tables``: the rows to train on and those held out; none without data."""
+        self._infos = tables[0].infos[:COLUMNS_KNOWN_MAX] if tables else ()
+        self._reads = [one.reads for one in tables]
+        self._logged: set[str] = set()
+
+    @property
+    def columns(self) -> tuple[ColumnInfo, ...]:
+        """All columns, with names that fit into a message."""
+        return tuple(replace(one, name=_shortened(one.name)) for one in self._infos)
+
+    def reply(self, *, has_gpu: bool) -> UseReply:
+        """Tell the use so far, and print new warnings into the job's log; ``has_gpu``: the site gave the trainer one."""
+        numbers = {one.name: at for at, one in enumerate(self._infos)}
+        reads = [pair for one in self._reads for pair in one.items() if pair[0] in numbers]
+        read = tuple(dict.fromkeys(numbers[name] for name, _ in reads))
+        gpu = _idle_gpu() if has_gpu else ""
+        warnings = [*caveat_warnings(self._infos[at] for at in read)]
+        for warning in [*warnings, f"this site {gpu_warning(gpu)}"] if gpu else warnings:
+            if warning not in self._logged:
+                self._logged.add(warning)
+                print(f"warning: {warning}")  # noqa: T201 - into the job's log
+        by_name = sorted({numbers[name] for name, is_by_name in reads if is_by_name})
+        return UseReply(read, tuple(by_name), gpu)
+
+
+def _idle_gpu() -> GpuState:
+    if not torch.cuda.is_available():
+        return "unavailable" if torch.backends.cuda.is_built() else "no cuda"  # type: ignore[no-untyped-call]
+    return "" if torch.cuda.memory_stats().get("allocated_bytes.all.peak") else "unused"
+
+
+def _shortened(name: str) -> str:
+    if len(name) <= NAME_CHARS_MAX:
+        return name
+    digest = sha256(name.encode()).hexdigest()[:DIGEST_CHARS]
+    return f"{name[: NAME_CHARS_MAX - DIGEST_CHARS - 1]}~{digest}"

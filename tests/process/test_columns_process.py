@@ -1,0 +1,69 @@
+"""Real sites whose data differ: what counts, and what every site is told."""
+
+import numpy as np
+import pytest
+from daemon_cluster import Daemon, that_met, wait_for
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
+
+JOB = 'name = "a"\ncode = "a.py"\ndataset = "patients"\nrounds = 2\nlearning_rate = 0.5\n'
+SOURCE = """\
+import torch
+
+
+def model():
+    return torch.nn.Linear(3, 2)
+
+
+def load(table):
+    table["patient"]
+    names = [name for name in table if name not in ("patient", "outcome", "ward")]
+    return torch.stack([table[name] for name in names], 1), table["outcome"].long()
+"""
+
+
+def bind(site: Daemon) -> None:
+    """Berlin has another name for the age; rome has a column that the code does not read, and a GPU that is not there."""
+    features = np.random.default_rng(len(site.name)).normal(size=(600, 3)).round(4)
+    names = f"patient,{'years' if site.name == 'berlin' else 'age'},bmi,glucose,outcome"
+    lines = [
+        f"{400_100_000 + at},{a},{b},{c},{int(a - b + c > 0)}"
+        for at, (a, b, c) in enumerate(features)
+    ]
+    if site.name == "rome":
+        names, lines = f"{names},ward", [f"{line},7" for line in lines]
+    (path := site.folder / "patients.csv").write_text("\n".join([names, *lines]))
+    gpu = "[training]\ngpu = 63\n" if site.name == "rome" else ""
+    site.configure(f'{gpu}[datasets.patients]\npath = "{path}"\ncode = "signers"')
+
+
+def test_a_site_with_another_column_is_left_out_and_named_everywhere() -> None:
+    with that_met({"berlin": "DE", "rome": "IT", "paris": "FR"}, bind) as sites:
+        berlin, rome, _ = sites
+        (berlin.folder / "a.toml").write_text(JOB)
+        (berlin.folder / "a.py").write_text(SOURCE)
+        job = berlin.json("job", "submit", str(berlin.folder / "a.toml"))["id"]
+
+        def is_over() -> bool:
+            listed = [site.get("/1/jobs")["jobs"] for site in sites]
+            shown = [site.get(f"/1/jobs/{job}") for site in sites] if all(listed) else []
+            return bool(shown) and all(
+                one["state"] == "finished" and len(one["rounds_done"]) == 2 for one in shown
+            )
+
+        wait_for(is_over, 200.0, "it ends", sites)
+        shown = berlin.get(f"/1/jobs/{job}")
+        assert {one["name"] for row in shown["rounds_done"] for one in row["counted"]} == {
+            "rome",
+            "paris",
+        }
+        assert shown["final"]["accuracy"] > 0.9
+        for site in sites:
+            text = site.cli("job", "show", job).stdout
+            assert (
+                "WARNING: berlin: reads column 'years' where other sites read column 'age'" in text
+            )
+            assert "column 'patient': different whole numbers become equal" in text
+            assert "WARNING: rome: was given a GPU, but trains on the CPU" in text
+            assert "'ward'" not in text
+        assert "warning: column 'patient'" in rome.json("job", "logs", job)["log"]

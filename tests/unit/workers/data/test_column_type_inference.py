@@ -1,0 +1,170 @@
+"""Values that float32 merges, and the types that a job names instead."""
+
+import csv
+import json
+import sqlite3
+from contextlib import closing
+from datetime import date, datetime, timedelta
+from pathlib import Path
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+import torch
+
+from agent.training.column_kinds import caveat_warnings
+from agent.training.trainer_messages import LocalData
+from agent.workers.data.column_table import ColumnUnclear
+from agent.workers.data.label_encoding import ClassUndeclared
+from agent.workers.data.local_data import read_local_data
+
+FORMATS = ["csv", "jsonl", "sqlite", "parquet"]
+START = datetime.fromisoformat("2026-01-01 00:00")
+SECONDS = [str(START + timedelta(seconds=n)) for n in range(40)]
+RANDOM = np.random.default_rng(0)
+
+
+def save(folder: Path, values: list, form: str = "csv", name: str = "value") -> LocalData:
+    path, rows = folder / f"data.{form}", list(enumerate(values))
+    if form == "csv":
+        with path.open("w", newline="") as file:
+            csv.writer(file).writerows([("row", name), *rows])
+    elif form == "jsonl":
+        path.write_text("\n".join(json.dumps({"row": at, name: one}) for at, one in rows))
+    elif form == "sqlite":
+        with closing(sqlite3.connect(path)) as database, database:
+            database.execute(f"create table t (row, {name})")
+            database.executemany("insert into t values (?, ?)", rows)
+    else:
+        pq.write_table(pa.table({"row": range(len(values)), name: values}), path)
+    return LocalData(str(path))
+
+
+def read(data: LocalData, wanted: str = "", classes=None) -> tuple[list, str]:
+    """The column in the order of the file, and its caveat."""
+    tables = read_local_data(data, classes or {}, "row", types={"VALUE": wanted} if wanted else {})
+    (info,) = (one for one in tables[0].infos if one.name != "row")
+    parts = (table[info.name] for table in tables)
+    return [
+        cell for one in parts for cell in (one if isinstance(one, list) else one.tolist())
+    ], info.caveat
+
+
+@pytest.mark.parametrize("form", FORMATS)
+@pytest.mark.parametrize(
+    ("values", "caveat", "wanted"),
+    [
+        ([400_100_000 + n for n in range(40)], "digits", "int64"),
+        ([2**62 + n for n in range(40)], "digits", "int64"),
+        ([1_767_225_600.25 + n for n in range(40)], "fractions", "float64"),
+        ([52.520001 + n * 1e-6 for n in range(40)], "fractions", "float64"),
+        (["038.9", "38.9", "401.9"], "codes", "text"),
+        (["250.1", "250.10", "401.9"], "codes", "text"),
+        (["007", "7", "12"], "codes", "text"),
+    ],
+)
+def test_merged_values_are_told_and_kept_by_a_type(
+    values, caveat, wanted, form, tmp_path: Path
+) -> None:
+    data = save(tmp_path, values, form)
+    default, found = read(data)
+    assert (len(set(default)) < len(values), found) == (True, caveat)
+    assert read(data, wanted) == (values, "")
+
+
+@pytest.mark.parametrize("form", FORMATS)
+def test_times_keep_their_seconds_as_dates(form: str, tmp_path: Path) -> None:
+    data = save(tmp_path, SECONDS, form)
+    assert read(data)[1] == "times"
+    days, caveat = read(data, "date")
+    assert ([round(one * 86_400) for one in days], caveat) == (
+        [1_767_225_600 + n for n in range(40)],
+        "",
+    )
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        RANDOM.random(30_000).tolist(),
+        [f"{one:.2f}" for one in RANDOM.normal(70, 10, 500)],
+        RANDOM.integers(20_000, 90_000, 500).tolist(),
+        ["5", "5.0", "5.5", ""],
+        ["01", "02", "11"],
+        [0.1 + 0.2, 0.3, 0.3],
+        [10**9, 2 * 10**9, None],
+        ["inf", "1.5", "-inf"],
+        ["2024-01-02 10:00", "2024-01-02 10:05"],
+    ],
+)
+def test_ordinary_columns_have_no_caveat(values, tmp_path: Path) -> None:
+    assert read(save(tmp_path, values))[1] == ""
+
+
+def test_serial_dates_are_told_and_become_the_days_of_other_dates(tmp_path: Path) -> None:
+    """Microsoft documents 39448 as 1 January 2008."""
+    serials = [39448, 39448.5, 1, 61]
+    days = [
+        (one - date(1970, 1, 1)).days
+        for one in (date(2008, 1, 1), date(1900, 1, 1), date(1900, 3, 1))
+    ]
+    assert read(save(tmp_path, serials), "excel_date")[0] == [days[0], days[0] + 0.5, *days[1:]]
+    assert read(save(tmp_path, ["2008-01-01"] * 2), "excel_date")[0] == [days[0]] * 2
+    assert read(save(tmp_path, list(range(45_000, 45_030))))[1] == "serial dates"
+    assert read(save(tmp_path, list(range(45_000, 45_030))), "float32")[1] == ""
+    table, _ = read_local_data(save(tmp_path, [21_000, 30_500], name="BirthDate"), {})
+    (warning,) = caveat_warnings(table.infos)
+    assert 'types = { birthdate = "excel_date" }' in warning
+
+
+@pytest.mark.parametrize("form", FORMATS)
+@pytest.mark.parametrize(
+    "times",
+    [
+        SECONDS,
+        [1_767_225_600 + n for n in range(40)],
+        [1_767_225_600 * 10**9 + n for n in range(40)],
+    ],
+)
+def test_rows_are_sorted_and_split_by_exact_times(times, form: str, tmp_path: Path) -> None:
+    order = [n * 7 % 40 for n in range(40)]
+    trained, held = read_local_data(save(tmp_path, [times[n] for n in order], form), {}, "value")
+    assert trained["value"].dtype == torch.float32
+    assert [order[int(row)] for row in [*trained["row"], *held["row"]]] == list(range(40))
+
+
+@pytest.mark.parametrize(
+    ("values", "wanted", "error"),
+    [
+        ([1, 2.5], "int64", "line 3; '2.5' does not fit the type int64"),
+        ([1, 2**63], "int64", "line 3; '9223372036854775808' does not fit"),
+        ([1, None], "int64", "line 3; '' is empty"),
+        ([1, "b", "c"], "float64", "line 3; 'b' does not fit the type float64"),
+        ([45_000, 45_001], "date", "line 2; '45000' does not fit the type date"),
+        ([45_000, 20_240_102], "excel_date", "line 3; '20240102' does not fit"),
+    ],
+)
+def test_a_cell_that_lacks_the_type_is_named(values, wanted, error, tmp_path: Path) -> None:
+    with pytest.raises(ColumnUnclear, match=error):
+        read(save(tmp_path, values), wanted)
+
+
+def test_codes_with_a_few_letters_are_read_as_text(tmp_path: Path) -> None:
+    codes = [*(f"{n}.1" for n in range(30)), "V45.81"]
+    assert read(save(tmp_path, codes), "text")[0] == codes
+    assert read(save(tmp_path, [1.234, -2.0], "jsonl"), "text")[0] == ["1.234", "-2"]
+
+
+def test_classes_are_told_apart_by_their_exact_values(tmp_path: Path) -> None:
+    data = save(tmp_path, ["038.9", "38.9", str(2**62), str(2**62 + 1)])
+    assert read(data, classes={"value": ["38.9", str(2**62), "*"]})[0] == [2, 0, 1, 2]
+    with pytest.raises(ClassUndeclared, match=r"'038\.9'"):
+        read(data, classes={"value": ["38.9"]})
+    data = save(tmp_path, ["250.1", "250.10"])
+    assert read(data, classes={"value": ["250.1"]}) == ([0, 0], "spellings")
+    assert read(data, classes={"value": ["250.1", "250.10"]}) == ([0, 1], "")
+
+
+def test_blobs_of_a_database_are_no_numbers(tmp_path: Path) -> None:
+    assert read(save(tmp_path, [b"\x10", b"\x1e\x10"], "sqlite"))[0] == ["10", "1e10"]
