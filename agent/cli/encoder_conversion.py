@@ -2,9 +2,6 @@
 
 The graph is the folder's own ``onnx/model.onnx``, or PyTorch exports it in a process of its own. Tokenizer and settings are added
 to the graph's file, so that a site needs nothing else (``agent.workers.encoder``).
-
-Source: UKPLab/sentence-transformers ``base/modules/transformer.py``, ``sentence_transformer/modules/pooling.py`` and
-``cross_encoder/model.py``, for the meaning of the files.
 """
 
 import contextlib
@@ -13,32 +10,35 @@ import json
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
-from agent.cli.language_conversion import ENVIRONMENT, read_json_object
+from agent.cli.conversion_check import ENVIRONMENT, compare, not_compared
+from agent.cli.encoder_settings import encoder_settings, read_modules
 from agent.cli.model_files import ModelFile, opened
+from agent.cli.model_folder_files import (
+    architecture_of,
+    checked_weights,
+    config_if_any,
+    read_json,
+)
 from agent.cli.output import clean
 from agent.cli.tokenizer_files import read_tokenizer
 from agent.drivers.python_command import module_command, without_python_settings
 from agent.foundation.errors import UsageError
 from agent.serving.language_tasks import EMBED, RERANK
 from agent.serving.onnx_metadata_props import encoded_notes
+from agent.serving.onnx_protobuf_messages import OUTPUT, parse, parse_graph, shape_of, text
+from agent.serving.safetensors_files import weight_files
 
 EXPORTER = "agent.workers.encoder_export"
 PACKAGES = ("onnxscript", "torch", "transformers")
 OWN_GRAPH = Path("onnx", "model.onnx")
-_MODULES: Final = {"Transformer", "Pooling", "Normalize"}
-_POOLING: Final = {
-    "pooling_mode_cls_token": "cls", "pooling_mode_max_tokens": "max", "pooling_mode_mean_tokens": "mean",
-    "pooling_mode_mean_sqrt_len_tokens": "mean_sqrt_len_tokens",
-    "pooling_mode_weightedmean_tokens": "weightedmean", "pooling_mode_lasttoken": "lasttoken",
-}  # fmt: skip
-"""Names in older files, in the order in which results are concatenated."""
-_ACTIVATIONS: Final = {"": True, "Sigmoid": True, "Identity": False}
-"""Whether scores are mapped to 0 to 1, by the class of the activation function."""
+_OF_TOKENS: Final = ("last_hidden_state", "token_embeddings")
+_OF_TEXTS: Final = ("pooler_output", "sentence_embedding")
+"""Names that exporters give to the vectors."""
 
 
 def encoder_task(path: Path) -> str:
@@ -48,15 +48,22 @@ def encoder_task(path: Path) -> str:
     """
     if not path.is_dir() or any(path.glob("[!.]*.onnx")):
         return ""
-    config = read_json_object(path / "config.json")
-    architecture = str((config.get("architectures") or [""])[0])
+    if (path / "modules.json").is_file():
+        kind = read_json(path / "config_sentence_transformers.json").get("model_type")
+        if kind != "CrossEncoder":
+            return EMBED
+    config = config_if_any(path)
+    architecture = architecture_of(config)
     if architecture.endswith("ForSequenceClassification"):
         # The number of labels is left out if it is the usual one, which is 2.
-        return RERANK if len(config.get("id2label") or ()) == 1 else ""
+        labels = config.get("num_labels") or len(config.get("id2label") or ())
+        return RERANK if labels == 1 else ""
+    if (path / "modules.json").is_file():
+        return RERANK  # which is then refused; it is no text generator, whatever it was made from
     family = str(config.get("model_type"))
     is_encoder = "bert" in family or family in ("electra", "mpnet")
     is_plain = is_encoder and architecture.endswith(("Model", "ForMaskedLM"))
-    return EMBED if is_plain or (path / "modules.json").is_file() else ""
+    return EMBED if is_plain else ""
 
 
 def golden_of(task: str) -> str:
@@ -80,29 +87,78 @@ def _text(name: str, content: Any) -> dict[str, Any]:
 
 
 @contextlib.contextmanager
-def converted_encoder(path: Path, task: str) -> Iterator[tuple[ModelFile, ...]]:
-    """Convert the folder if it has no ONNX file, and open the files to publish.
+def converted_encoder(
+    path: Path, task: str, report: Callable[[str], None] | None = None
+) -> Iterator[tuple[ModelFile, ...]]:
+    """Convert the folder if it has no suitable ONNX file, and open the files to publish.
+
+    With ``report``, the result is compared with the original, and it gets a line about that.
 
     Raises:
         UsageError: the packages for that are missing, or the model cannot be served; says why.
     """
-    notes = _notes(path, task)
+    modules = read_modules(path)
+    root = modules[0].folder if modules else path
+    settings = encoder_settings(path, task, modules)
+    graph = root / OWN_GRAPH if (root / OWN_GRAPH).exists() else path / OWN_GRAPH
+    unsuitable = _unsuitable(graph, task, read_json(root / "config.json"))
+    has_weights = bool(checked_weights(root) if unsuitable else weight_files(root))
+    if unsuitable and not has_weights:
+        raise UsageError(
+            f"{path} cannot be converted",
+            why=f"{unsuitable}, and it has no model.safetensors",
+            mend="download that too; if the model has only pytorch_model.bin, load it with transformers and save it again",
+        )
+    notes = {"atoll.language.encoder": json.dumps(settings), "atoll.language.tokenizer": read_tokenizer(root).text}  # fmt: skip
+    mend = f"if {OWN_GRAPH} was made from other weights, remove it, so that the model is converted anew"
     with tempfile.TemporaryDirectory(prefix="atoll-") as made:
-        graph = path / OWN_GRAPH
-        if not graph.exists():
-            graph = Path(made, "model.onnx")
-            _export(path, task, graph)
+        if unsuitable:
+            graph, mend = Path(made, "model.onnx"), "run it in a Python model"
+            _export(root, task, graph, unsuitable)
         with opened(graph) as (first, *others):
+            if report is not None and has_weights:
+                report(compare(path, graph, notes, mend=mend, transformer=str(root.relative_to(path))))  # fmt: skip
+            elif report is not None:
+                report(not_compared("the folder has only the ONNX file, and no model.safetensors"))
             first.content.seek(0)
             content = first.content.read() + encoded_notes(notes)
             yield ModelFile(f"{path}, as ONNX", io.BytesIO(content), len(content)), *others
 
 
-def _export(path: Path, task: str, file: Path) -> None:
+def _unsuitable(graph: Path, task: str, config: dict[str, Any]) -> str:
+    """Return why the folder's own graph cannot be used; empty if it can.
+
+    It may have been exported for another task. Sites take its first output with the right number of dimensions.
+    """
+    if not graph.exists():
+        return f"it has no {OWN_GRAPH}"
+    with opened(graph) as (file, *_):
+        file.content.seek(0)
+        try:
+            outputs = [one for number, one in parse_graph(parse(file.content.read()))[1] if number == OUTPUT]  # fmt: skip
+            shapes = {text(one, 1): shape_of(one) for one in outputs}
+        except ValueError:  # the site's trial says what is wrong with it
+            return ""
+    rank = 3 if task == EMBED else 2
+    name = next((name for name, shape in shapes.items() if len(shape) == rank), "")
+    width = shapes[name][-1] if name else None
+    if task == RERANK:
+        is_right = bool(name) and name not in _OF_TEXTS and width in (None, 1)
+    elif name in _OF_TOKENS:
+        is_right = width in (None, config.get("hidden_size", width))
+    else:
+        is_plain = width is not None or architecture_of(config).endswith("Model")
+        hidden = config.get("hidden_size") or config.get("dim") or width
+        is_right = bool(name) and "logits" not in name and is_plain and width in (None, hidden)
+    wanted = "the vectors of the tokens" if task == EMBED else "one score"
+    return "" if is_right else f"its {OWN_GRAPH} gives {clean(name or [*shapes])}, and not {wanted}"
+
+
+def _export(path: Path, task: str, file: Path, reason: str) -> None:
     if missing := [name for name in PACKAGES if find_spec(name) is None]:
         raise UsageError(
-            f"{path} has no {OWN_GRAPH}, and cannot be converted here",
-            why=f"packages are missing: {', '.join(missing)}",
+            f"{path} has to be converted first, which is not possible here",
+            why=f"{reason}, and packages are missing: {', '.join(missing)}",
             mend=f"download {OWN_GRAPH} too, if the model has one; or install atoll-agent with its extra `language` into this"
             " environment, from the wheel or in a checkout: pip install '.[language]'",
         )
@@ -120,77 +176,3 @@ def _export(path: Path, task: str, file: Path) -> None:
             why=clean(lines[-1]) if lines else f"the exporter ended with status {done.returncode}",
             mend="use a model like BERT, RoBERTa or MPNet, with its parameters as safetensors",
         )
-
-
-def _notes(path: Path, task: str) -> Mapping[str, str]:
-    """Return tokenizer and settings, as ``agent.workers.encoder`` reads them."""
-    tokenizer = read_tokenizer(path)
-    config = read_json_object(path / "config.json")
-    transformer = read_json_object(path / "sentence_bert_config.json")
-    settings = {
-        "task": task,
-        "context": _context(path, config, transformer),
-        "pad": config.get("pad_token_id") or 0,
-        "is_lowercase": transformer.get("do_lower_case") or False,
-        **(_embedding(path, config) if task == EMBED else _scores(path, config)),
-    }
-    return {
-        "atoll.language.encoder": json.dumps(settings),
-        "atoll.language.tokenizer": tokenizer.text,
-    }  # fmt: skip
-
-
-def _context(path: Path, config: Mapping[str, Any], transformer: Mapping[str, Any]) -> int:
-    """Return the most tokens of a text; sentence-transformers cuts longer ones."""
-    if found := transformer.get("max_seq_length"):
-        return int(found)
-    tokenizer = read_json_object(path / "tokenizer_config.json")
-    found = [
-        one
-        for one in (tokenizer.get("model_max_length"), config.get("max_position_embeddings"))
-        if one
-    ]
-    if not found:
-        raise UsageError(
-            f"{path} does not say how long texts may be",
-            mend='write {"max_seq_length": 512} into its sentence_bert_config.json',
-        )
-    return int(min(found))
-
-
-def _embedding(path: Path, config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return how the vectors of a text's tokens become one; without ``modules.json``, it is their mean."""
-    file = path / "modules.json"
-    modules = json.loads(file.read_text("utf-8")) if file.is_file() else []
-    folders = {str(one["type"]).rpartition(".")[2]: path / one["path"] for one in modules}
-    if others := folders.keys() - _MODULES:
-        raise UsageError(
-            f"{path} has a module {min(others)} after its encoder",
-            why="only Pooling and Normalize are supported",
-        )
-    pooling = read_json_object(folders["Pooling"] / "config.json") if "Pooling" in folders else {}
-    modes = pooling.get("pooling_mode") or [
-        mode for key, mode in _POOLING.items() if pooling.get(key)
-    ]
-    given = read_json_object(path / "config_sentence_transformers.json")
-    prompt = (given.get("prompts") or {}).get(given.get("default_prompt_name")) or ""
-    if prompt and not pooling.get("include_prompt", True):
-        raise UsageError(f"{path} leaves its prompt out of the vectors, which is not supported")
-    sizes = config.get("matryoshka_dimensions") or []
-    return {
-        "pooling": [modes] if isinstance(modes, str) else modes or ["mean"],
-        "is_normalized": "Normalize" in folders,
-        "prompt": prompt,
-        "dimensions": None if config.get("is_matryoshka") and not sizes else sizes,
-    }
-
-
-def _scores(path: Path, config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return what happens to the scores of documents; by default they are mapped to 0 to 1."""
-    given = read_json_object(path / "config_sentence_transformers.json").get("activation_fn")
-    given = given or (config.get("sentence_transformers") or {}).get("activation_fn")
-    given = given or config.get("sbert_ce_default_activation_function") or ""
-    activation = str(given).rpartition(".")[2]
-    if activation not in _ACTIVATIONS:
-        raise UsageError(f"the scores of {path} need {activation}, which is not supported")
-    return {"is_sigmoid": _ACTIVATIONS[activation]}

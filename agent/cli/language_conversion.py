@@ -15,19 +15,22 @@ import subprocess
 import sys
 import tempfile
 from collections import deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import fields
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any
 
+from agent.cli.conversion_check import ENVIRONMENT, compare, not_compared
 from agent.cli.model_files import GRAPH_BYTES_MAX, ModelFile
+from agent.cli.model_folder_files import architecture_of, checked_weights, config_if_any, read_json
 from agent.cli.output import clean
-from agent.cli.text_files import unreadable
 from agent.cli.tokenizer_files import read_tokenizer
 from agent.drivers.python_command import module_command, without_python_settings
 from agent.foundation.errors import UsageError
-from agent.serving.non_onnx_file_detection import GENERATORS, wrong_file_type
+from agent.serving.non_onnx_file_detection import GENERATORS
+from agent.serving.onnx_attention_window import BEYOND_WINDOW, attention_window
+from agent.serving.onnx_graph import Unreadable
 from agent.serving.onnx_metadata_props import encoded_notes
 from agent.serving.text_request import Sampling, read_text_request
 
@@ -36,14 +39,15 @@ BUILDER = "onnxruntime_genai.models.builder"
 PACKAGES = ("onnxruntime_genai", "transformers", "torch", "onnx_ir")
 OPTIONS = (
     "accuracy_level=4", "block_size=32", "algo_config=rtn", "prune_lm_head=true", "hf_remote=false", "hf_token=false",
+    "windowed_kv_cache=false",
 )  # fmt: skip
-"""Multiply in 8 bits; compute scores for the last token of a prompt only; run no code from the folder."""
-ENVIRONMENT = {"HF_HUB_OFFLINE": "1", "USE_HUB_KERNELS": "NO", "ORT_DISABLE_TELEMETRY": "1"}
-"""Everything is in the folder: nothing is downloaded or reported."""
+"""Multiply in 8 bits; compute scores for the last token of a prompt only; run no code from the folder; keep all tokens in the
+cache, so that a conversation can go on from any of them."""
+OTHER_ARCHITECTURE = 3
+"""Exit status with which the exporter leaves a model to the model builder."""
+_ELSEWHERE = "run it in vLLM, Ollama or llama.cpp, and push it with --upstream"
 ERROR_LINES = 3
 BAR_CHARS = 20
-HEADER_BYTES_MAX = 100_000_000
-"""Of a safetensors file, by its specification."""
 GGUF = b"GGUF"
 """How files of llama.cpp begin."""
 _GOLDEN_REQUEST = {
@@ -77,96 +81,68 @@ def is_language_model(path: Path) -> bool:
         return False
     if (path / "genai_config.json").is_file():
         return True
-    return _architecture(path).endswith(GENERATORS) and any(path.glob("*.safetensors"))
-
-
-def _architecture(folder: Path) -> str:
-    return str((read_json_object(folder / "config.json").get("architectures") or [""])[0])
+    is_generator = architecture_of(config_if_any(path)).endswith(GENERATORS)
+    return is_generator and any(path.glob("*.safetensors"))
 
 
 @contextlib.contextmanager
-def converted(path: Path) -> Iterator[tuple[ModelFile, ...]]:
+def converted(
+    path: Path, report: Callable[[str], None] | None = None
+) -> Iterator[tuple[ModelFile, ...]]:
     """Convert a folder or a file, and open the files to publish.
+
+    With ``report``, the result is compared with the original, and it gets a line about that.
 
     Raises:
         UsageError: the packages for that are missing, or the model cannot be converted; says why.
     """
     if (path / "genai_config.json").is_file():
-        with _opened(path, path) as files:
+        with _opened(path, path, _notes(path, path)) as files:
             yield files
         return
     with tempfile.TemporaryDirectory(prefix="atoll-") as made:
-        _convert(path, Path(made))
-        with _opened(Path(made, "model"), path) as files:
+        is_own, built = _convert(path, Path(made)), Path(made, "model")
+        notes = _notes(built, built if path.is_file() else path)
+        if report is not None and path.is_file():
+            report(not_compared("transformers does not read GGUF files as llama.cpp does"))
+        elif report is not None:
+            report(compare(path, built / "model.onnx", notes, mend=_ELSEWHERE, is_own_rounding=is_own))  # fmt: skip
+        with _opened(built, path, notes) as files:
             yield files
 
 
-def _convert(path: Path, folder: Path) -> None:
-    """Write ``model`` into the folder: in seconds if the model is like Llama, otherwise with the model builder."""
-    if path.is_dir():
-        _check_download(path)
+def _convert(path: Path, folder: Path) -> bool:
+    """Write ``model`` into the folder: in seconds if the model is like Llama, otherwise with the model builder.
+
+    Returns:
+        Whether it is like Llama.
+    """
+    names = set() if path.is_file() else checked_weights(path)
     _require(path, ("onnx", "gguf") if path.is_file() else ("onnx",))
     own = module_command(EXPORTER, str(path.resolve()), str(folder / "model"))
-    reason = _run(own, path, folder)
-    if not reason:
-        return
-    if path.is_file():
-        raise UsageError(
-            f"{path} cannot be converted",
-            why=reason,
-            mend="push the original model's Hugging Face folder; or run the file in llama.cpp, and push"
-            " it with --upstream",
-        )
+    status, reason = _run(own, path, folder)
+    if not status:
+        return True
+    if path.is_file() or status != OTHER_ARCHITECTURE:
+        first = "push the original model's Hugging Face folder" if path.is_file() else "check that its files belong together"  # fmt: skip
+        raise UsageError(f"{path} cannot be converted", why=reason, mend=f"{first}; or {_ELSEWHERE}")  # fmt: skip
     _require(path, PACKAGES, reason)
     shutil.rmtree(folder / "model", ignore_errors=True)
+    # The builder would drop the head if config.json says that it is tied.
+    head = ["shared_embeddings=false"] if "lm_head.weight" in names else []
     builder = module_command(
         BUILDER, "-i", str(path.resolve()), "-o", str(folder / "model"), "-c", str(folder / "cache"),
-        "-p", "int4", "-e", "cpu", "--extra_options", *OPTIONS,
+        "-p", "int4", "-e", "cpu", "--extra_options", *OPTIONS, *head,
     )  # fmt: skip
-    if reason := _run(builder, path, folder):
+    status, reason = _run(builder, path, folder)
+    if status:
+        architecture = clean(architecture_of(config_if_any(path)))
         raise UsageError(
             f"{path} cannot be converted",
-            why=f"onnxruntime-genai's model builder fails on its architecture {clean(_architecture(path))}: {reason}",
-            mend="models like Llama, Mistral, Qwen, Phi and SmolLM usually work; run others in vLLM, Ollama or llama.cpp,"
-            " and push them with --upstream",
+            why=f"onnxruntime-genai's model builder fails on its architecture {architecture}: {reason}",
+            mend=f"models like Llama, Mistral, Qwen, Phi, Gemma and SmolLM usually work; otherwise {_ELSEWHERE}",
         )
-
-
-def _check_download(folder: Path) -> None:
-    """Refuse weights that are missing or cut off, which the converters would report as an unknown architecture."""
-    parts = read_json_object(folder / "model.safetensors.index.json").get("weight_map")
-    names = {str(name) for name in parts.values()} if isinstance(parts, dict) else set()
-    if missing := [name for name in names if not (folder / name).is_file()]:
-        raise UsageError(
-            f"{folder} lacks {clean(min(missing))}",
-            why="model.safetensors.index.json names it",
-            mend="download the model again",
-        )
-    for path in sorted(folder.glob("*.safetensors")):
-        try:
-            with path.open("rb") as file:
-                if _is_complete(file):
-                    continue
-                other = wrong_file_type(file)
-        except OSError as error:
-            raise unreadable(path, error) from None
-        why, mend = "it is cut off or damaged", "download it again"
-        if other is not None and "safetensors" not in other.kind:
-            why, mend = f"it is {other.kind}", other.mend
-        raise UsageError(f"the weights in {path} cannot be read", why=why, mend=mend)
-
-
-def _is_complete(file: BinaryIO) -> bool:
-    """Whether it is a safetensors file with all the tensors that its header names."""
-    length = int.from_bytes(file.read(8), "little")
-    if length > HEADER_BYTES_MAX:
-        return False
-    try:
-        header = json.loads(file.read(length))
-        ends = [one["data_offsets"][1] for name, one in header.items() if name != "__metadata__"]
-        return bool(8 + length + max(ends, default=0) <= file.seek(0, os.SEEK_END))
-    except (ValueError, LookupError, TypeError, AttributeError):
-        return False
+    return False
 
 
 def _require(path: Path, packages: Sequence[str], reason: str = "") -> None:
@@ -180,9 +156,9 @@ def _require(path: Path, packages: Sequence[str], reason: str = "") -> None:
         )
 
 
-def _run(command: Sequence[str], path: Path, folder: Path) -> str:
-    """Run a converter and show its progress; return why it failed, empty if it has not."""
-    layers = read_json_object(path / "config.json").get("num_hidden_layers") or 0
+def _run(command: Sequence[str], path: Path, folder: Path) -> tuple[int, str]:
+    """Run a converter and show its progress; return its exit status, and why it has failed if it has."""
+    layers = config_if_any(path).get("num_hidden_layers") or 0
     environment = {**without_python_settings(), **ENVIRONMENT, "PYTHONUNBUFFERED": "1"}
     last: deque[str] = deque(maxlen=ERROR_LINES)
     with subprocess.Popen(
@@ -201,9 +177,8 @@ def _run(command: Sequence[str], path: Path, folder: Path) -> str:
                 last.append(clean(line.strip()))
     if sys.stderr.isatty():
         print("\r\033[K", end="", file=sys.stderr, flush=True)
-    if not converter.returncode:
-        return ""
-    return last[-1] if last else f"the converter ended with status {converter.returncode}"
+    status = converter.returncode
+    return status, last[-1] if last and status > 0 else f"the converter ended with status {status}"
 
 
 def _show_progress(share: float, text: str) -> None:
@@ -214,12 +189,9 @@ def _show_progress(share: float, text: str) -> None:
 
 
 @contextlib.contextmanager
-def _opened(built: Path, source: Path) -> Iterator[tuple[ModelFile, ...]]:
+def _opened(built: Path, source: Path, notes: Mapping[str, str]) -> Iterator[tuple[ModelFile, ...]]:
     """Open a converted model, with the notes that a site needs."""
-    graph = built / "model.onnx"
-    if not graph.is_file() or graph.stat().st_size > GRAPH_BYTES_MAX:
-        raise UsageError(f"{built} has no model.onnx of at most {GRAPH_BYTES_MAX} bytes")
-    content = graph.read_bytes() + encoded_notes(_notes(built, source))
+    content = (built / "model.onnx").read_bytes() + encoded_notes(notes)
     files = [ModelFile(f"{source}, converted", io.BytesIO(content), len(content))]
     weights = built / "model.onnx.data"
     with contextlib.ExitStack() as opening:
@@ -232,18 +204,31 @@ def _opened(built: Path, source: Path) -> Iterator[tuple[ModelFile, ...]]:
 
 def _notes(built: Path, source: Path) -> Mapping[str, str]:
     """Return tokenizer, chat template and limits, as ``agent.workers.tokenizer_and_chat_template`` reads them."""
-    model = read_json_object(built / "genai_config.json").get("model", {})
-    files = read_tokenizer(source if source.is_dir() else built)
-    tokenizer, special = files.tokenizer, files.special
-    if not model:
+    graph = built / "model.onnx"
+    if not graph.is_file() or graph.stat().st_size > GRAPH_BYTES_MAX:
+        raise UsageError(f"{built} has no model.onnx of at most {GRAPH_BYTES_MAX} bytes")
+    model = read_json(built / "genai_config.json").get("model", {})
+    if not {"context_length", "decoder"} <= model.keys():
         raise UsageError(f"{built} has no genai_config.json that describes a model")
-    generation = read_json_object(source / "generation_config.json")
-    eos = {*_as_list(model["eos_token_id"]), *_as_list(generation.get("eos_token_id"))}
+    files = read_tokenizer(source)
+    tokenizer, special = files.tokenizer, files.special
+    generation, original = (read_json(source / name) for name in ("generation_config.json", "config.json"))  # fmt: skip
+    eos = {token for one in (model, original, generation) for token in _as_list(one.get("eos_token_id"))}  # fmt: skip
     eos |= {
         one["id"]
         for one in tokenizer.get("added_tokens", ())
         if one["content"] == special.get("eos_token")
     }
+    if not eos:
+        raise UsageError(
+            f"{source} names no token that ends an answer",
+            mend="write its eos_token_id into generation_config.json",
+        )
+    window, is_limit = _window(graph.read_bytes())
+    context = min(window, model["context_length"]) if is_limit else model["context_length"]
+    if context < (trained := max(model["context_length"], original.get("max_position_embeddings") or 0)):  # fmt: skip
+        why = "its cache drops what is before its sliding window" if is_limit else "longer texts need other positions"  # fmt: skip
+        print(f"atoll: sites take {context} of the model's {trained} tokens: {why}", file=sys.stderr)  # fmt: skip
     settings = {
         "context": model["context_length"], "head_size": model["decoder"]["head_size"], "eos": sorted(eos),
         "special": special, "defaults": _defaults(generation),
@@ -253,7 +238,17 @@ def _notes(built: Path, source: Path) -> Mapping[str, str]:
         "atoll.language.tokenizer": files.text,
         "atoll.language.chat_template": files.templates.get("default", ""),
         "atoll.language.tool_use_template": files.templates.get("tool_use", ""),
+        **({BEYOND_WINDOW: "yes"} if window and not is_limit else {}),
     }  # fmt: skip
+
+
+def _window(graph: bytes) -> tuple[int, bool]:
+    """Return the shortest window of attention, 0 if there is none, and whether texts must fit in."""
+    try:
+        window = attention_window(graph) or 0
+    except Unreadable:  # the site's trial says why
+        return 0, False
+    return window, bool(window) and b"sliding_window_cache" in graph
 
 
 def _defaults(generation: Mapping[str, Any]) -> dict[str, Any]:
@@ -272,12 +267,3 @@ def _defaults(generation: Mapping[str, Any]) -> dict[str, Any]:
 
 def _as_list(tokens: Any) -> list[int]:
     return [] if tokens is None else tokens if isinstance(tokens, list) else [tokens]
-
-
-def read_json_object(path: Path) -> dict[str, Any]:
-    """Return a JSON object; empty if there is none."""
-    try:
-        found = json.loads(path.read_text("utf-8"))
-    except (OSError, ValueError):
-        return {}
-    return found if isinstance(found, dict) else {}

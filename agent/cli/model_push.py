@@ -6,6 +6,7 @@ import sys
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from io import BytesIO
 from typing import Any
 
@@ -24,7 +25,7 @@ from agent.cli.model_removal_confirmation import confirm_losses
 from agent.cli.output import clean, print_json, size, span
 from agent.cli.wheel_locking import locked_wheels
 from agent.foundation.errors import AtollError, NotFound, UsageError
-from agent.wire.catalog_documents import ModelVersion
+from agent.wire.catalog_documents import Deployment, ModelVersion
 
 POLL_S = 0.2
 """Loading takes seconds; a person waits."""
@@ -43,7 +44,7 @@ class Readiness:
     """Where a pushed model is ready, and where it is not."""
 
     places: tuple[dict[str, Any], ...]
-    """``sites`` of ``/1/models``."""
+    """``sites`` of ``/1/models``, as far as the push is for them."""
     missing: tuple[str, ...]
     """Names asked for at which the cluster does not (yet) expect it."""
     replicas: int = 0
@@ -85,11 +86,12 @@ def push(args: argparse.Namespace) -> int:
     task = encoder_task(args.file)
     if task or is_language_model(args.file):
         _check_no_wheels(args)  # before it is converted
+    report = None if args.no_check else partial(print, file=sys.stderr if args.json else sys.stdout)
     if task:
-        with converted_encoder(args.file, task) as files:
+        with converted_encoder(args.file, task, report) as files:
             return _push(args, files, language_golden=golden_of(task))
     if is_language_model(args.file):
-        with converted(args.file) as files:
+        with converted(args.file, report) as files:
             return _push(args, files, language_golden=GENERATES)
     if is_code(args.file):
         return _push_code(args)
@@ -160,10 +162,7 @@ def _push(
         if args.json:
             print_json({"digest": digest, "results": results})
         return 0
-    needs = deployment.accelerator, deployment.memory_bytes_min, deployment.power_free_w_min
-    if upstream or any(needs):
-        expected = []  # only the sites know which of them meet these needs
-    return _wait(client, args, tuple(expected), deployment.replicas, version)
+    return _wait(client, args, tuple(expected), deployment, version)
 
 
 def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
@@ -247,16 +246,15 @@ def _wait(
     client: AdminClient,
     args: argparse.Namespace,
     expected: tuple[str, ...],
-    replicas: int,
+    deployment: Deployment,
     version: ModelVersion,
 ) -> int:
     before = time.monotonic()
     while True:
         answer = client.get("/1/models")
         _require_ours(answer, version)
-        wanted = () if replicas else expected
-        state = _readiness(answer, args.name, args.version, wanted, replicas)
-        state = replace(state, is_code=version.is_code)
+        places = _places(answer, args.name, args.version)
+        state = _readiness(places, expected, deployment, version)
         took_s = time.monotonic() - before
         if state.is_settled or took_s > args.timeout:
             break
@@ -264,7 +262,10 @@ def _wait(
     if args.json:
         digest = version.manifest.hex()
         is_ready = state.is_settled and not (version.is_code and state.refused)
-        print_json({"digest": digest, "ready": is_ready, "sites": list(state.places)})
+        print_json({"digest": digest, "ready": is_ready, "sites": list(places)})
+    for place in places:
+        if place["state"] == "unloaded" and place["name"] in expected and place not in state.refused:  # fmt: skip
+            print(f"atoll: {clean(place['name'])} does not serve it: {clean(place['reason'])}", file=sys.stderr)  # fmt: skip
     for place in state.refused:
         refusal = _refusal(client, place, f"{args.name}:{args.version}")
         if APPROVES not in refusal.why:
@@ -316,8 +317,25 @@ def _require_ours(answer: dict[str, Any], version: ModelVersion) -> None:
 
 
 def _readiness(
-    answer: dict[str, Any], name: str, version: str, expected: tuple[str, ...], replicas: int = 0
+    places: Sequence[dict[str, Any]],
+    expected: Sequence[str],
+    deployment: Deployment,
+    version: ModelVersion,
 ) -> Readiness:
+    """Return how far the sites are that the push is for; what others have done with the model does not count."""
+    wanted = {*expected}
+    # A push for all sites is not for one whose operator has unloaded the model, unless there is no other.
+    unloaded = {one["name"] for one in places if one["state"] == "unloaded"} - {*deployment.sites}
+    wanted = wanted - unloaded or wanted
+    needs = deployment.accelerator, deployment.memory_bytes_min, deployment.power_free_w_min
+    # Only the sites know which of them meet these needs.
+    is_open = deployment.replicas or version.upstream or any(needs)
+    missing = () if is_open else tuple(sorted(wanted - {one["name"] for one in places}))
+    own = tuple(one for one in places if one["name"] in wanted)
+    return Readiness(own, missing, deployment.replicas, version.is_code)
+
+
+def _places(answer: dict[str, Any], name: str, version: str) -> tuple[dict[str, Any], ...]:
     """Where ``name:version`` stands, in an answer of ``/1/models``.
 
     Raises:
@@ -325,8 +343,5 @@ def _readiness(
     """
     for row in answer["models"]:
         if (row["name"], row["version"]) == (name, version):
-            places = tuple(row["sites"])
-            there = {place["name"] for place in places}
-            missing = tuple(one for one in expected if one not in there)
-            return Readiness(places, missing, replicas)
+            return tuple(row["sites"])
     raise NotFound(f"{name}:{version} is not in the catalog", why="it was published a moment ago")

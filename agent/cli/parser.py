@@ -120,7 +120,7 @@ model push  model_push:push  Publish a model and serve it.
   --memory-min MIB  mebibytes =0  only at sites with at least this much memory, MiB
   --power-min W  watts =0.0  only at sites with at least this much spare power, watts
   --golden FILE.json  Path  a request with its expected outputs; sites serve the version only if it gives these outputs
-  --no-check  flag  publish it without a test run here, for example if this site is too small for it
+  --no-check  flag  publish it without a test run here or a comparison with its original, for example if this site is too small for it
   @yes
   --no-wait  flag  do not wait until it is ready
   --timeout TIME  seconds =2m  wait at most this long (2m)

@@ -10,6 +10,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
+from agent.cli.model_folder_files import read_json
 from agent.cli.output import clean
 from agent.drivers.python_command import module_command, without_python_settings
 from agent.foundation.errors import UsageError
@@ -43,7 +44,7 @@ def read_tokenizer(folder: Path) -> TokenizerFiles:
     Raises:
         UsageError: there is none, or sites could not tokenize as transformers does.
     """
-    config = _object(folder / "tokenizer_config.json")
+    config = read_json(folder / "tokenizer_config.json")
     if wrong := [name for name in _UNSUPPORTED if config.get(name)]:
         raise UsageError(
             f"tokenizer_config.json of {folder} sets {wrong[0]}",
@@ -77,7 +78,7 @@ def _export(folder: Path, target: Path) -> str:
 
 
 def _read(folder: Path, reason: str = "") -> TokenizerFiles:
-    tokenizer = _object(folder / "tokenizer.json")
+    tokenizer = read_json(folder / "tokenizer.json")
     if not tokenizer:
         raise UsageError(
             f"{folder} has no tokenizer.json",
@@ -86,9 +87,9 @@ def _read(folder: Path, reason: str = "") -> TokenizerFiles:
             else "sites need it to tokenize texts",
             mend="download it too, or in Python: transformers.AutoTokenizer.from_pretrained(FOLDER).save_pretrained(FOLDER)",
         )
-    config = _object(folder / "tokenizer_config.json")
+    config = read_json(folder / "tokenizer_config.json")
     if "added_tokens_decoder" not in config:
-        config |= _object(folder / "special_tokens_map.json")
+        config |= read_json(folder / "special_tokens_map.json")
     texts = {
         name: one.get("content") if isinstance(one, dict) else one for name, one in config.items()
     }
@@ -108,13 +109,3 @@ def _templates(folder: Path, given: Any) -> Mapping[str, str]:
     if isinstance(given, list):
         return {one["name"]: one["template"] for one in given}
     return given if isinstance(given, dict) else {"default": given or ""}
-
-
-def _object(path: Path) -> dict[str, Any]:
-    """Return a JSON object; empty if there is no such file."""
-    try:
-        return dict(json.loads(path.read_text("utf-8"))) if path.exists() else {}
-    except (OSError, TypeError, ValueError) as error:
-        raise UsageError(
-            f"{path} cannot be read", why=str(error), mend="download it again"
-        ) from None

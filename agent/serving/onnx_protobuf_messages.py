@@ -74,6 +74,22 @@ def parse_graph(model: Message) -> tuple[int, Message]:
     return index, parse(model[index][1])
 
 
+def tensor_type(info: Value) -> Message:
+    """Return datatype and shape of an input or output; empty if it is no tensor."""
+    return [part for kind in _within(info, 2) for one in _within(kind, 1) for part in parse(one)]
+
+
+def shape_of(info: Value) -> list[int | None]:
+    """Return the sizes of an input or output; None for those that are open."""
+    shapes = [value for number, value in tensor_type(info) if number == 2]  # noqa: PLR2004 - its shape
+    sizes = [dict(parse(size)).get(1) for shape in shapes for size in _within(shape, 1)]
+    return [size if isinstance(size, int) else None for size in sizes]
+
+
+def _within(message: Value, wanted: int) -> list[Value]:
+    return [value for number, value in parse(message) if number == wanted]
+
+
 def encode_node(
     operator: str, inputs: Sequence[str], outputs: Sequence[str], **attributes: float | str | bytes
 ) -> bytes:

@@ -22,12 +22,15 @@ import numpy as np
 import numpy.typing as npt
 import onnxruntime as ort
 
-from agent.serving.onnx_graph import Unreadable, read_graph
+from agent.serving.onnx_attention_window import BEYOND_WINDOW, attention_window
+from agent.serving.onnx_graph import Unreadable
 from agent.serving.onnx_half_attention import ATTENTION, with_half_attention
+from agent.serving.onnx_metadata_props import read_notes
 from agent.serving.token_cost import ANSWER_TOKENS, PROMPT_TOKENS
+from agent.workers.generation_schedule import GPU_PIECE_MAX, PIECE_MAX
 from agent.workers.gpu_cache import GpuCache
 from agent.workers.gpu_memory import GpuMemory
-from agent.workers.inference_exceptions import LoadRefused
+from agent.workers.inference_exceptions import LoadRefused, RunFailed
 from agent.workers.inference_session import CPU_PROVIDER, add_weights, session_providers
 from agent.workers.kv_cache_storage import CacheMemory, page_tokens
 
@@ -62,6 +65,7 @@ class Decoder:
         threads: int,
         cache_bytes: int,
         gpu: GpuMemory | None = None,
+        has_half_products: bool = False,
     ) -> None:
         """Load the model.
 
@@ -74,6 +78,7 @@ class Decoder:
             threads: for each run.
             cache_bytes: memory for all texts together, which limits the longest one, too.
             gpu: where to run it; None: on the CPU.
+            has_half_products: whether a GPU multiplies by the weights in float16, which is faster and has a smaller range.
 
         Raises:
             LoadRefused: this loop cannot run the model; says why.
@@ -81,6 +86,8 @@ class Decoder:
         window = _attention_window(model)
         self._gpu = gpu
         self.provider = CPU_PROVIDER if gpu is None else gpu.provider
+        if gpu is not None:
+            model = with_half_attention(model, has_half_products=has_half_products)
         self._session = _session(model, weights, threads, gpu)
         if gpu is not None:
             model_bytes = len(model) + (0 if weights is None else len(weights))
@@ -130,6 +137,8 @@ class Decoder:
             raise LoadRefused(
                 f"the decoder's scores are a {logits.type} for {self.vocabulary} tokens"
             )
+        self.piece_max = GPU_PIECE_MAX if gpu is not None and self._is_last_only else PIECE_MAX
+        """Most tokens of a prompt in one run."""
         self._scores = np.empty(0, _TYPES[logits.type])
         """Memory for scores, which would take longer to allocate for each token than to fill."""
         self._bindings: dict[tuple[int, int], Any] = {}
@@ -187,6 +196,8 @@ class Decoder:
                 self._gpu.check()
             raise
         found: Tensor = scores[:, -1].astype(np.float32, copy=False)
+        if self._gpu is not None and not np.isfinite(found).all():
+            raise RunFailed("the model's numbers exceed the range of float16 on the GPU")
         return found
 
     def _binding(self, first: int, rows: int) -> Any:
@@ -201,24 +212,22 @@ class Decoder:
 
 
 def _attention_window(model: bytes) -> int:
-    """Return how many tokens back all layers can see; 0: all.
+    """Return the window to which texts are limited; 0: none.
 
     Raises:
         LoadRefused: the cache of some attention cannot be written in place.
     """
     try:
-        nodes = read_graph(model).nodes
+        window = attention_window(model)
     except Unreadable as error:
         raise LoadRefused("the decoder's graph cannot be read", why=str(error)) from None
-    attentions = [node for node in nodes if node.operator == ATTENTION]
-    if not attentions:
+    if window is None:
         raise LoadRefused(
             f"the decoder has no {ATTENTION}",
             why="other attention would copy the whole cache for each token",
             mend="convert it with atoll model push FOLDER",
         )
-    windows = [node.attributes.get("local_window_size", -1) for node in attentions]
-    return min((one for one in windows if isinstance(one, int) and one > 0), default=0)
+    return window if window and BEYOND_WINDOW not in read_notes(model) else 0
 
 
 def _check_gpu(session: Any, provider: str) -> None:
@@ -248,7 +257,8 @@ def _session(model: bytes, weights: mmap.mmap | None, threads: int, gpu: GpuMemo
     providers: Sequence[Any] = [CPU_PROVIDER]
     if gpu is not None:
         options.add_session_config_entry("session.record_ep_graph_assignment_info", "1")
-        model = with_half_attention(model)
+        # Without this, each piece of a prompt unpacks all weights first. It has no effect on float32.
+        options.add_session_config_entry("ep.cuda.fpa_intb_gemm", "1")
         providers = session_providers([gpu.provider], gpu.bytes_max, {})
     try:
         session = ort.InferenceSession(model, options, providers=providers, enable_fallback=0)

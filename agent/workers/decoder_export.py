@@ -11,34 +11,36 @@ Source: ONNX Runtime ``docs/ContribOperators.md``: ``MatMulNBits``, ``GatherBloc
 import json
 import sys
 from collections.abc import Sequence
-from dataclasses import replace
+from math import sqrt
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
 import numpy as np
 from onnx import TensorProto, helper
 
-from agent.workers.decoder_weights import (
-    Array,
-    DecoderWeights,
-    NotSupported,
-    read_folder,
-    read_gguf,
-)
+from agent.workers.decoder_shape import Array, NotSupported, OtherArchitecture, Rotation
+from agent.workers.decoder_weights import EMBEDDINGS, HEAD, DecoderWeights, read_folder, read_gguf
 
 BLOCK: Final = 32
 ROWS: Final = 2048
 """Rows of a matrix that are rounded together; more would take more memory."""
 ACCURACY: Final = 4
 """Numbers are multiplied in 8 bits."""
+OTHER_ARCHITECTURE: Final = 3
+"""Exit status if the model builder should try."""
 _CONTRIB: Final = "com.microsoft"
+
+Matrix = tuple[str, str, int, int]
+"""Names of the rounded weights and of their scales, and the numbers of columns and rows."""
 
 
 class _Graph:
     """Nodes, and weights that go to an external data file."""
 
     def __init__(self, weights: DecoderWeights, data: BinaryIO) -> None:
-        self._weights, self._data = weights, data
+        self.shape, self._tensors, self._data = weights.shape, weights.tensors, data
+        self.unused = {*weights.tensors}
+        self._rotations: dict[Rotation, list[str]] = {}
         self.nodes: list[Any] = []
         self.initializers: list[Any] = []
 
@@ -71,28 +73,45 @@ class _Graph:
         self.initializers.append(made)
         return name
 
-    def vector(self, name: str) -> str:
-        """Add a weight that is not rounded."""
-        return self.tensor(name, self.read(name))
+    def times(self, x: str, factor: float, name: str) -> str:
+        """Multiply by a number."""
+        constant = self.constant(f"{name}.factor", np.array(factor, np.float32))
+        return self.node("Mul", [x, constant], name)
 
     def read(self, name: str) -> Array:
         """Return a weight of the model."""
-        found = self._weights.read(name)
-        if found is None:
+        if name not in self._tensors:
             raise NotSupported(f"it has no {name}")
-        return found
+        self.unused.discard(name)
+        return self._tensors[name]()
 
-    def matrix(self, *names: str) -> tuple[str, str, int, int]:
-        """Add matrices below each other; return the names of weights and scales, and the numbers of columns and rows."""
+    def norm_weight(self, name: str, factor: float = 1) -> str:
+        """Add the weight of a norm, which is not rounded."""
+        found = self.read(f"{name}.weight") + np.float32(self.shape.is_gemma)
+        return self.tensor(f"{name}.weight", found * np.float32(factor))
+
+    def rotation(self, rotation: Rotation) -> list[str]:
+        """Return the tables of cosines and sines, which layers share."""
+        if rotation not in self._rotations:
+            angles = np.arange(self.shape.context)[:, None] * rotation.frequencies
+            self._rotations[rotation] = [
+                self.tensor(f"{name}{len(self._rotations) or ''}", (table(angles) * rotation.factor).astype(np.float32))
+                for name, table in (("cos", np.cos), ("sin", np.sin))
+            ]  # fmt: skip
+        return self._rotations[rotation]
+
+    def matrix(self, *names: str, factor: float = 1, scaled: int = 0) -> Matrix:
+        """Add matrices below each other, with the first ``scaled`` rows multiplied by ``factor``."""
         found = np.concatenate([self.read(f"{name}.weight") for name in names])
         levels, scales = quantized(found)
+        scales[:scaled] *= factor
         first = names[0]
         rows, columns = found.shape
         return (
             self.tensor(f"{first}.levels", levels), self.tensor(f"{first}.scales", scales), columns, rows,
         )  # fmt: skip
 
-    def product(self, x: str, matrix: tuple[str, str, int, int], name: str) -> str:
+    def product(self, x: str, matrix: Matrix, name: str) -> str:
         """Multiply by a matrix."""
         levels, scales, columns, rows = matrix
         return self.node(
@@ -100,21 +119,23 @@ class _Graph:
             K=columns, N=rows, bits=4, block_size=BLOCK, accuracy_level=ACCURACY,
         )  # fmt: skip
 
-    def projection(self, x: str, *names: str) -> str:
-        """Multiply by weights of the model, and add their bias if they have one."""
-        found = self.product(x, self.matrix(*names), f"{names[0]}.output")
-        biases = [self._weights.read(f"{name}.bias") for name in names]
-        given = [one for one in biases if one is not None]
-        if not given:
-            return found
-        if len(given) < len(biases):
-            raise NotSupported("some of its projections have a bias, and others none")
-        bias = self.tensor(f"{names[0]}.bias", np.concatenate(given))
-        return self.node("Add", [found, bias], f"{names[0]}.sum")
+    def projection(
+        self, x: str, *names: str, factor: float = 1, scaled: int = 0
+    ) -> tuple[str, int]:
+        """Multiply by weights of the model, as ``matrix``, and add their bias; return the result and its width."""
+        matrix = self.matrix(*names, factor=factor, scaled=scaled)
+        found = self.product(x, matrix, f"{names[0]}.output")
+        if names[0].rpartition(".")[2] in self.shape.biased:
+            bias = np.concatenate([self.read(f"{name}.bias") for name in names])
+            bias[:scaled] *= factor
+            added = [found, self.tensor(f"{names[0]}.bias", bias)]
+            found = self.node("Add", added, f"{names[0]}.sum")
+        return found, matrix[3]
 
 
 _STANDARD: Final = frozenset({
-    "Add", "Cast", "Gather", "Mul", "ReduceSum", "Reshape", "Shape", "Sigmoid", "SimplifiedLayerNormalization", "Sub",
+    "Add", "Cast", "Gather", "Gelu", "Mul", "ReduceSum", "Relu", "Reshape", "Shape", "Sigmoid", "SimplifiedLayerNormalization",
+    "Split", "Sub", "Tanh",
 })  # fmt: skip
 DATA: Final = "model.onnx.data"
 
@@ -149,14 +170,16 @@ def write_decoder(weights: DecoderWeights, folder: Path) -> None:
     Raises:
         NotSupported: the model has another form.
     """
-    shape, weights = weights.shape, _with_scaled_queries(weights)
+    shape = weights.shape
     with (folder / DATA).open("wb") as data:
         graph = _Graph(weights, data)
-        vocabulary = _layers(graph, weights)
-    past = [f"{layer}.{kind}" for layer in range(shape.layers) for kind in ("key", "value")]
+        vocabulary, kv_heads = _layers(graph)
+    if graph.unused:
+        raise NotSupported(f"it has a tensor {min(graph.unused)}, for which its architecture has no use")  # fmt: skip
+    past = [f"{layer}.{kind}" for layer in range(len(shape.layers)) for kind in ("key", "value")]
 
     def cache(name: str, length: str) -> Any:
-        sizes: list[str | int | None] = ["batch", shape.kv_heads, length, shape.head_size]
+        sizes: list[str | int | None] = ["batch", kv_heads, length, shape.head_size]
         return helper.make_tensor_value_info(name, TensorProto.FLOAT, sizes)
 
     ids = [
@@ -173,41 +196,22 @@ def write_decoder(weights: DecoderWeights, folder: Path) -> None:
     opsets = [helper.make_opsetid("", 21), helper.make_opsetid(_CONTRIB, 1)]
     model = helper.make_model(made, opset_imports=opsets, ir_version=10)
     (folder / "model.onnx").write_bytes(model.SerializeToString())
-    config = {
-        "context_length": shape.context, "eos_token_id": shape.eos, "decoder": {"head_size": shape.head_size},
-    }  # fmt: skip
+    config = {"context_length": shape.context, "decoder": {"head_size": shape.head_size}}
     (folder / "genai_config.json").write_text(json.dumps({"model": config}))
 
 
-def _with_scaled_queries(weights: DecoderWeights) -> DecoderWeights:
-    """Divide queries by the root of their size in their weights, instead of in the attention.
-
-    Only without a factor does ONNX Runtime multiply a single query by the keys where they are. Otherwise it copies them first.
-    """
-    factor = np.float32(weights.shape.head_size**-0.5)
-
-    def read(name: str) -> Array | None:
-        found = weights.read(name)
-        return found * factor if found is not None and ".q_proj." in name else found
-
-    return replace(weights, read=read)
-
-
-def _layers(graph: _Graph, weights: DecoderWeights) -> int:
-    """Add everything from the tokens to their scores; return the size of the vocabulary."""
-    shape, node = weights.shape, graph.node
+def _layers(graph: _Graph) -> tuple[int, int]:
+    """Add everything from the tokens to their scores; return the numbers of tokens and of heads with keys."""
+    shape, node = graph.shape, graph.node
     one, last = graph.constant("one", np.array([1])), graph.constant("last", np.array([-1]))
     lengths = node("ReduceSum", ["attention_mask", one], "lengths", keepdims=0)
-    before = node("Cast", [node("Sub", [lengths, one], "before")], "seqlens", to=TensorProto.INT32)
+    node("Cast", [node("Sub", [lengths, one], "before")], "seqlens", to=TensorProto.INT32)
     total = node("Shape", ["attention_mask"], "total_long", start=1)
-    total = node("Cast", [total], "total", to=TensorProto.INT32)
-    angles = np.arange(shape.context)[:, None] * shape.frequencies
-    rotation = [
-        graph.tensor(name, table(angles).astype(np.float32))
-        for name, table in (("cos", np.cos), ("sin", np.sin))
-    ]
-    embeddings = graph.matrix("model.embed_tokens")
-    head = embeddings if shape.is_tied else graph.matrix("lm_head")
+    node("Cast", [total], "total", to=TensorProto.INT32)
+    graph.rotation(shape.layers[0].rotation)
+    embeddings = graph.matrix(EMBEDDINGS.removesuffix(".weight"))
+    is_tied = shape.is_tied and HEAD not in graph.unused
+    head = embeddings if is_tied else graph.matrix("lm_head")
     levels, scales, columns, rows = embeddings
     flat = graph.constant("embedding_shape", np.array([rows, columns // 2]))
     x = node("Reshape", [levels, flat], "embeddings")
@@ -215,43 +219,99 @@ def _layers(graph: _Graph, weights: DecoderWeights) -> int:
         "GatherBlockQuantized", [x, "input_ids", scales], "x",
         bits=4, block_size=BLOCK, gather_axis=0, quantize_axis=1,
     )  # fmt: skip
-    branch = ""
-    for number in range(shape.layers):
-        sys.stdout.write(f"Reading layer {number} of {shape.layers}\n")
+    if shape.is_gemma:
+        x = graph.times(x, sqrt(columns), "x_scaled")
+    branch, kv_heads = "", 0
+    for number in range(len(shape.layers)):
+        sys.stdout.write(f"Reading layer {number} of {len(shape.layers)}\n")
         layer = f"model.layers.{number}"
-        x, normed = _normed(graph, x, branch, f"{layer}.input_layernorm.weight", shape.epsilon)
-        queries = graph.projection(normed, *(f"{layer}.self_attn.{kind}_proj" for kind in "qkv"))
-        places = [f"{number}.key", f"{number}.value"]
-        attention = node(
-            "GroupQueryAttention",
-            [queries, "", "", *(f"past_key_values.{name}" for name in places), before, total, *rotation],
-            f"{layer}.attention", *(f"present.{name}" for name in places),
-            num_heads=shape.heads, kv_num_heads=shape.kv_heads, do_rotary=1, local_window_size=shape.window,
-            rotary_interleaved=int(shape.is_interleaved), scale=1.0,
-        )  # fmt: skip
-        branch = graph.projection(attention, f"{layer}.self_attn.o_proj")
-        x, normed = _normed(graph, x, branch, f"{layer}.post_attention_layernorm.weight", shape.epsilon)  # fmt: skip
-        gate = graph.projection(normed, f"{layer}.mlp.gate_proj")
-        sigmoid = node("Sigmoid", [gate], f"{layer}.sigmoid")
-        gate = node("Mul", [gate, sigmoid], f"{layer}.gate")
-        up = graph.projection(normed, f"{layer}.mlp.up_proj")
-        branch = graph.projection(node("Mul", [gate, up], f"{layer}.gated"), f"{layer}.mlp.down_proj")  # fmt: skip
-    _, normed = _normed(graph, x, branch, "model.norm.weight", shape.epsilon)
+        x, normed = _added(graph, x, branch, f"{layer}.input_layernorm")
+        branch, kv_heads = _attention(graph, normed, number)
+        norm = f"{layer}.post_attention_layernorm"
+        if shape.is_gemma:
+            branch, norm = _normed(graph, branch, norm), f"{layer}.pre_feedforward_layernorm"
+        x, normed = _added(graph, x, branch, norm)
+        branch = _gated(graph, normed, layer)
+        if shape.is_gemma:
+            branch = _normed(graph, branch, f"{layer}.post_feedforward_layernorm")
+    _, normed = _added(graph, x, branch, "model.norm")
     # Only the last token's scores are of interest.
-    graph.product(node("Gather", [normed, last], "final", axis=1), head, "logits")
-    return rows
+    final = node("Gather", [normed, last], "final", axis=1)
+    scores = graph.product(final, head, "uncapped" if shape.score_cap else "logits")
+    if shape.score_cap:
+        shares = node("Tanh", [graph.times(scores, 1 / shape.score_cap, "shares")], "capped")
+        graph.times(shares, shape.score_cap, "logits")
+    return head[3], kv_heads
 
 
-def _normed(graph: _Graph, x: str, branch: str, name: str, epsilon: float) -> tuple[str, str]:
+def _attention(graph: _Graph, x: str, number: int) -> tuple[str, int]:
+    """Add a layer's attention; return its result and the number of heads with keys.
+
+    Queries get their factor in their weights. Only without a factor of its own does ONNX Runtime's attention multiply a single
+    query by the keys where they are. Otherwise it copies them first.
+    """
+    shape, layer = graph.shape, f"model.layers.{number}"
+    name, width = f"{layer}.self_attn", shape.heads * shape.head_size
+    parts = [f"{name}.{kind}_proj" for kind in (["qkv"] if shape.is_fused else "qkv")]
+    scaled = 0 if shape.has_head_norms else width
+    packed, rows = graph.projection(x, *parts, factor=shape.query_factor, scaled=scaled)
+    kv_heads, rest = divmod(rows - width, 2 * shape.head_size)
+    if rest or kv_heads < 1 or shape.heads % kv_heads:
+        raise NotSupported(f"{name} does not have {shape.heads} heads of {shape.head_size} numbers")
+    inputs = [packed, "", ""]
+    if shape.has_head_norms:
+        inputs = [f"{name}.{kind}" for kind in "qkv"]
+        sizes = np.array([shape.heads, kv_heads, kv_heads]) * shape.head_size
+        graph.node("Split", [packed, graph.constant(f"{name}.sizes", sizes)], *inputs, axis=-1)
+        heads = graph.constant(f"{name}.by_head", np.array([0, 0, -1, shape.head_size]))
+        flat = graph.constant(f"{name}.by_token", np.array([0, 0, -1]))
+        for at, factor in enumerate((shape.query_factor, 1)):
+            apart = graph.node("Reshape", [inputs[at], heads], f"{inputs[at]}_heads")
+            normed = _normed(graph, apart, f"{inputs[at]}_norm", factor)
+            inputs[at] = graph.node("Reshape", [normed, flat], f"{inputs[at]}_normed")
+    places, own = [f"{number}.key", f"{number}.value"], shape.layers[number]
+    attention = graph.node(
+        "GroupQueryAttention",
+        [*inputs, *(f"past_key_values.{one}" for one in places), "seqlens", "total", *graph.rotation(own.rotation)],
+        f"{layer}.attention", *(f"present.{one}" for one in places),
+        num_heads=shape.heads, kv_num_heads=kv_heads, do_rotary=1, local_window_size=own.window,
+        rotary_interleaved=int(shape.is_interleaved), scale=1.0, softcap=float(shape.attention_cap) or None,
+    )  # fmt: skip
+    return graph.projection(attention, f"{name}.o_proj")[0], kv_heads
+
+
+def _gated(graph: _Graph, x: str, layer: str) -> str:
+    """Add a layer's feed-forward part."""
+    node, activation = graph.node, graph.shape.activation
+    if graph.shape.is_fused:
+        both, _ = graph.projection(x, f"{layer}.mlp.gate_up_proj")
+        gate, up = f"{both}.gate", f"{both}.up"
+        node("Split", [both], gate, up, axis=-1, num_outputs=2)
+    else:
+        gate, up = graph.projection(x, f"{layer}.mlp.gate_proj")[0], ""
+    if activation == "silu":
+        gate = node("Mul", [gate, node("Sigmoid", [gate], f"{layer}.sigmoid")], f"{layer}.gate")
+    elif activation == "relu":
+        gate = node("Relu", [gate], f"{layer}.gate")
+    else:
+        way = "tanh" if activation == "gelu_tanh" else "none"
+        gate = node("Gelu", [gate], f"{layer}.gate", approximate=way)
+    up = up or graph.projection(x, f"{layer}.mlp.up_proj")[0]
+    return graph.projection(node("Mul", [gate, up], f"{layer}.gated"), f"{layer}.mlp.down_proj")[0]
+
+
+def _normed(graph: _Graph, x: str, name: str, factor: float = 1) -> str:
+    inputs = [x, graph.norm_weight(name, factor)]
+    return graph.node("SimplifiedLayerNormalization", inputs, f"{name}.weight.normed", epsilon=float(graph.shape.epsilon), axis=-1)  # fmt: skip
+
+
+def _added(graph: _Graph, x: str, branch: str, name: str) -> tuple[str, str]:
     """Add a branch to the main path; return the sum, and the sum normalized."""
-    weight = graph.vector(name)
     if not branch:
-        normed = graph.node(
-            "SimplifiedLayerNormalization", [x, weight], f"{name}.normed", epsilon=epsilon, axis=-1
-        )
-        return x, normed
-    outputs = f"{name}.normed", "", "", f"{name}.sum"
-    normed = graph.node("SkipSimplifiedLayerNormalization", [x, branch, weight], *outputs, epsilon=epsilon)  # fmt: skip
+        return x, _normed(graph, x, name)
+    inputs = [x, branch, graph.norm_weight(name)]
+    outputs = f"{name}.weight.normed", "", "", f"{name}.weight.sum"
+    normed = graph.node("SkipSimplifiedLayerNormalization", inputs, *outputs, epsilon=float(graph.shape.epsilon))  # fmt: skip
     return outputs[-1], normed
 
 
@@ -278,4 +338,5 @@ if __name__ == "__main__":
     try:
         main(Path(sys.argv[1]), Path(sys.argv[2]))
     except NotSupported as reason:
-        raise SystemExit(str(reason)) from None
+        sys.stdout.write(f"{reason}\n")
+        sys.exit(OTHER_ARCHITECTURE if isinstance(reason, OtherArchitecture) else 1)

@@ -1,60 +1,52 @@
-"""Reads the weights and the shape of a text generator: from a folder as Hugging Face has it, or from a GGUF file.
+"""Reads the weights of a text generator: from a folder as transformers does, or from a GGUF file as llama.cpp does.
 
-Models like Llama, Mistral and Qwen2 are read: attention with rotary positions, and a gated SiLU layer after it. Matrices
-are decoded one at a time.
+Matrices are decoded one at a time.
 
-Source: transformers ``configuration_llama.py`` and ``modeling_rope_utils.py``; safetensors "Format"; ggml ``docs/gguf.md``.
+Source: transformers ``modeling_utils.py``; ggml ``docs/gguf.md``; llama.cpp ``src/llama-model.cpp`` and ``src/models/llama.cpp``.
 """
 
 import json
 import mmap
+import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
-from math import pi
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 import numpy as np
-import numpy.typing as npt
 
-Array = npt.NDArray[Any]
+from agent.serving.safetensors_files import weight_files
+from agent.workers.decoder_shape import (
+    Array,
+    Attention,
+    DecoderShape,
+    NotSupported,
+    read_shape,
+    rotation,
+)
 
-ARCHITECTURES: Final = ("LlamaForCausalLM", "MistralForCausalLM", "Qwen2ForCausalLM")
-"""As ``config.json`` names them."""
-GGUF_ARCHITECTURES: Final = ("llama", "qwen2")
-_UNKNOWN: Final = ("quantization_config", "mlp_bias")
-"""Settings of ``config.json`` that would need another graph."""
-_TYPES: Final = {"F32": np.float32, "F16": np.float16, "BF16": np.uint16}
-_GGUF_NAMES: Final = (
-    ("model.layers.", "blk."), ("model.embed_tokens", "token_embd"), ("model.norm", "output_norm"),
-    ("lm_head", "output"), ("self_attn.o_proj", "attn_output"), ("self_attn.", "attn_"), ("mlp.", "ffn_"),
-    ("input_layernorm", "attn_norm"), ("post_attention_layernorm", "ffn_norm"), ("_proj", ""),
-)  # fmt: skip
+EMBEDDINGS, HEAD = "model.embed_tokens.weight", "lm_head.weight"
+GGUF_ARCHITECTURES: Final = ("llama", "qwen2", "qwen3")
+_TYPES: Final = {"F64": np.float64, "F32": np.float32, "F16": np.float16, "BF16": np.uint16}
+_GGUF_NAMES: Final = {
+    "token_embd": "model.embed_tokens", "output_norm": "model.norm", "output": "lm_head",
+    "attn_norm": "input_layernorm", "ffn_norm": "post_attention_layernorm", "attn_output": "self_attn.o_proj",
+    **{f"attn_{one}": f"self_attn.{one}_proj" for one in "qkv"},
+    **{f"attn_{one}_norm": f"self_attn.{one}_norm" for one in "qk"},
+    **{f"ffn_{one}": f"mlp.{one}_proj" for one in ("gate", "up", "down")},
+}  # fmt: skip
+_GGUF_SETTINGS: Final = frozenset({
+    "attention.head_count", "attention.head_count_kv", "attention.key_length", "attention.value_length",
+    "attention.layer_norm_rms_epsilon", "attention.layer_norm_epsilon", "attention.causal",
+    "attention.sliding_window",  # llama.cpp has no windows for these architectures
+    "rope.freq_base", "rope.dimension_count", "rope.scale_linear", "rope.scaling.type", "rope.scaling.factor",
+    "rope.scaling.original_context_length", "rope.scaling.finetuned",
+})  # fmt: skip
+"""The known settings of attention and positions; any other one may change the answers."""
 
-
-class NotSupported(Exception):
-    """The model is not like those that can be converted; the text says why."""
-
-
-@dataclass(frozen=True, slots=True)
-class DecoderShape:
-    """Everything but the weights."""
-
-    layers: int
-    heads: int
-    kv_heads: int
-    head_size: int
-    context: int
-    epsilon: float
-    frequencies: Array
-    """Radians per token by which each pair of numbers is rotated."""
-    window: int
-    """Tokens back that attention sees; -1: all."""
-    is_interleaved: bool
-    """Whether neighbours are rotated together, instead of the first half with the second."""
-    is_tied: bool
-    """Whether the scores are computed with the embeddings."""
-    eos: tuple[int, ...]
+Tensors = Mapping[str, Callable[[], Array]]
+"""By Hugging Face's name for Llama, a function that returns the tensor as float32."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,8 +54,8 @@ class DecoderWeights:
     """A model to convert."""
 
     shape: DecoderShape
-    read: Callable[[str], Array | None]
-    """Returns a tensor as float32, by Hugging Face's name for Llama; None if the model has none of this name."""
+    tensors: Tensors
+    """The graph must use all of them."""
 
 
 def read_folder(path: Path) -> DecoderWeights:
@@ -72,39 +64,39 @@ def read_folder(path: Path) -> DecoderWeights:
     Raises:
         NotSupported: the model has another form.
     """
-    config = json.loads((path / "config.json").read_text("utf-8"))
-    architecture = (config.get("architectures") or [""])[0]
-    if architecture not in ARCHITECTURES:
-        raise NotSupported(f"its architecture is {architecture}")
-    unknown = next((name for name in _UNKNOWN if config.get(name)), "")
-    if unknown or config.get("hidden_act", "silu") != "silu":
-        raise NotSupported(f"it has {unknown or 'another activation'}")
-    heads = config["num_attention_heads"]
-    head_size = config.get("head_dim") or config["hidden_size"] // heads
-    rope = {**(config.get("rope_scaling") or {}), **(config.get("rope_parameters") or {})}
-    theta = rope.get("rope_theta") or config.get("rope_theta", 10_000.0)
-    eos = config.get("eos_token_id")
-    shape = DecoderShape(
-        config["num_hidden_layers"], heads, config.get("num_key_value_heads") or heads, head_size,
-        config["max_position_embeddings"], config["rms_norm_eps"],
-        _scaled(theta ** -(np.arange(0, head_size, 2) / head_size), rope),
-        (config.get("sliding_window") or -1) if config.get("use_sliding_window", True) else -1,
-        is_interleaved=False, is_tied=config.get("tie_word_embeddings", False),
-        eos=() if eos is None else tuple(eos) if isinstance(eos, list) else (eos,),
-    )  # fmt: skip
-    tensors: dict[str, tuple[mmap.mmap, int, Mapping[str, Any]]] = {}
-    for name in sorted(path.glob("*.safetensors")):
+    shape = read_shape(json.loads((path / "config.json").read_text("utf-8")))
+    tensors: dict[str, Callable[[], Array]] = {}
+    for name in weight_files(path):
         with name.open("rb") as file:
-            content = mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)
-        begin = 8 + int.from_bytes(content[:8], "little")
-        header = json.loads(content[8:begin])
-        header.pop("__metadata__", None)
-        tensors |= {one: (content, begin, described) for one, described in header.items()}
+            found = safetensors(mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ))
+        if twice := tensors.keys() & found.keys():
+            raise NotSupported(f"{name.name} and another file both hold {min(twice)}")
+        tensors |= found
+    # A model that was saved without its head has no prefix.
+    tensors = {re.sub(r"^(?=(embed_tokens|layers|norm)\.)", "model.", name): one for name, one in tensors.items()}  # fmt: skip
+    if shape.is_tied and HEAD in tensors:
+        # Fine-tuning often leaves the setting although it has trained a head. Then transformers does not tie either.
+        tensors.setdefault(EMBEDDINGS, tensors[HEAD])
+        if np.array_equal(tensors[HEAD](), tensors[EMBEDDINGS]()):
+            del tensors[HEAD]
+    used = {name: one for name, one in tensors.items() if not _is_spare(name, len(shape.layers))}
+    return DecoderWeights(shape, used)
 
-    def read(name: str) -> Array | None:
-        if name not in tensors:
-            return None
-        content, begin, described = tensors[name]
+
+def _is_spare(name: str, layers: int) -> bool:
+    """Whether a tensor cannot have a part in the scores: a table of older files, or a head or layer for training."""
+    if found := re.match(r"model\.layers\.(\d+)\.", name):
+        return int(found[1]) >= layers or name.endswith(".inv_freq")
+    return not name.startswith(("model.embed_tokens.", "model.norm.", "lm_head."))
+
+
+def safetensors(content: bytes | mmap.mmap) -> Tensors:
+    """Return the tensors of a safetensors file."""
+    begin = 8 + int.from_bytes(content[:8], "little")
+    header = json.loads(content[8:begin])
+    header.pop("__metadata__", None)
+
+    def read(described: Mapping[str, Any]) -> Array:
         kind, (first, last) = described["dtype"], described["data_offsets"]
         if kind not in _TYPES:
             raise NotSupported(f"its weights are {kind}")
@@ -113,24 +105,7 @@ def read_folder(path: Path) -> DecoderWeights:
             found = (found.astype(np.uint32) << 16).view(np.float32)
         return found.astype(np.float32, copy=False).reshape(described["shape"])
 
-    return DecoderWeights(shape, read)
-
-
-def _scaled(frequencies: Array, rope: Mapping[str, Any]) -> Array:
-    """Adapt the frequencies of a model that was trained further for longer texts."""
-    kind = rope.get("rope_type") or rope.get("type") or "default"
-    if kind == "default":
-        return frequencies
-    if kind not in ("linear", "llama3"):
-        raise NotSupported(f"its positions are scaled by {kind!r}")
-    slower: Array = frequencies / rope["factor"]
-    if kind == "linear":
-        return slower
-    low, high = rope["low_freq_factor"], rope["high_freq_factor"]
-    turns = rope["original_max_position_embeddings"] * frequencies / (2 * pi)
-    share = np.clip((turns - low) / (high - low), 0, 1)
-    found: Array = frequencies * share + slower * (1 - share)
-    return found
+    return {name: partial(read, described) for name, described in header.items()}
 
 
 def read_gguf(reader: Any) -> DecoderWeights:
@@ -142,39 +117,65 @@ def read_gguf(reader: Any) -> DecoderWeights:
     from gguf import dequantize  # noqa: PLC0415 - only here needed, and optional
 
     kind = field(reader, "general.architecture")
-    if kind not in GGUF_ARCHITECTURES:
-        known = " and ".join(GGUF_ARCHITECTURES)
-        raise NotSupported(f"its architecture is {kind}; GGUF files of {known} can be converted")
-    tensors = {one.name: one for one in reader.tensors}
+    _check_gguf(reader, kind)
 
-    def read(name: str) -> Array | None:
-        for theirs, ours in _GGUF_NAMES:
-            name = name.replace(theirs, ours)
-        if (one := tensors.get(name)) is None:
-            return None
+    def read(one: Any) -> Array:
         found: Array = dequantize(one.data, one.tensor_type)
         return found.astype(np.float32, copy=False)
 
     def setting(name: str, default: Any = None) -> Any:
-        return field(reader, f"{kind}.{name}", default)
+        found = field(reader, f"{kind}.{name}", default)
+        if found is None or isinstance(found, list):
+            raise NotSupported(f"it has no single value for {kind}.{name}")
+        return found
 
-    if setting("expert_count") or setting("rope.scaling.type", "none") not in ("none", "linear"):
-        raise NotSupported("it has several experts, or its positions are scaled in an unknown way")
-    heads = setting("attention.head_count")
-    head_size = setting("attention.key_length") or setting("embedding_length") // heads
-    frequencies = setting("rope.freq_base", 10_000.0) ** -(np.arange(0, head_size, 2) / head_size)
-    factors = read("rope_freqs.weight")
-    is_linear = setting("rope.scaling.type") == "linear"
-    eos = (field(reader, f"tokenizer.ggml.{name}_token_id") for name in ("eos", "eot"))
+    tensors = {_usual_name(one.name): partial(read, one) for one in reader.tensors}
+    heads, context = setting("attention.head_count"), setting("context_length")
+    head_size = setting("attention.key_length", setting("embedding_length") // heads)
+    if {setting("rope.dimension_count", head_size), setting("attention.value_length", head_size)} != {head_size}:  # fmt: skip
+        raise NotSupported("its keys, values and positions differ in size")
+    scaling = setting("rope.scaling.type", "linear")
+    if scaling not in ("none", "linear", "yarn"):
+        raise NotSupported(f"its positions are scaled by {scaling!r}")
+    rope = {
+        "rope_type": "default" if scaling == "none" else scaling, "rope_theta": setting("rope.freq_base", 10_000.0),
+        "factor": setting("rope.scaling.factor", setting("rope.scale_linear", 0)) or 1,
+        "original_max_position_embeddings": setting("rope.scaling.original_context_length", context),
+    }  # fmt: skip
+    turned = rotation(head_size, rope, context)
+    if kind == "llama" and (divisors := tensors.pop("rope_freqs.weight", None)):
+        turned = replace(turned, frequencies=tuple(np.divide(turned.frequencies, divisors())))
     shape = DecoderShape(
-        setting("block_count"), heads, setting("attention.head_count_kv", heads), head_size,
-        setting("context_length"), setting("attention.layer_norm_rms_epsilon"),
-        frequencies / (setting("rope.scaling.factor", 1.0) if is_linear else 1.0 if factors is None else factors),
-        setting("attention.sliding_window") or -1,
-        is_interleaved=kind == "llama", is_tied="output.weight" not in tensors,
-        eos=tuple(one for one in eos if one is not None),
+        (Attention(turned),) * setting("block_count"), heads, head_size, context,
+        setting("attention.layer_norm_rms_epsilon"), head_size**-0.5,
+        biased=tuple({name.split(".")[-2] for name in tensors if name.endswith("_proj.bias")}),
+        is_tied=True, is_interleaved=kind == "llama", has_head_norms=kind == "qwen3",
     )  # fmt: skip
-    return DecoderWeights(shape, read)
+    return DecoderWeights(shape, tensors)
+
+
+def _check_gguf(reader: Any, kind: str) -> None:
+    if (parts := field(reader, "split.count", 0)) > 1:
+        raise NotSupported(f"it is one of {parts} parts, which llama-gguf-split --merge joins")
+    if field(reader, "general.type") == "adapter":
+        raise NotSupported("it is an adapter, which llama-export-lora merges into its model")
+    if kind not in GGUF_ARCHITECTURES:
+        known = ", ".join(GGUF_ARCHITECTURES)
+        raise NotSupported(f"its architecture is {kind}; GGUF files of {known} can be converted")
+    if field(reader, f"{kind}.pooling_type") or not field(reader, f"{kind}.attention.causal", True):
+        raise NotSupported("it is a model for embeddings or reranking")
+    if field(reader, f"{kind}.expert_count"):
+        raise NotSupported("it has several experts")
+    for name in reader.fields:
+        is_relevant = name.startswith((f"{kind}.attention.", f"{kind}.rope."))
+        if is_relevant and name.partition(".")[2] not in _GGUF_SETTINGS:
+            raise NotSupported(f"it has the setting {name}")
+
+
+def _usual_name(name: str) -> str:
+    """Return Hugging Face's name for a tensor of a GGUF file."""
+    parts = re.sub(r"^blk\.", "model.layers.", name).split(".")
+    return ".".join(_GGUF_NAMES.get(part, part) for part in parts)
 
 
 def field(reader: Any, name: str, default: Any = None) -> Any:

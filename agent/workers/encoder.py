@@ -1,12 +1,15 @@
 """Runs an encoder like BERT in ONNX Runtime, and makes vectors or scores of what it returns.
 
-What follows the encoder is that of sentence-transformers: the vectors of the tokens are pooled and normalized, or a score gets
-its activation function.
+What follows the encoder is that of sentence-transformers: the vectors of the tokens are pooled, projected and normalized, or a
+score gets its activation function.
 
-Source: UKPLab/sentence-transformers ``sentence_transformer/modules/pooling.py``, ``cross_encoder/model.py``.
+Source: UKPLab/sentence-transformers ``sentence_transformer/modules/pooling.py``, ``base/modules/dense.py``,
+``cross_encoder/model.py``.
 """
 
 import json
+import math
+from base64 import b64decode
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
@@ -16,6 +19,7 @@ import numpy.typing as npt
 
 from agent.foundation.errors import UsageError
 from agent.serving.language_tasks import EMBED, RERANK
+from agent.workers.decoder_weights import safetensors
 from agent.workers.gpu_memory import GpuMemory
 from agent.workers.inference_exceptions import LoadRefused, RunFailed
 from agent.workers.inference_session import ModelSession, run_options
@@ -40,11 +44,13 @@ class Tokens:
     ids: Sequence[int]
     types: Sequence[int]
     """0 for the first text, 1 for the second."""
+    skipped: int = 0
+    """Number of first tokens that pooling leaves out."""
 
 
 @dataclass(frozen=True, slots=True)
 class EncoderSettings:
-    """What the folder of the model says beside its parameters (``agent.cli.encoder_conversion``)."""
+    """What the folder of the model says beside its parameters (``agent.cli.encoder_settings``)."""
 
     task: str
     """``embedding`` or ``rerank``."""
@@ -63,6 +69,14 @@ class EncoderSettings:
     """Lengths to which vectors may be cut; None: any."""
     is_sigmoid: bool = True
     """Whether scores are mapped to 0 to 1."""
+    query_prompt: str = ""
+    """Stands before the query, and not before the documents."""
+    skips_prompt: bool = False
+    """Whether pooling leaves out the tokens of ``prompt``."""
+    after_pooling: tuple[Mapping[str, Any], ...] = ()
+    """Dense layers, each with ``weights`` (safetensors in base64), ``activation`` and ``has_residual``; an empty one normalizes."""
+    truncated: int | None = None
+    """Length to which vectors are cut at the very end, without being normalized again."""
 
 
 def read_settings(notes: Mapping[str, str]) -> EncoderSettings:
@@ -111,7 +125,11 @@ class Encoder:
         if not found:
             raise LoadRefused(f"the encoder has no output with {rank} dimensions")
         self._output = found[0]
-        self.width = self.run([Tokens((0,), (0,))]).shape[1]
+        try:
+            self._steps = [_dense(**one) if one else _normalized for one in settings.after_pooling]
+            self.width = len(self.finished(self.run([Tokens((0,), (0,))])[0], None))
+        except (LookupError, TypeError, ValueError) as error:
+            raise LoadRefused("the encoder's Dense layers do not fit", why=str(error)) from None
         """Length of the vectors."""
 
     def run(self, texts: Sequence[Tokens], options: Any = None) -> Floats:
@@ -134,10 +152,19 @@ class Encoder:
             if self._gpu is not None:
                 self._gpu.check()
             raise
-        found: Floats = output.astype(np.float32, copy=False)
-        if self._settings.task == EMBED:
-            return np.concatenate([POOLING[one](found, mask) for one in self._settings.pooling], 1)
-        return 1 / (1 + np.exp(-found)) if self._settings.is_sigmoid else found
+        return self.answers(output.astype(np.float32, copy=False), texts)
+
+    def answers(self, output: Floats, texts: Sequence[Tokens]) -> Floats:
+        """Return what ``run`` makes of the model's output."""
+        if self._settings.task != EMBED:
+            return _sigmoid(output) if self._settings.is_sigmoid else output
+        mask = np.zeros(output.shape[:2], np.int64)
+        for row, one in enumerate(texts):
+            mask[row, min(one.skipped, len(one.ids) - 1) : len(one.ids)] = 1
+        found = np.concatenate([POOLING[one](output, mask) for one in self._settings.pooling], 1)
+        for step in self._steps:
+            found = step(found)
+        return found
 
     def check_dimensions(self, wanted: int | None) -> None:
         """Check that vectors may have this length; None: their own.
@@ -155,16 +182,47 @@ class Encoder:
 
     def finished(self, vector: Floats, dimensions: int | None) -> Floats:
         """Return the vector, cut to the wanted length, and normalized if the model's are."""
-        vector = vector[:dimensions]
-        if not self._settings.is_normalized:
-            return vector
-        found: Floats = vector / np.maximum(np.linalg.norm(vector), LENGTH_MIN)
-        return found
+        if dimensions not in (None, self._settings.truncated):
+            vector = vector[:dimensions]
+        found = _normalized(vector) if self._settings.is_normalized else vector
+        return found[: self._settings.truncated]
 
     def differs_together(self, one: Tokens, longer: Tokens) -> bool:
         """Whether the answer for a text changes when it is padded and runs beside a longer one."""
         alone, together = self.run([one])[0], self.run([one, longer])[0]
         return bool(np.abs(alone - together).max() > NOISE_MAX * np.abs(alone).max())
+
+
+def _normalized(vectors: Floats) -> Floats:
+    lengths = np.linalg.norm(vectors, axis=-1, keepdims=True)
+    found: Floats = vectors / np.maximum(lengths, LENGTH_MIN)
+    return found
+
+
+def _sigmoid(x: Floats) -> Floats:
+    found: Floats = np.exp(-np.logaddexp(0, -x))
+    return found
+
+
+def _dense(weights: str, activation: str, *, has_residual: bool) -> Callable[[Floats], Floats]:
+    tensors = {name: read() for name, read in safetensors(b64decode(weights)).items()}
+    matrix, bias = tensors["linear.weight"], tensors.get("linear.bias", np.float32(0))
+    residual, activate = tensors.get("residual.weight"), _ACTIVATIONS[activation]
+
+    def layer(x: Floats) -> Floats:
+        found = activate(x @ matrix.T + bias)
+        return found + (x if residual is None else x @ residual.T) if has_residual else found
+
+    return layer
+
+
+_ACTIVATIONS: Final[Mapping[str, Callable[[Floats], Floats]]] = {
+    "Identity": lambda x: x,
+    "Tanh": np.tanh,
+    "ReLU": lambda x: np.maximum(x, 0),
+    "GELU": lambda x: x / 2 * (1 + np.vectorize(math.erf, [np.float32])(x / math.sqrt(2))),
+    "Sigmoid": _sigmoid,
+}
 
 
 def _mean(found: Floats, mask: Mask) -> Floats:
@@ -186,11 +244,11 @@ def _weighted_mean(found: Floats, mask: Mask) -> Floats:
 
 
 POOLING: Final[Mapping[str, Callable[[Floats, Mask], Floats]]] = {
-    "cls": lambda found, _: found[:, 0],
+    "cls": lambda found, mask: found[np.arange(len(mask)), mask.argmax(1)],
     "max": lambda found, mask: np.where(mask[..., None], found, -np.inf).max(1),
     "mean": _mean,
     "mean_sqrt_len_tokens": lambda found, mask: _sum(found, mask) / np.sqrt(_lengths(mask)),
     "weightedmean": _weighted_mean,
-    "lasttoken": lambda found, mask: found[np.arange(len(mask)), mask.sum(1) - 1],
+    "lasttoken": lambda found, mask: found[np.arange(len(mask)), mask.cumsum(1).argmax(1)],
 }
 """How the vectors of a text's tokens become one, by sentence-transformers' names."""

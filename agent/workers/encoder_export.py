@@ -38,9 +38,14 @@ class _Outputs(torch.nn.Module):
 def export(task: str, folder: Path, file: Path) -> None:
     """Write the model, and check that it computes what PyTorch does."""
     kind = AutoModelForSequenceClassification if task == RERANK else AutoModel
-    loaded = kind.from_pretrained(
-        folder, local_files_only=True, trust_remote_code=False, use_safetensors=True, dtype=torch.float32
+    loaded, report = kind.from_pretrained(
+        folder, local_files_only=True, trust_remote_code=False, use_safetensors=True, dtype=torch.float32,
+        output_loading_info=True,
     )  # fmt: skip
+    # transformers fills in random numbers. BERT's pooler has no part in the vectors of the tokens.
+    missing = [one for one in report["missing_keys"] if task == RERANK or "pooler." not in one]
+    if missing:
+        sys.exit(f"it has no {min(missing)}")
     has_types = (getattr(loaded.config, "type_vocab_size", 0) or 0) > 1
     names = ["input_ids", "attention_mask", *(["token_type_ids"] if has_types else [])]
     model = _Outputs(loaded.eval(), names)

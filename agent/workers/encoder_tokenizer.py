@@ -40,6 +40,11 @@ class EncoderTokenizer:
             given = [self._tokenizer.normalizer] if self._tokenizer.normalizer else []
             self._tokenizer.normalizer = normalizers.Sequence([normalizers.Lowercase(), *given])
         self._size = self._tokenizer.get_vocab_size()
+        self._skipped = 0
+        if settings.skips_prompt:
+            ids = self._tokenizer.encode(settings.prompt).ids
+            last = self._tokenizer.get_added_tokens_decoder().get(ids[-1]) if ids else None
+            self._skipped = len(ids) - bool(last and last.special)
 
     def texts(self, texts: Sequence[Text]) -> list[Tokens]:
         """Return the tokens of texts to be embedded; those that are given as tokens stay as they are.
@@ -63,7 +68,7 @@ class EncoderTokenizer:
             PromptTooLong: a pair has more tokens than the model takes.
             UsageError: a pair has no tokens, or all together are too long.
         """
-        first = self._settings.prompt + query
+        first = self._settings.query_prompt + query
         if len(query) * len(documents) > QUERY_CHARS_MAX:
             raise UsageError(
                 f"a query of {len(query)} characters is too long for {len(documents)} documents",
@@ -79,7 +84,7 @@ class EncoderTokenizer:
             raise self._too_long(where, f"{chars} characters")
         given = texts[0] if len(texts) == 1 else texts
         (found,) = self._tokenizer.encode_batch_fast([given])
-        return self._checked(where, Tokens(found.ids, found.type_ids))
+        return self._checked(where, Tokens(found.ids, found.type_ids, self._skipped))
 
     def _checked(self, where: str, tokens: Tokens) -> Tokens:
         if not tokens.ids:  # some tokenizers add none to an empty text

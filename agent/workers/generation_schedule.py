@@ -16,6 +16,8 @@ BESIDE_S, ALONE_S = 0.15, 0.4
 """Duration of a piece while others generate, and while nobody does: others wait for it, and so do new requests."""
 PIECE_MIN, PIECE_MAX = 8, 64
 """Fewest and most tokens of a piece: shorter ones take almost as long, and longer ones need more memory."""
+GPU_PIECE_MAX = 512
+"""The same on a GPU, which is busy only with hundreds of tokens, and whose attention takes little memory; llama.cpp's default."""
 TOKEN_S = ALONE_S / 128
 """Duration of a prompt token that is assumed until it was measured."""
 
@@ -70,7 +72,8 @@ class Step:
 class Schedule:
     """The requests that have a row."""
 
-    def __init__(self, rows: int) -> None:
+    def __init__(self, rows: int, piece_max: int = PIECE_MAX) -> None:
+        self._piece_max = piece_max
         self.rows: list[TokenSequence | None] = [None] * rows
         self._generating = 0
         """Rows of requests that generate; they are the first ones."""
@@ -114,7 +117,7 @@ class Schedule:
             self._is_turn_of_prompts = False
             one = min(reading, key=lambda sequence: sequence.due)
             piece = round((BESIDE_S if self._generating else ALONE_S) / self._token_s)
-            return Step(one.row, 1, min(max(PIECE_MIN, piece), PIECE_MAX, one.left))
+            return Step(one.row, 1, min(max(PIECE_MIN, piece), self._piece_max, one.left))
         self._is_turn_of_prompts = True
         return Step(0, self._generating, 1) if self._generating else None
 

@@ -35,6 +35,7 @@ def open_model(
     differ: Callable[[Model, Model], str],
     wanted: Sequence[str],
     gpu: GpuMemory,
+    build_faster: Callable[[GpuMemory], Model] | None = None,
 ) -> tuple[Model, tuple[str, ...]]:
     """Load a decoder or an encoder; return it, and why it does not run on the GPU although it should.
 
@@ -43,6 +44,7 @@ def open_model(
         differ: ``decoders_differ`` or ``encoders_differ``.
         wanted: execution providers in order of preference.
         gpu: the one to use.
+        build_faster: loads it there in a way that is tried first, and that does not suit every model.
 
     Raises:
         LoadRefused: the model does not load on the CPU either.
@@ -52,14 +54,15 @@ def open_model(
         return on_cpu, ()
     if gpu.provider not in ort.get_available_providers():
         return on_cpu, (f"{gpu.provider}: this build of ONNX Runtime has none",)
-    try:
-        on_gpu = build(gpu)
-        why = differ(on_gpu, on_cpu)
-    except Exception as error:  # noqa: BLE001 - ONNX Runtime's exceptions share no base
-        why = missing_library(gpu.provider) or str(error) or type(error).__name__
-    else:
-        if not why:
-            return on_gpu, ()
+    why = ""
+    for way in filter(None, (build_faster, build)):
+        try:
+            why = differ(on_gpu := way(gpu), on_cpu)
+            if not why:
+                return on_gpu, ()
+        except Exception as error:  # noqa: BLE001 - ONNX Runtime's exceptions share no base
+            why = missing_library(gpu.provider) or str(error) or type(error).__name__
+        on_gpu = on_cpu  # frees the GPU's memory for the next way
     return on_cpu, (f"{gpu.provider}: {why[:REASON_CHARS_MAX]}",)
 
 

@@ -131,16 +131,20 @@ class LanguageWorker:
         language = self._language
         language.load(notes)
 
-        def build(gpu: GpuMemory | None) -> Decoder:
+        def build(gpu: GpuMemory | None, *, is_half: bool = False) -> Decoder:
             return Decoder(
                 model, weights,
                 context_max=language.limits.context, head_size=language.limits.head_size,
                 rows=self._rows, threads=self._threads, cache_bytes=self._cache_bytes,
-                gpu=gpu,
+                gpu=gpu, has_half_products=is_half,
             )  # fmt: skip
 
         decoder, self._passed_over = open_model(
-            build, decoders_differ, message.providers, self._gpu
+            build,
+            decoders_differ,
+            message.providers,
+            self._gpu,
+            lambda gpu: build(gpu, is_half=True),
         )
         self._provider = decoder.provider
         limits = (

@@ -59,6 +59,8 @@ class CachedModel(Protocol):
     """Memory of one token."""
     rows: int
     """Most requests at once."""
+    piece_max: int
+    """Most tokens of a prompt in one run."""
     vocabulary: int
     """Number of tokens that it knows."""
 
@@ -75,7 +77,7 @@ class TextGeneration:
 
     def __init__(self, model: CachedModel) -> None:
         self._model = model
-        self._schedule = Schedule(model.rows)
+        self._schedule = Schedule(model.rows, model.piece_max)
         self._joined: list[TokenSequence] = []
         """The requests, the first to come first. Those without a row wait for memory."""
         self._kept = KeptPrefixes[Cache](model.tokens_max, model.page_tokens)

@@ -4,6 +4,7 @@ That is often not the one in ``tokenizer.json``. A class such as ``LlamaTokenize
 vocabulary from there, and builds the other steps by ``tokenizer_config.json``, which may also add tokens.
 """
 
+import re
 import sys
 from pathlib import Path
 from typing import Any
@@ -29,6 +30,10 @@ def export(folder: Path, target: Path) -> None:
     ):
         raise ValueError("the vocabulary is missing")  # transformers would go on with an empty one
     found.save_pretrained(target)
+    if "token_type_ids" not in found.model_input_names:
+        # The model gets no types, so the second text of a pair has the type of the first.
+        file = target / "tokenizer.json"
+        file.write_bytes(re.sub(rb'(?<=\s"type_id": )\d+', b"0", file.read_bytes()))
 
 
 def main() -> None:

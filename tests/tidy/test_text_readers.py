@@ -69,15 +69,16 @@ MACHINES = {
     "workers/recipes/__init__.py": {"bundle_of"},
     "workers/bundle_module.py": {"BundleModule.run"},  # Python decodes its source itself
     "workers/inference_models.py": {"MemoryReader.__init__"},  # of its own process
-    "cli/encoder_conversion.py": {"_embedding"},
+    "cli/encoder_settings.py": {"_step"},
+    "cli/model_folder_files.py": {"read_json", "tensor_names"},
+    "serving/safetensors_files.py": {"weight_files"},
+    "cli/tokenizer_files.py": {"_templates"},
+    "workers/tokenizer_export.py": {"export"},
+    "workers/conversion_findings.py": {"require_memory"},
+    "workers/decoder_comparison.py": {"_scores", "compare_decoder", "original_scores"},
+    "workers/encoder_comparison.py": {"_weights", "compare_encoder"},
     "serving/non_onnx_file_detection.py": {"_of_transformers"},
-    "cli/tokenizer_files.py": {"_object", "_templates"},
-    "cli/language_conversion.py": {
-        "_check_download",
-        "_opened",
-        "is_language_model",
-        "read_json_object",
-    },
+    "cli/language_conversion.py": {"_notes", "_opened", "is_language_model"},
     "workers/decoder_weights.py": {"read_folder"},
     "cli/model_code_bundling.py": {"is_code"},
     "cli/source_files.py": {"_read"},  # Python decodes its source itself

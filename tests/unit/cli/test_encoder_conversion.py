@@ -6,6 +6,8 @@ from typing import Any
 
 import numpy as np
 import pytest
+from onnx import parser
+from safetensors.numpy import save_file
 
 from agent.cli import encoder_conversion
 from agent.cli.encoder_conversion import converted_encoder, encoder_task, golden_of
@@ -83,7 +85,8 @@ def test_what_the_files_of_a_folder_mean(tmp_path: Path) -> None:
         "embedding", 9, 0, True, "query: ", ("cls", "mean"), True, dimensions=None
     )
     (folder / "modules.json").unlink()
-    assert not settings(folder).is_normalized
+    with pytest.raises(UsageError, match=r"modules\.json is missing"):
+        settings(folder)
     change(folder / "config.json", architectures=["LlamaForCausalLM"], model_type="llama")
     assert encoder_task(folder) == ""
     rates = encoder_folder(tmp_path / "rates", "rerank")
@@ -98,13 +101,10 @@ def test_what_cannot_be_served_is_refused_with_the_reason(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder = encoder_folder(tmp_path / "small")
-    modules = json.loads((folder / "modules.json").read_text())
-    dense = {"path": "3_Dense", "type": "sentence_transformers.models.Dense"}
-    (folder / "modules.json").write_text(json.dumps([*modules, dense]))
-    with pytest.raises(UsageError, match="has a module Dense after its encoder"):
-        settings(folder)
-    (folder / "modules.json").write_text(json.dumps(modules))
     (folder / "onnx/model.onnx").unlink()
+    with pytest.raises(UsageError, match=r"no onnx/model\.onnx, and it has no model\.safetensors"):
+        settings(folder)
+    save_file({"a": np.zeros(1)}, folder / "model.safetensors")
     monkeypatch.setattr(encoder_conversion, "PACKAGES", ("no_such_exporter",))
     with pytest.raises(UsageError, match="packages are missing: no_such_exporter"):
         settings(folder)
@@ -117,3 +117,22 @@ def test_what_cannot_be_served_is_refused_with_the_reason(
         settings(folder)
     (folder / "model.onnx").write_bytes(small_encoder())
     assert encoder_task(folder) == "", "it is pushed as that file"
+
+
+@pytest.mark.parametrize(
+    ("task", "output"),
+    [
+        ("embedding", "float[texts, tokens, words] logits"),
+        ("embedding", "float[texts, tokens, 11] output_0"),
+        ("embedding", "float[texts, 8] sentence_embedding"),
+        ("rerank", "float[texts, width] pooler_output"),
+        ("rerank", "float[texts, 2] logits"),
+    ],
+)
+def test_an_onnx_file_for_another_task_is_not_used(tmp_path: Path, task: str, output: str) -> None:
+    folder, name = encoder_folder(tmp_path, task), output.rpartition(" ")[2]
+    change(folder / "config.json", hidden_size=8)
+    graph = f"g (int64[texts, tokens] input_ids) => ({output}) {{ {name} = Identity(input_ids) }}"
+    (folder / "onnx/model.onnx").write_bytes(parser.parse_model(graph).SerializeToString())
+    with pytest.raises(UsageError, match=f"gives {name}, and not"):
+        settings(folder)

@@ -49,6 +49,9 @@ def test_a_converted_folder_gets_what_a_site_needs(tmp_path: Path) -> None:
     (folder / "generation_config.json").write_text('{"temperature": "hot"}')
     with pytest.raises(UsageError, match=r"generation_config\.json of the model is wrong; temp"), converted(folder):  # fmt: skip
         pass
+    (folder / "generation_config.json").write_text('{"eos_token_id": [7,')
+    with pytest.raises(UsageError, match=r"generation_config\.json cannot be read"), converted(folder):  # fmt: skip
+        pass
     (folder / "generation_config.json").unlink()
     (folder / "tokenizer.json").unlink()
     with pytest.raises(UsageError, match=r"has no tokenizer\.json"), converted(folder):
@@ -70,6 +73,9 @@ def test_only_text_generators_are_converted(original: Path) -> None:
 def test_what_is_missing_and_why_a_model_cannot_be_converted_is_said(
     original: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    with pytest.raises(UsageError, match=r"converted; it has no model\.embed"), converted(original):
+        pass
+    (original / "config.json").write_text('{"architectures": ["OlmoForCausalLM"]}')
     monkeypatch.setattr(language_conversion, "PACKAGES", ("json", "no_such_builder"))
     with (
         pytest.raises(UsageError, match="packages are missing: no_such_builder"),
@@ -78,7 +84,7 @@ def test_what_is_missing_and_why_a_model_cannot_be_converted_is_said(
         pass
     monkeypatch.setattr(language_conversion, "PACKAGES", ())
     monkeypatch.setattr(language_conversion, "BUILDER", "json.tool")  # ends with an error, too
-    with pytest.raises(UsageError, match=r"converted; .*LlamaForCausalLM"), converted(original):
+    with pytest.raises(UsageError, match=r"converted; .*OlmoForCausalLM"), converted(original):
         pass
 
 
@@ -89,12 +95,16 @@ def test_what_is_missing_and_why_a_model_cannot_be_converted_is_said(
         ("model.safetensors", b"", "cut off"),
         ("model.safetensors", WEIGHTS[:20], "cut off"),
         ("model.safetensors", WEIGHTS[:-1], "cut off"),
-        ("model.safetensors.index.json", b'{"weight_map": {"b": "2.safetensors"}}', r"lacks 2\.safetensors"),
+        ("model.safetensors.index.json", b'{"weight_map": {"b": "2.safetensors"}}', r"lacks '2\.safetensors"),
+        ("model.safetensors.index.json", b'{"weight_map": {"b": "../2.safetensors"}}', "no safetensors file beside"),
+        ("model.safetensors.index.json", b'{"weight_m', "cannot be read"),
+        ("adapter_config.json", b"{}", "has an adapter.*merge it"),
     ],
 )  # fmt: skip
 def test_an_unfinished_download_is_not_taken_for_another_architecture(
     original: Path, name: str, content: bytes, told: str
 ) -> None:
+    (original / "model.safetensors").rename(original / "1.safetensors")
     (original / name).write_bytes(content)
     with pytest.raises(UsageError, match=told), converted(original):
         pass

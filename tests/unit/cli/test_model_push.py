@@ -15,6 +15,7 @@ from agent.distribution.manifest import build, digest_of, encode
 from agent.foundation.errors import UsageError
 from agent.wire.catalog_documents import Deployment, ModelVersion, Stamp
 from agent.wire.limits import BLOB_BYTES_MAX
+from tests.unit.workers.small_encoder import encoder_folder
 
 if TYPE_CHECKING:
     from conftest import Atoll, CannedSite
@@ -194,7 +195,7 @@ def test_a_language_model_keeps_the_golden_question_that_older_sites_cannot_answ
     canned: "CannedSite", push: Push, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(model_push, "is_language_model", lambda _: True)
-    monkeypatch.setattr(model_push, "converted", model_push.opened)
+    monkeypatch.setattr(model_push, "converted", lambda path, _: model_push.opened(path))
     known(canned, golden='{"inputs": [], "outputs": []}')
     canned.trial_error = UsageError("no", why="it answers its golden question wrongly")
     canned.refused_golden = '{"inputs": [], "outputs": []}'
@@ -308,6 +309,36 @@ def test_a_site_where_the_model_is_unloaded_is_told_at_once(
     assert found.code == 1
     assert "unloaded by the operator" in found.err
     assert "atoll model load magika" in found.err
+
+
+@pytest.mark.parametrize(
+    ("state", "sites", "is_told"),
+    [("unloaded", ["paris"], False), ("refused", ["paris"], False), ("loading", ["paris"], False), ("unloaded", [], True)],
+)  # fmt: skip
+def test_a_push_depends_only_on_the_sites_that_it_is_for(
+    canned: "CannedSite", push: Push, monkeypatch: pytest.MonkeyPatch, state: str, sites: list[str], *, is_told: bool
+) -> None:  # fmt: skip
+    canned.model_states, rows = [(state, "the operator did it")], canned.models
+    paris = {"name": "paris", "state": "ready", "reason": "", "service_us": 10}
+    monkeypatch.setattr(canned, "models", lambda: [{**row, "sites": [*row["sites"], paris]} for row in rows()])  # fmt: skip
+    plan = {"magika": {"expected": sites or ["berlin", "paris"]}}
+    monkeypatch.setattr(model_push, "confirm_losses", lambda *_: plan)
+    found = push(*(["--sites", *sites] if sites else ["--everywhere"]), "--timeout", "1s", "--json")
+    assert (found.code, json.loads(found.out)["ready"]) == (0, True)
+    assert ("berlin does not serve it: the operator did it" in found.err) == is_told
+
+
+@pytest.mark.parametrize("flags", [(), ("--json",), ("--no-check",)])
+def test_the_comparison_with_the_original_is_shown_beside_json_and_can_be_left_out(
+    canned: "CannedSite", atoll: "Atoll", push: Push, founded: Path, tmp_path: Path, flags: tuple[str, ...]
+) -> None:  # fmt: skip
+    del push  # it has made this machine an admin
+    folder = encoder_folder(tmp_path / "small")
+    found = atoll("model", "push", folder, "--name", "small", "--config", founded, *flags)
+    assert (found.code, len(canned.bodies)) == (0, 2)
+    shown = ["not compared with its original" in one for one in (found.out, found.err)]
+    assert shown == [not flags, flags == ("--json",)]
+    assert flags != ("--json",) or json.loads(found.out)["ready"]
 
 
 def test_settled_means_ready_everywhere_asked_for_or_refused_somewhere() -> None:

@@ -18,6 +18,8 @@ def small_gguf(
     end: int | None = 1,
     *,
     begins: bool | None = True,
+    more_tokens: tuple[str, ...] = (),
+    numbers: dict[str, int] | None = None,
 ) -> GGUFReader:
     """Write a file and open it."""
     writer = GGUFWriter(path, kind)
@@ -29,8 +31,10 @@ def small_gguf(
     writer.add_rope_freq_base(100.0)
     writer.add_tokenizer_model(tokenizer)
     writer.add_tokenizer_pre(split)
-    writer.add_token_list(TOKENS)
-    writer.add_token_types([3, 3, *[1] * (len(TOKENS) - 2)])
+    writer.add_token_list([*TOKENS, *more_tokens])
+    writer.add_token_types([3, 3, *[1] * (len(TOKENS) + len(more_tokens) - 2)])
+    for key, number in (numbers or {}).items():
+        writer.add_uint32(key, number)
     writer.add_token_merges(MERGES)
     writer.add_bos_token_id(0)
     if end is not None:

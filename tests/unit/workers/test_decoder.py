@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 from small_decoder import SIZE, small_decoder
 
+from agent.serving.onnx_attention_window import BEYOND_WINDOW
 from agent.workers.decoder import Decoder
 from agent.workers.inference_exceptions import LoadRefused
 
@@ -23,8 +24,12 @@ def test_a_decoder_with_half_the_precision_gives_about_the_same_scores() -> None
     np.testing.assert_allclose(half, make().run(tokens, 0, [0]), atol=0.1)
 
 
-def test_a_decoder_that_cannot_be_run_is_refused_with_the_reason() -> None:
+def test_only_a_model_of_the_release_before_is_limited_to_its_window() -> None:
     assert make(small_decoder(window=700)).context == 700
+    assert make(small_decoder(window=64, notes={BEYOND_WINDOW: "yes"})).context == 1024
+
+
+def test_a_decoder_that_cannot_be_run_is_refused_with_the_reason() -> None:
     with pytest.raises(LoadRefused, match="its attention reaches 64 back"):
         make(small_decoder(window=64))
     with pytest.raises(LoadRefused, match="the memory for texts suffices for 64"):

@@ -7,7 +7,7 @@ import pytest
 from small_gguf import TOKENS, small_gguf
 from tokenizers import Tokenizer
 
-from agent.workers.decoder_weights import NotSupported
+from agent.workers.decoder_shape import NotSupported
 from agent.workers.gguf_tokenizer import write_tokenizer
 
 
@@ -24,8 +24,22 @@ def test_texts_are_split_as_the_model_has_learned_it(
     assert found.tokens == ["<|start|>", "ab", "Ġab", *numbers, "<|end|>"]
     assert found.ids == [TOKENS.index(one) for one in found.tokens]
     config = json.loads((tmp_path / "tokenizer_config.json").read_text())
-    expected = {"bos_token": "<|start|>", "eos_token": "<|end|>", "chat_template": "{{ messages }}"}
-    assert config == expected
+    templates = [{"name": "default", "template": "{{ bos_token }}{{ messages }}"}]
+    assert config == {"bos_token": "<|start|>", "eos_token": "<|end|>", "chat_template": templates}
+
+
+def test_an_answer_ends_at_every_token_at_which_llama_cpp_ends_it(tmp_path: Path) -> None:
+    ends = ("<|endoftext|>", "<|eom_id|>", "<|im_end|>", "<|file_sep|>", "<|repo_name|>", "<stop>", "<next>")  # fmt: skip
+    more = (*ends, "<|im_start|>", "<|fim_pad|>")
+    named = {"tokenizer.ggml.eom_token_id": "<stop>", "tokenizer.ggml.fim_pad_token_id": "<next>"}
+    numbers = {key: [*TOKENS, *more].index(text) for key, text in named.items()}
+    numbers["general.sampling.top_k"] = 20
+    write_tokenizer(small_gguf(tmp_path / "m.gguf", more_tokens=more, numbers=numbers), tmp_path)
+    generation = json.loads((tmp_path / "generation_config.json").read_text())
+    tokenizer = Tokenizer.from_file(str(tmp_path / "tokenizer.json"))
+    assert [*map(tokenizer.id_to_token, generation["eos_token_id"])] == ["<|end|>", *ends]
+    assert tokenizer.decode(generation["eos_token_id"]) == "", "they are special"
+    assert generation["top_k"] == 20
 
 
 @pytest.mark.parametrize(("split", "first"), [("llama-bpe", "<|start|>"), ("gpt-2", "ab")])

@@ -93,6 +93,13 @@ def test_a_gpu_that_errs_or_is_full_is_not_used(gpu: HostMemory, reason: str) ->
     assert skipped.startswith(f"{CPU_PROVIDER}: {reason}")
 
 
+def test_the_faster_way_is_used_only_if_its_scores_are_right() -> None:
+    faster = build(HostMemory())
+    for candidate, is_used in ((faster, True), (build(Wrong()), False)):
+        model, skipped = open_model(build, decoders_differ, [CPU_PROVIDER], HostMemory(), lambda _, c=candidate: c)  # fmt: skip
+        assert (model is candidate, type(model.cache), skipped) == (is_used, GpuCache, ())
+
+
 def test_without_a_gpu_the_model_runs_on_the_cpu_and_says_why(monkeypatch) -> None:
     model, skipped = open_decoder(build, [CPU_PROVIDER], GpuMemory())
     assert (model.provider, skipped) == (CPU_PROVIDER, ())

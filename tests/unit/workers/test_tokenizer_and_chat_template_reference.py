@@ -368,15 +368,16 @@ def test_a_token_cannot_reach_from_the_thoughts_past_the_grammar() -> None:
 @pytest.mark.parametrize("kind", ["qwen", "unigram", "word piece"])
 def test_an_encoder_gets_the_tokens_of_transformers(load, kind: str) -> None:
     _, reference, notes = load(kind)
-    settings = EncoderSettings(task="rerank", context=CONTEXT, pad=0, prompt="a: ")
+    settings = EncoderSettings("rerank", CONTEXT, 0, prompt="a: ", query_prompt="a: ")
     tokenizer = EncoderTokenizer(notes, settings)
     expected = reference([f"a: {text}" for text in TEXTS])["input_ids"]
     assert [one.ids for one in tokenizer.texts(TEXTS)] == expected
     # As in sentence-transformers, only the first text of a pair gets the prompt.
-    pairs = reference(["a: Where?"] * len(TEXTS), TEXTS, return_token_type_ids=True)
+    pairs = reference(["a: Where?"] * len(TEXTS), TEXTS)
     found = tokenizer.pairs("Where?", TEXTS)
     assert [one.ids for one in found] == pairs["input_ids"]
-    assert [one.types for one in found] == pairs["token_type_ids"]
+    without_types = [[0] * len(one) for one in pairs["input_ids"]]
+    assert [one.types for one in found] == pairs.get("token_type_ids", without_types)
     with pytest.raises(UsageError, match="too long for 2048 documents"):
         tokenizer.pairs(" " * 10_000, ["a"] * 2048)
 
