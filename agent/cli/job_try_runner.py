@@ -160,9 +160,8 @@ class JobTrial:
         )
         for site, difference in enumerate(found):
             if difference:
-                raise SiteFailed(
-                    site, AttemptFailed(not_reached(difference, is_personal=self._is_personal))
-                )
+                why = not_reached(difference, is_personal=self._is_personal)
+                raise SiteFailed(site, AttemptFailed(f"at site {site + 1}, {why}"))
         if self._is_personal:
             raise SiteFailed(0, AttemptFailed(PERSONAL))
         self.files["model.onnx"] = model

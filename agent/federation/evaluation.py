@@ -50,7 +50,7 @@ MODELS_MAX = 8
 """Files that a site evaluates for one job: one for each aggregator. Nobody has approved what they compute."""
 PERSONAL = (
     "the sites evaluated with tensors that share leaves out, such as personal layers or BatchNorm statistics;"
-    " add them to share, or freeze them"
+    " add them to share, or freeze their layers with requires_grad_(False)"
 )
 NOT_PERSONAL = "look for what the model takes from a site's data without sharing it, and for what evaluate changes in it"
 _UNDER_WAY = NoticeReply(participates=True, is_evaluating=True)

@@ -91,6 +91,10 @@ def _rows(logits: Tensor, targets: Tensor) -> tuple[Tensor, Tensor]:
             logits, targets, "scores of shape (rows, classes) and targets of shape (rows,)"
         )
     classes, wanted = logits.shape[1], targets.flatten().long()
+    if classes == 1:
+        raise _unfit(
+            logits, targets, "a score for each class; return a single logit from your own evaluate"
+        )
     is_kept = wanted != IGNORED
     is_class = (wanted >= 0) & (wanted < classes) & (wanted == targets.flatten())
     if not is_class[is_kept].all():

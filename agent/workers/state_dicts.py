@@ -66,7 +66,7 @@ def fill(model: nn.Module, parameters: Parameters) -> None:
 
 
 def freeze_statistics(model: nn.Module, share: Sequence[str]) -> None:
-    """Keep pretrained BatchNorm layers that do not travel in evaluation mode, also after ``model.train()``.
+    """Keep frozen BatchNorm layers whose statistics do not travel in evaluation mode, also after ``model.train()``.
 
     Otherwise each site would train the rest of the model for statistics of its own, which the result lacks.
     """
@@ -74,10 +74,13 @@ def freeze_statistics(model: nn.Module, share: Sequence[str]) -> None:
         if not isinstance(layer, _NormBase) or layer.running_mean is None:
             continue
         start = f"{path}." if path else ""
-        trained = (name for name, one in layer.named_parameters() if one.requires_grad)
-        is_personal = not all(is_shared(start + name, share) for name in trained)
-        is_fixed = not is_personal and not is_shared(f"{start}running_mean", share)
-        if is_fixed and layer.running_mean.any():  # new layers have zeros
+        if is_shared(f"{start}running_mean", share):
+            continue
+        own = dict(layer.named_parameters())
+        trained = [name for name, one in own.items() if one.requires_grad]
+        # If no parameter says so, the statistics do: those of a new layer are zeros.
+        is_frozen = bool(own and not trained) or layer.running_mean.any()
+        if is_frozen and all(is_shared(start + name, share) for name in trained):
             layer.register_forward_pre_hook(_evaluation_mode)
 
 

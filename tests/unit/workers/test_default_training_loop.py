@@ -131,3 +131,9 @@ def test_all_that_a_step_needs_is_moved_to_the_models_device() -> None:
     assert {one.device.type for one in extra} == {"meta"}
     inputs, targets = torch.zeros(20, 64, dtype=torch.uint8), torch.zeros(20, dtype=torch.int64)
     assert default_training_loop.train_locally(model, (inputs, targets), JOB, 1, extra) == 4
+
+
+def test_a_single_output_is_not_taken_for_a_single_class() -> None:
+    data = torch.zeros(3, 2), torch.zeros(3).long()
+    with torch.no_grad(), pytest.raises(AttemptFailed, match="a score for each class"):
+        default_training_loop.evaluate(nn.Linear(2, 1), data)

@@ -11,7 +11,7 @@ from torch import nn
 from agent.foundation.errors import Malformed
 from agent.training.trainer_messages import AttemptFailed
 from agent.workers.parameter_files import Parameters, parse, write
-from agent.workers.state_dicts import parameters_of, set_parameters
+from agent.workers.state_dicts import freeze_statistics, parameters_of, set_parameters
 
 
 class Everything(nn.Module):
@@ -87,3 +87,21 @@ def test_first_parameters_depend_on_the_seed_alone() -> None:
     first, again, other = (parameters_of(build("mnist-2nn", 8, seed), "x") for seed in (7, 7, 8))
     assert np.array_equal(first.tensors["0.weight"], again.tensors["0.weight"])
     assert not np.array_equal(first.tensors["0.weight"], other.tensors["0.weight"])
+
+
+@pytest.mark.parametrize(
+    ("is_pretrained", "is_trained", "share", "is_kept"),
+    [
+        (False, False, ["1.*"], True),
+        (True, False, [], False),  # the statistics are averaged
+        (True, True, ["1.*"], False),  # FedBN
+        (True, True, ["*.weight", "*.bias"], True),
+        (False, True, ["*.weight", "*.bias"], False),
+    ],
+)
+def test_which_statistics_training_leaves_alone(is_pretrained, is_trained, share, is_kept) -> None:
+    model = nn.Sequential(nn.BatchNorm1d(2).requires_grad_(is_trained), nn.Linear(2, 2))
+    model[0].running_mean.fill_(is_pretrained)
+    freeze_statistics(model, share)
+    model.train()(torch.full((4, 2), 9.0))
+    assert (model[0].running_mean == is_pretrained).all() == is_kept
