@@ -23,7 +23,7 @@ from agent.federation import tombstone
 from agent.federation.history import read_back
 from agent.federation.job_register_transitions import Contributions, JobValue
 from agent.federation.job_state_machine import Restored
-from agent.federation.participant import COUNTS_KEY, Update
+from agent.federation.participant import COUNTS_KEY, DATA_KEY, Update
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import AtollError, Malformed
 from agent.foundation.ids import Digest, JobId, SiteId
@@ -34,6 +34,7 @@ from agent.site.model_load_overrides import ModelOverride
 from agent.site.restored_state import COORDINATE_KEY, VOTING_BARRED_KEY, StoredState
 from agent.site.upgrade import MEMORY_KEY as UPGRADE_KEY
 from agent.wire.catalog_documents import RANGES_MAX, Document, Key, Stamp
+from agent.wire.data_report import DataReport
 from agent.wire.membership_records import Gate, Passport, Signed, Stage
 from agent.wire.mesh_calls import Introduction, MetricCounts, UpdateParts
 from agent.wire.messagepack_codec import unpack
@@ -137,6 +138,7 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
     # Leave out who was counted: for many jobs that is more data than everything else.
     rows["rounds"] = await read_rows(store, "SELECT job, round, contributions FROM rounds")
     rows["counts"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{COUNTS_KEY}%")
+    rows["reports"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{DATA_KEY}%")
     peers = _decoded(
         rows["peers"],
         lambda row: Introduction(
@@ -210,6 +212,7 @@ def _jobs(
     registers = {row["job"]: row for row in rows["register"]}
     updates = {row["job"]: row for row in rows["updates"] if row["state"] == "open"}
     counts = {row["key"].removeprefix(COUNTS_KEY): row["value"] for row in rows["counts"]}
+    reports = {row["key"].removeprefix(DATA_KEY): row["value"] for row in rows["reports"]}
     rounds: defaultdict[str, dict[int, Digest]] = defaultdict(dict)
     for row in rows["rounds"]:
         if row["contributions"] in held:
@@ -223,7 +226,9 @@ def _jobs(
         found[JobId(name)] = Restored(
             last,
             {key: register[key] for key in register if key != "row_hash"} if register else None,
-            _update(updates[name], blobs, counts.get(name)) if name in updates else None,
+            _update(updates[name], blobs, counts.get(name), reports.get(name))
+            if name in updates
+            else None,
             counted,
         )
     return found
@@ -247,7 +252,7 @@ def _counted(job: str, blobs: BlobStore, digest: Digest) -> Contributions | None
         return None
 
 
-def _update(row: Row, blobs: BlobStore, packed: bytes | None) -> Update:
+def _update(row: Row, blobs: BlobStore, packed: bytes | None, report: bytes | None) -> Update:
     metrics = tuple((str(name), float(value)) for name, value in json.loads(row["metrics"]))
     counts = _decoded([packed] if packed else [], partial(unpack, MetricCounts))
     digest = Digest(row["digest"])
@@ -260,6 +265,7 @@ def _update(row: Row, blobs: BlobStore, packed: bytes | None) -> Update:
         metrics,
         parts,
         next(iter(counts), None),
+        next(iter(_decoded([report] if report else [], partial(unpack, DataReport))), None),
     )
 
 

@@ -27,7 +27,7 @@ CANDIDATES_MAX = 8
 """Only the most frequent lists of columns are compared with all others: each site may have a list of its own."""
 STILL_UNFIT = "had other columns than other sites, and has sent no report since"
 NOT_COMPARED = (
-    "its columns were not compared: it runs an older version, or was restarted during the round"
+    "its columns were not compared: it runs an older version, or its trainer ended too early"
 )
 
 

@@ -43,6 +43,8 @@ EARLIER_MAX = 8
 """Most earlier updates whose rounds' contributions may still be missing while this site goes on training."""
 COUNTS_KEY = "metric_counts "
 """Start of the key of the ``meta`` row with the counts of a job's open update; the job's id follows."""
+DATA_KEY = "data_report "
+"""The same for the columns that it was trained on."""
 ATTEMPTS_MAX = 3
 """A data set or a recipe that fails three times in one round will not get better by itself."""
 
@@ -59,6 +61,7 @@ class Update:
     parts: tuple[Digest, ...] = ()
     """The parts that ``digest`` names, if the update is cut."""
     counts: MetricCounts | None = None
+    data: DataReport | None = None
 
     @property
     def blobs(self) -> tuple[Digest, ...]:
@@ -92,7 +95,7 @@ class Participant:
         self._failures = 0
         self._reason = self._summary = ""
         self._data: DataReport | None = None
-        """Of the last attempt that had one."""
+        """Of the last failed attempt that had one."""
         self._is_final = False
         """True if further attempts would fail too (``Withdraw``)."""
         self.trouble = ""
@@ -238,7 +241,6 @@ class Participant:
     def trained(self, event: Trained, now: float) -> None:
         """Make the update durable, then offer it."""
         self._training, self.progress, self._is_stopping = None, None, False
-        self._data = event.data or self._data
         update = Update(
             event.round,
             event.base,
@@ -247,6 +249,7 @@ class Participant:
             finite(event.metrics),
             event.parts,
             event.counts,
+            event.data,
         )
         value = self._value
         is_too_late = (
@@ -285,11 +288,11 @@ class Participant:
             "metrics": json.dumps(update.metrics), "state": state,
         }  # fmt: skip
         writes: list[Write] = [Put("updates", row)]
-        key = COUNTS_KEY + self._job.id
-        if update.counts is not None and state == "open":
-            writes.append(Put("meta", {"key": key, "value": pack(update.counts)}))
-        elif update.counts is not None and update is self.update:
-            writes.append(Delete("meta", (key,)))
+        for start, part in ((COUNTS_KEY, update.counts), (DATA_KEY, update.data)):
+            if part is not None and state == "open":
+                writes.append(Put("meta", {"key": start + self._job.id, "value": pack(part)}))
+            elif part is not None and update is self.update:
+                writes.append(Delete("meta", (start + self._job.id,)))
         self._outbox.emit(Persist(tuple(writes)))
 
     def attempt_ended(self, event: AttemptEnded, now: float) -> None:
@@ -386,7 +389,7 @@ class Participant:
     def _offer(self, update: Update, value: JobValue, now: float) -> None:
         offer = Offer(
             self._job.id, value.epoch, update.round, update.base, update.digest, update.samples,
-            update.metrics, parts=update.parts, counts=update.counts, data=self._data,
+            update.metrics, parts=update.parts, counts=update.counts, data=update.data,
         )  # fmt: skip
         self._update_offer.offer(offer, now)
         self._activity = "offering"

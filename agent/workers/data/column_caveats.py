@@ -25,7 +25,7 @@ DATE_NAME = re.compile(
 )
 SERIALS, RECENT_SERIALS = (7306, 54789), (36526, 49310)
 """Excel's numbers of the years 1920 to 2049, for columns that are named like dates, and of 2000 to 2034 for others."""
-RECENT_SERIALS_MIN = 20
+RECENT_SERIALS_MIN = 4
 """Fewer different numbers are in that range by chance."""
 
 

@@ -16,13 +16,14 @@ from agent.drivers.blobs import BlobStore
 from agent.drivers.store import Store
 from agent.federation.history import CommittedRound
 from agent.federation.job_register_transitions import Contribution, Contributions, JobValue, State
-from agent.federation.participant import COUNTS_KEY
+from agent.federation.participant import COUNTS_KEY, DATA_KEY
 from agent.foundation.database_write_requests import Put, Scalar
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.membership.coordinates import Coordinate
 from agent.site.duplicate_identities import COPIED
 from agent.site.model_load_overrides import ModelOverride
 from agent.site.restored_state import COORDINATE_KEY, VOTING_BARRED_KEY
+from agent.wire.data_report import ColumnInfo, DataReport
 from agent.wire.mesh_calls import MetricCounts
 from agent.wire.messagepack_codec import pack
 
@@ -103,7 +104,9 @@ async def test_a_promise_and_an_open_update_come_back(tmp_path: Path) -> None:
         "metrics": '[["loss", 0.5]]', "state": "open",
     }  # fmt: skip
     counts = Put("meta", {"key": f"{COUNTS_KEY}j-2", "value": pack(MetricCounts(4, 2.0))})
-    await store.commit([Put("register", promise), Put("updates", update), counts])
+    report = DataReport((ColumnInfo("age", "numbers"),))
+    data = Put("meta", {"key": f"{DATA_KEY}j-2", "value": pack(report)})
+    await store.commit([Put("register", promise), Put("updates", update), counts, data])
     jobs = (await restore(store, BlobStore(tmp_path / "blobs"), ME)).jobs
     register = jobs[JobId("j-1")].register
     assert register is not None
@@ -111,7 +114,7 @@ async def test_a_promise_and_an_open_update_come_back(tmp_path: Path) -> None:
     open_ = jobs[JobId("j-2")].update
     assert open_ is not None
     assert (open_.round, open_.samples, open_.metrics) == (3, 9, (("loss", 0.5),))
-    assert open_.counts == MetricCounts(4, 2.0)
+    assert (open_.counts, open_.data) == (MetricCounts(4, 2.0), report)
     await store.close()
 
 

@@ -73,7 +73,7 @@ def test_later_rounds_keep_the_columns_of_the_first_until_a_site_has_them() -> N
     rounds.offer(CARL, YEARS)
     assert rounds.offer(ANNA, AGE) == {ANNA}
     rounds.commit()
-    assert rounds.offer(BERT, None) == set(), "a restart does not make it fit"
+    assert rounds.offer(BERT, None) == set(), "an older version does not make it fit"
     assert rounds.offer(CARL, AGE) == {CARL}
     check = rounds.commit()
     assert check.misfits == (BERT,)

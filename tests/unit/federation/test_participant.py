@@ -26,10 +26,11 @@ from agent.federation.events import (
     Trained,
 )
 from agent.federation.job_register_transitions import Contribution, Contributions
-from agent.federation.participant import ATTEMPTS_MAX, COUNTS_KEY, Participant, Update
+from agent.federation.participant import ATTEMPTS_MAX, COUNTS_KEY, DATA_KEY, Participant, Update
 from agent.federation.update_submission import RETRY_AFTER_MAX_S, OfferListener
 from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.state_machine_interface import NEVER
+from agent.wire.data_report import ColumnInfo, DataReport
 from agent.wire.mesh_calls import Declined, Done, MetricCounts, Offer, OfferReply, Withdraw
 from agent.wire.messagepack_codec import pack
 
@@ -405,3 +406,16 @@ def test_counts_are_offered_and_stored_as_long_as_their_update_is_open() -> None
     assert asked(effects, Offer)[0].message.counts == counts
     bench.participant.give_up()
     assert Delete("meta", (key,)) in of(bench.outbox.take(), Persist)[0].writes
+
+
+def test_the_columns_of_an_update_are_stored_and_offered_after_a_restart() -> None:
+    bench, report = Bench(), DataReport((ColumnInfo("age", "numbers"),))
+    bench.participant.trained(Trained(1, digest("p0"), digest("u1"), 7, (), data=report), 1.0)
+    (stored,) = of(bench.outbox.take(), Persist)
+    assert Put("meta", {"key": DATA_KEY + job().id, "value": pack(report)}) in stored.writes
+    again = Bench()
+    again.around.held.add(digest("u1"))
+    again.participant.restore(bench.participant.update)
+    again.participant.follow(value(aggregator=ANNA), 2.0)
+    (offer,) = asked(again.outbox.take(), Offer)
+    assert offer.message.data == report

@@ -111,7 +111,7 @@ def test_serial_dates_are_told_and_become_the_days_of_other_dates(tmp_path: Path
     ]
     assert read(save(tmp_path, serials), "excel_date")[0] == [days[0], days[0] + 0.5, *days[1:]]
     assert read(save(tmp_path, ["2008-01-01"] * 2), "excel_date")[0] == [days[0]] * 2
-    assert read(save(tmp_path, list(range(45_000, 45_030))))[1] == "serial dates"
+    assert read(save(tmp_path, [45_304, 45_323, 45_284, 45_356]))[1] == "serial dates"
     assert read(save(tmp_path, list(range(45_000, 45_030))), "float32")[1] == ""
     table, _ = read_local_data(save(tmp_path, [21_000, 30_500], name="BirthDate"), {})
     (warning,) = caveat_warnings(table.infos)
