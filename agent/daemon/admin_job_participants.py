@@ -70,6 +70,9 @@ class JobCohorts:
         if aggregation is not None:
             return self._rows(known.members, self._obstacles()), known.waiting_for
         others = self._rows((one for one in known.members if one.site != self._site.me), {})
+        for one in known.members:  # only the aggregator knows why it does not count an update
+            if one.site == self._site.me and one.state == "withdrawn" and not own["reason"]:
+                own = self._rows([one], {})[0]
         return [own, *others], known.waiting_for
 
     async def _from_aggregator(self, machine: JobMachine) -> CohortReport | None:

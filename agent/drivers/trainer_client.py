@@ -57,7 +57,7 @@ from agent.wire.data_report import ColumnInfo, DataReport
 
 ReplyT = TypeVar("ReplyT")
 
-PREPARE_S_MAX = 120.0
+PREPARE_S_MAX = 180.0
 """Enough to read a dataset of 1 GiB from a slow disk."""
 WAITING_LOOKS = 1800
 """Seconds for which one of several processes may wait for the others: PyTorch's own time-out."""

@@ -67,3 +67,17 @@ def test_a_site_with_another_column_is_left_out_and_named_everywhere() -> None:
             assert "WARNING: rome: was given a GPU, but trains on the CPU" in text
             assert "'ward'" not in text
         assert "warning: column 'patient'" in rome.json("job", "logs", job)["log"]
+
+        (berlin.folder / "a.toml").write_text(f"{JOB}sites_min = 3\n")
+        job = berlin.json("job", "submit", str(berlin.folder / "a.toml"))["id"]
+
+        def is_told_why_it_cannot_begin() -> bool:
+            shown = [
+                site.cli("job", "show", job).stdout
+                for site in sites
+                if len(site.get("/1/jobs")["jobs"]) == 2
+            ]
+            return sum("berlin reads column 'years'" in one for one in shown) == len(sites)
+
+        wait_for(is_told_why_it_cannot_begin, 200.0, "every site names the column", sites)
+        assert berlin.get(f"/1/jobs/{job}")["round"] == 0

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache
+from statistics import mode
 from typing import Any
 
 import numpy as np
@@ -27,8 +28,8 @@ class Fingerprints:
     """Makes the fingerprints of one ``load``'s results."""
 
     def __init__(self) -> None:
-        self._paddings: dict[int, int] = {}
-        """By part: the usual last value of rows of integers, as in the first result."""
+        self._paddings: dict[int, tuple[int, bool]] = {}
+        """By part, as in the first result; see ``_padding``."""
 
     def of(self, result: object) -> list[Prints]:
         """Return the fingerprints of each part, such as inputs and targets; what has fewer rows is no part.
@@ -46,10 +47,18 @@ class Fingerprints:
         rows = [_numbers(row) for row in part]
         if all(one.dtype.kind == "i" and len(one) > 1 for one in rows):
             # Padding to the longest text changes no row, and zeros at the end change no fingerprint.
-            values, counts = np.unique([one[-1] for one in rows], return_counts=True)
-            padding = self._paddings.setdefault(at, int(values[counts.argmax()]))
-            rows = [one - padding for one in rows]
+            value, is_left = self._paddings.setdefault(at, _padding(rows))
+            rows = [np.trim_zeros(one - value, "f") if is_left else one - value for one in rows]
         return np.stack([_folded(one) for one in rows])
+
+
+def _padding(rows: Sequence[NDArray[Any]]) -> tuple[int, bool]:
+    """Return the value that rows of integers may be padded with, and whether it stands before their tokens."""
+    first, last = (int(mode(int(one[end]) for one in rows)) for end in (0, -1))
+    is_left = any(one[1] == first for one in rows) and all(
+        np.trim_zeros(one - first, "f").all() for one in rows
+    )
+    return first if is_left else last, is_left
 
 
 def _parts(value: Any, depth: int) -> Iterator[Sequence[Any] | NDArray[Any]]:
@@ -66,9 +75,18 @@ def _parts(value: Any, depth: int) -> Iterator[Sequence[Any] | NDArray[Any]]:
         for one in value.values() if isinstance(value, Mapping) else value:
             yield from _parts(one, depth - 1)
     elif hasattr(value, "__len__") and hasattr(value, "__getitem__"):
-        yield [value[at] for at in _limited(range(len(value)))]
+        yield from _fields([value[at] for at in _limited(range(len(value)))])
     elif hasattr(value, "__dict__"):
         yield from _parts(vars(value), depth - 1)
+
+
+def _fields(rows: list[Any]) -> Iterator[Sequence[Any]]:
+    """Yield each field of rows such as ``(input, target)``, and other rows as they are."""
+    rows = [tuple(one.values()) if isinstance(one, Mapping) else one for one in rows]
+    if all(isinstance(one, tuple) and len(one) == len(rows[0]) for one in rows):
+        yield from zip(*rows, strict=True)
+    else:
+        yield rows
 
 
 def _is_record(value: object) -> bool:

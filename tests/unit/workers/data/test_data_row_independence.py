@@ -51,6 +51,13 @@ def padded(rows):
     return pad_sequence(list(map(torch.tensor, rows)), batch_first=True, padding_value=1)
 
 
+def longest_last(t):
+    return [
+        f"{text} w1 w2 w3" if time > 1.7005e9 else text
+        for text, time in zip(t["text"], t["time"], strict=True)
+    ]
+
+
 def vocabulary(t):
     known = {}
     return padded(
@@ -94,6 +101,7 @@ ACROSS = {
     "ranks": lambda t: t["bmi"].argsort().argsort(),
     "LabelEncoder": lambda t: (LabelEncoder().fit_transform(t["city"]), t["label"]),
     "OneHotEncoder": lambda t: OneHotEncoder().fit_transform([[one] for one in t["city"]]),
+    "one-hot integers": lambda t: torch.nn.functional.one_hot(torch.tensor(LabelEncoder().fit_transform(t["city"]))),
     "codes of numbers": lambda t: t["grade"].unique(return_inverse=True)[1],
     "codes as they occur": lambda t: (x(t), [[*dict.fromkeys(t["city"])].index(one) for one in t["city"]]),
     "range beside a lookup": lambda t: (t["age"] / t["age"].max(), torch.eye(4)[t["grade"].long()]),
@@ -126,6 +134,8 @@ BY_ROW = {
     "each image by its mean": lambda t: t["image"] - t["image"].float().mean((1, 2, 3), keepdim=True),
     "fixed codes": lambda t: [{"Berlin": 0, "Oslo": 1, "Rome": 2}[one] for one in t["city"]],
     "padded": lambda t: {"ids": padded(map(hashed, t["text"])), "label": t["label"]},
+    "padded in a data set": lambda t: TensorDataset(padded(map(hashed, longest_last(t))), t["label"]),
+    "padded in front": lambda t: (padded(map(hashed, longest_last(t))).flip(1), t["label"]),
     "hashed": lambda t: HashingVectorizer(n_features=256).transform(t["text"]),
     "windows": lambda t: (t["bmi"].unfold(0, 24, 1)[:-1], t["bmi"][24:]),
     "differences": lambda t: t["bmi"].diff(),
