@@ -102,7 +102,7 @@ def converted(
         return
     with tempfile.TemporaryDirectory(prefix="atoll-") as made:
         is_own, built = _convert(path, Path(made)), Path(made, "model")
-        notes = _notes(built, built if path.is_file() else path)
+        notes = _notes(built, built if path.is_file() else path, is_own=is_own)
         if report is not None and path.is_file():
             report(not_compared("transformers does not read GGUF files as llama.cpp does"))
         elif report is not None:
@@ -140,7 +140,7 @@ def _convert(path: Path, folder: Path) -> bool:
         raise UsageError(
             f"{path} cannot be converted",
             why=f"onnxruntime-genai's model builder fails on its architecture {architecture}: {reason}",
-            mend=f"models like Llama, Mistral, Qwen, Phi, Gemma and SmolLM usually work; otherwise {_ELSEWHERE}",
+            mend=f"models like Llama, Mistral, Qwen, Phi, Gemma and Granite usually work; otherwise {_ELSEWHERE}",
         )
     return False
 
@@ -202,7 +202,7 @@ def _opened(built: Path, source: Path, notes: Mapping[str, str]) -> Iterator[tup
         yield tuple(files)
 
 
-def _notes(built: Path, source: Path) -> Mapping[str, str]:
+def _notes(built: Path, source: Path, *, is_own: bool = False) -> Mapping[str, str]:
     """Return tokenizer, chat template and limits, as ``agent.workers.tokenizer_and_chat_template`` reads them."""
     graph = built / "model.onnx"
     if not graph.is_file() or graph.stat().st_size > GRAPH_BYTES_MAX:
@@ -224,13 +224,9 @@ def _notes(built: Path, source: Path) -> Mapping[str, str]:
             f"{source} names no token that ends an answer",
             mend="write its eos_token_id into generation_config.json",
         )
-    window, is_limit = _window(graph.read_bytes())
-    context = min(window, model["context_length"]) if is_limit else model["context_length"]
-    if context < (trained := max(model["context_length"], original.get("max_position_embeddings") or 0)):  # fmt: skip
-        why = "its cache drops what is before its sliding window" if is_limit else "longer texts need other positions"  # fmt: skip
-        print(f"atoll: sites take {context} of the model's {trained} tokens: {why}", file=sys.stderr)  # fmt: skip
+    context, is_beyond_window = _context(graph.read_bytes(), model["context_length"], original, is_own=is_own)  # fmt: skip
     settings = {
-        "context": model["context_length"], "head_size": model["decoder"]["head_size"], "eos": sorted(eos),
+        "context": context, "head_size": model["decoder"]["head_size"], "eos": sorted(eos),
         "special": special, "defaults": _defaults(generation),
     }  # fmt: skip
     return {
@@ -238,17 +234,34 @@ def _notes(built: Path, source: Path) -> Mapping[str, str]:
         "atoll.language.tokenizer": files.text,
         "atoll.language.chat_template": files.templates.get("default", ""),
         "atoll.language.tool_use_template": files.templates.get("tool_use", ""),
-        **({BEYOND_WINDOW: "yes"} if window and not is_limit else {}),
+        **({BEYOND_WINDOW: "yes"} if is_beyond_window else {}),
     }  # fmt: skip
 
 
-def _window(graph: bytes) -> tuple[int, bool]:
-    """Return the shortest window of attention, 0 if there is none, and whether texts must fit in."""
+def _context(
+    graph: bytes, context: int, original: Mapping[str, Any], *, is_own: bool
+) -> tuple[int, bool]:
+    """Return how many tokens the graph answers as the ``original`` would, and whether they are more than its windows hold."""
     try:
         window = attention_window(graph) or 0
     except Unreadable:  # the site's trial says why
-        return 0, False
-    return window, bool(window) and b"sliding_window_cache" in graph
+        return context, False
+    limits = {"its graph has no more positions": context}
+    rope = original.get("rope_scaling") or original.get("rope_parameters") or {}
+    if "long_factor" in rope:
+        # Beyond it, all tokens are rotated in another way, also those that the cache holds already.
+        first = original.get("original_max_position_embeddings") or rope.get("original_max_position_embeddings")  # fmt: skip
+        limits = {"LongRoPE is not supported for longer texts": first or context, **limits}
+    if window and b"sliding_window_cache" in graph:
+        limits["its cache drops what is before its sliding window"] = window
+    kind = str(original.get("model_type"))
+    slides = original.get("use_sliding_window", not kind.startswith(("llama", "qwen")))
+    if not is_own and not window and slides and original.get("sliding_window"):
+        limits["the model builder has left out its sliding window"] = original["sliding_window"]
+    why = min(limits, key=limits.__getitem__)
+    if limits[why] < (trained := max(context, original.get("max_position_embeddings") or 0)):
+        print(f"atoll: sites take {limits[why]} of the model's {trained} tokens: {why}", file=sys.stderr)  # fmt: skip
+    return limits[why], 0 < window < limits[why]
 
 
 def _defaults(generation: Mapping[str, Any]) -> dict[str, Any]:

@@ -8,6 +8,7 @@ import pytest
 from agent.cli import language_conversion
 from agent.cli.language_conversion import converted, is_language_model
 from agent.foundation.errors import UsageError
+from agent.serving.onnx_attention_window import BEYOND_WINDOW
 from agent.serving.onnx_metadata_props import read_notes
 from agent.workers.inference_exceptions import LoadRefused
 from agent.workers.inference_golden import check_golden
@@ -56,6 +57,32 @@ def test_a_converted_folder_gets_what_a_site_needs(tmp_path: Path) -> None:
     (folder / "tokenizer.json").unlink()
     with pytest.raises(UsageError, match=r"has no tokenizer\.json"), converted(folder):
         pass
+
+
+@pytest.mark.parametrize(
+    ("config", "window", "context", "told"),
+    [
+        ({"sliding_window": 600}, 600, 1024, ""),
+        ({"sliding_window": 600, "model_type": "qwen2"}, -1, 1024, ""),
+        ({"sliding_window": 600, "model_type": "mistral"}, -1, 600, "has left out its sliding window"),
+        ({"rope_scaling": {"long_factor": []}, "original_max_position_embeddings": 700}, -1, 700, "LongRoPE"),
+    ],
+)  # fmt: skip
+def test_texts_are_limited_to_what_the_builders_graph_answers_rightly(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], config: dict, window: int, context: int, told: str
+) -> None:  # fmt: skip
+    folder = language_folder(tmp_path / "small")
+    (folder / "model.onnx").write_bytes(small_decoder(window=window))
+    (folder / "config.json").write_text(json.dumps(config))
+    with converted(folder) as (graph,):
+        notes = read_notes(graph.content.read())
+    assert json.loads(notes["atoll.language.settings"])["context"] == context
+    assert (BEYOND_WINDOW in notes) == (window > 0)
+    said = capsys.readouterr().err
+    assert (f"take {context} of the model's 1024 tokens" in said, told in said) == (
+        bool(told),
+        True,
+    )
 
 
 def test_only_text_generators_are_converted(original: Path) -> None:
