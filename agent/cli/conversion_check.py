@@ -18,7 +18,7 @@ PACKAGES = ("transformers", "torch")
 ENVIRONMENT = {"HF_HUB_OFFLINE": "1", "USE_HUB_KERNELS": "NO", "ORT_DISABLE_TELEMETRY": "1"}
 """Everything is in the folder: nothing is downloaded or reported."""
 TIMEOUT_S = 1800.0
-"""Two cores need about a minute for each billion parameters."""
+"""A small model takes half a minute; a chat template may loop for ever."""
 
 
 def not_compared(why: str) -> str:

@@ -229,6 +229,9 @@ def _notes(built: Path, source: Path, *, is_own: bool = False) -> Mapping[str, s
         "context": context, "head_size": model["decoder"]["head_size"], "eos": sorted(eos),
         "special": special, "defaults": _defaults(generation),
     }  # fmt: skip
+    if _adds_blank([tokenizer.get("normalizer"), tokenizer.get("pre_tokenizer")]):
+        # Sites of the release before would leave the blank out. They refuse the model with this text.
+        settings |= {"head_size": "the model needs a newer Atoll", "head_width": settings["head_size"]}  # fmt: skip
     return {
         "atoll.language.settings": json.dumps(settings),
         "atoll.language.tokenizer": files.text,
@@ -236,6 +239,18 @@ def _notes(built: Path, source: Path, *, is_own: bool = False) -> Mapping[str, s
         "atoll.language.tool_use_template": files.templates.get("tool_use", ""),
         **({BEYOND_WINDOW: "yes"} if is_beyond_window else {}),
     }  # fmt: skip
+
+
+def _adds_blank(step: Any) -> bool:
+    """Whether a step of the tokenizer, or one of a list, puts a blank before a text, as SentencePiece does."""
+    if isinstance(step, list):
+        return any(map(_adds_blank, step))
+    if not isinstance(step, dict):
+        return False
+    if step.get("type") == "Metaspace":
+        return step.get("prepend_scheme") != "never" and step.get("add_prefix_space") is not False
+    is_own = step.get("type") == "Prepend" or bool(step.get("add_prefix_space"))
+    return is_own or _adds_blank([*step.values()])
 
 
 def _context(

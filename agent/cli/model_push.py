@@ -261,7 +261,7 @@ def _wait(
         time.sleep(POLL_S)  # only this command waits
     if args.json:
         digest = version.manifest.hex()
-        is_ready = state.is_settled and not (version.is_code and state.refused)
+        is_ready = state.is_settled and not state.refused
         print_json({"digest": digest, "ready": is_ready, "sites": list(places)})
     for place in places:
         if place["state"] == "unloaded" and place["name"] in expected and place not in state.refused:  # fmt: skip

@@ -33,7 +33,7 @@ from agent.workers.conversion_findings import (
 from agent.workers.decoder import CONTEXT_MIN, Decoder
 from agent.workers.decoder_export import BLOCK, DATA, ROWS
 from agent.workers.decoder_shape import Array
-from agent.workers.tokenizer_and_chat_template import PREFIX, Language
+from agent.workers.tokenizer_and_chat_template import PREFIX, Language, read_limits
 
 TEXT: Final = (
     "A lighthouse stands on the northern tip of the island. Its keeper climbs the stairs every evening, cleans the lens, and"
@@ -43,7 +43,7 @@ TEXT: Final = (
     "    for number in numbers:\n        result += number\n    return result\n\nThe days of the week are Monday, Tuesday and"
 )
 TOKENS: Final = 128
-"""A model of 7 billion parameters scores them in about a minute."""
+"""The converted model reads them one by one, so they take as long as an answer of this length."""
 PIECE: Final = 8
 EXACT_MAX: Final = 0.02
 """Allowed distance from the original with the same rounding. Sums in another order cause less than 0.001."""
@@ -193,7 +193,7 @@ def _scores(
         weights = mmap.mmap(data.fileno(), 0, prot=mmap.PROT_READ)
     decoder = Decoder(
         graph + encoded_notes(notes), weights, context_max=CONTEXT_MIN,
-        head_size=json.loads(notes[PREFIX + "settings"])["head_size"], rows=1, threads=torch.get_num_threads(),
+        head_size=read_limits(notes).head_size, rows=1, threads=torch.get_num_threads(),
         cache_bytes=1 << 40,
     )  # fmt: skip
     starts = range(0, len(tokens) - piece + 1, piece)

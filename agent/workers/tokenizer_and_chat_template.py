@@ -50,7 +50,7 @@ class LanguageModelLimits:
     context: int
     """Most tokens of prompt and answer together."""
     head_size: int
-    """Width of each key and value."""
+    """Width of each key and value; ``head_width`` in a file that older sites must refuse."""
     eos: tuple[int, ...]
     """Tokens that end an answer."""
     special: Mapping[str, str]
@@ -118,7 +118,7 @@ def read_limits(notes: Mapping[str, str]) -> LanguageModelLimits:
     with _reading():
         settings = json.loads(notes[PREFIX + "settings"])
         return LanguageModelLimits(
-            int(settings["context"]), int(settings["head_size"]),
+            int(settings["context"]), int(settings.get("head_width") or settings["head_size"]),
             tuple(map(int, settings["eos"])), dict(settings["special"]),
             dict(settings.get("defaults", {})),
         )  # fmt: skip

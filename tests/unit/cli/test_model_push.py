@@ -309,6 +309,7 @@ def test_a_site_where_the_model_is_unloaded_is_told_at_once(
     assert found.code == 1
     assert "unloaded by the operator" in found.err
     assert "atoll model load magika" in found.err
+    assert json.loads(push("--json").out)["ready"] is False
 
 
 @pytest.mark.parametrize(

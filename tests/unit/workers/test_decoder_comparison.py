@@ -90,7 +90,10 @@ def test_a_push_compares_in_a_process_that_runs_no_code_of_the_folder(tmp_path: 
     change_config(tmp_path, auto_map={"AutoConfig": "own.Config", "AutoModelForCausalLM": "own.Model"})  # fmt: skip
     said = []
     with converted(tmp_path, said.append) as (graph, _):
-        assert BEYOND_WINDOW in read_notes(graph.content.read())
+        notes = read_notes(graph.content.read())
+    assert BEYOND_WINDOW in notes
+    older = json.loads(notes["atoll.language.settings"])["head_size"]
+    assert "needs a newer Atoll" in older, "older sites would drop the blank before the first word"
     (line,) = said
     assert line.startswith(
         "compared with transformers: the same token ids, and the same next token"
