@@ -36,6 +36,7 @@ from agent.foundation.valid_name_patterns import JURISDICTION, MODEL, NAME
 from agent.training.code_bundle import (
     PROCESSES_MAX,
     RECIPE,
+    TYPED_COLUMNS_MAX,
     Classes,
     CodeBundle,
     SourceFile,
@@ -86,6 +87,8 @@ class JobSpec:
     """A folder beside the job file with these wheels, instead of pip's index; for the agent, the digest of their blob."""
     classes: Annotated[dict[str, Any], LengthLimit(64)] = field(default_factory=dict)
     """The classes of each column that has some, in the order of their numbers."""
+    types: Annotated[dict[str, Any], LengthLimit(TYPED_COLUMNS_MAX)] = field(default_factory=dict)
+    """The type of each column that is not to get its default one."""
     arguments: dict[str, Any] = field(default_factory=dict)
     """Keyword arguments of the code's ``train``."""
     share: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_PATTERN)] = ()
@@ -113,7 +116,8 @@ class JobSpec:
     """Jurisdictions in which parameters and updates may be held; empty = anywhere."""
     deploy_sites: Annotated[tuple[str, ...], Each(_IS_NAME)] = ()
     """Sites that serve the published model; empty = every site allowed by ``residency``."""
-    seed: int = 0
+    seed: int | None = None
+    """Jobs with the same seed get the same random numbers at a site; None: the job has its own."""
     round_timeout_s: float | None = None
     """None: ``ROUND_TIMEOUT_S``, and training may take as long as it makes progress."""
     is_float_mean: bool = False
@@ -159,7 +163,7 @@ class JobSpec:
             UsageError: ``code``, ``base`` or ``wheels`` is still a path.
         """
         values = {one.name: getattr(self, one.name) for one in fields(Job) if one.name in _KEYS}
-        values["code"] = b""
+        values |= {"code": b"", "seed": self.seed or 0, "has_seed_zero": self.seed == 0}
         for name, digest in (("base", self.base), ("wheels", self.wheels)):
             values[name] = _digest(name, digest) if digest else b""
         if self.code:
@@ -181,6 +185,7 @@ class JobSpec:
             needs=(),
             wheels="",
             classes={},
+            types={},
             arguments={},
             share=(),
             processes=1,
@@ -200,6 +205,7 @@ class JobSpec:
             self.share,
             self.processes,
             self.time_column,
+            types=tuple(self.types.items()),
         )
 
     def dated(self, job: Job, now_s: float) -> Job:

@@ -31,14 +31,20 @@ from agent.federation.update_submission import (
     UpdateOffer,
 )
 from agent.federation.update_weighting import is_counted
-from agent.foundation.database_write_requests import Put, Scalar
+from agent.foundation.database_write_requests import Delete, Put, Scalar, Write
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.update_ranges import parts_of
-from agent.wire.mesh_calls import Done, Offer, Reply, Withdraw
+from agent.wire.data_report import DataReport
+from agent.wire.mesh_calls import Done, MetricCounts, Offer, Reply, Withdraw
+from agent.wire.messagepack_codec import pack
 
 EARLIER_MAX = 8
 """Most earlier updates whose rounds' contributions may still be missing while this site goes on training."""
+COUNTS_KEY = "metric_counts "
+"""Start of the key of the ``meta`` row with the counts of a job's open update; the job's id follows."""
+DATA_KEY = "data_report "
+"""The same for the columns that it was trained on."""
 ATTEMPTS_MAX = 3
 """A data set or a recipe that fails three times in one round will not get better by itself."""
 
@@ -54,6 +60,8 @@ class Update:
     metrics: Metrics
     parts: tuple[Digest, ...] = ()
     """The parts that ``digest`` names, if the update is cut."""
+    counts: MetricCounts | None = None
+    data: DataReport | None = None
 
     @property
     def blobs(self) -> tuple[Digest, ...]:
@@ -86,6 +94,8 @@ class Participant:
         self._awaiting: Digest | None = None
         self._failures = 0
         self._reason = self._summary = ""
+        self._data: DataReport | None = None
+        """Of the last failed attempt that had one."""
         self._is_final = False
         """True if further attempts would fail too (``Withdraw``)."""
         self.trouble = ""
@@ -232,7 +242,14 @@ class Participant:
         """Make the update durable, then offer it."""
         self._training, self.progress, self._is_stopping = None, None, False
         update = Update(
-            event.round, event.base, event.update, event.samples, finite(event.metrics), event.parts
+            event.round,
+            event.base,
+            event.update,
+            event.samples,
+            finite(event.metrics),
+            event.parts,
+            event.counts,
+            event.data,
         )
         value = self._value
         is_too_late = (
@@ -270,7 +287,13 @@ class Participant:
             "digest": update.digest, "samples": update.samples,
             "metrics": json.dumps(update.metrics), "state": state,
         }  # fmt: skip
-        self._outbox.emit(Persist((Put("updates", row),)))
+        writes: list[Write] = [Put("updates", row)]
+        for start, part in ((COUNTS_KEY, update.counts), (DATA_KEY, update.data)):
+            if part is not None and state == "open":
+                writes.append(Put("meta", {"key": start + self._job.id, "value": pack(part)}))
+            elif part is not None and update is self.update:
+                writes.append(Delete("meta", (start + self._job.id,)))
+        self._outbox.emit(Persist(tuple(writes)))
 
     def attempt_ended(self, event: AttemptEnded, now: float) -> None:
         """Try again a few times, then tell the aggregator not to wait."""
@@ -290,6 +313,7 @@ class Participant:
             self._is_final = has_code_failed or (event.cause == "site" and value.round == 0)
             is_last = event.is_final or has_code_failed
             self._failures = ATTEMPTS_MAX if is_last else self._failures + 1
+            self._data = event.data or self._data
             self._reason, self._summary = reason, event.summary or "the attempt failed"
             self.trouble = f"no update for round {round_}: {reason}"
             self._activity = f"attempt failed: {reason}"[:400]
@@ -306,7 +330,12 @@ class Participant:
             return
         self._activity = f"gave up: {self._reason}"[:400]
         message = Withdraw(
-            self._job.id, value.epoch, value.round + 1, self._summary[:400], self._is_final
+            self._job.id,
+            value.epoch,
+            value.round + 1,
+            self._summary[:400],
+            self._is_final,
+            self._data,
         )
         if value.aggregator == self._me:
             self._withdrawn = key
@@ -360,7 +389,7 @@ class Participant:
     def _offer(self, update: Update, value: JobValue, now: float) -> None:
         offer = Offer(
             self._job.id, value.epoch, update.round, update.base, update.digest, update.samples,
-            update.metrics, parts=update.parts,
+            update.metrics, parts=update.parts, counts=update.counts, data=update.data,
         )  # fmt: skip
         self._update_offer.offer(offer, now)
         self._activity = "offering"

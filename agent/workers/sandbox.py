@@ -5,8 +5,9 @@ Theory of operation. A worker starts as an ordinary process, opens and imports w
 
 - open a file outside the paths given (Landlock; descriptors already open, or received over an
   inherited socket, keep working),
-- make, connect, bind or accept a socket; inherited sockets keep working (seccomp),
-- start a program or a process, trace or signal others, mount, load kernel code (seccomp),
+- make, connect, bind or accept a socket; inherited sockets keep working, and CUDA may listen on one that
+  nobody is accepted from (seccomp),
+- start a program or (without ``may_fork``) a process, trace or signal others, mount, load kernel code (seccomp),
 - gain privileges by a set-user-id file (``no_new_privs``), dump core, or hold unbounded memory.
 
 Protections that the kernel lacks are listed in the result, so that the caller can report them.
@@ -35,7 +36,7 @@ from agent.foundation.errors import ConfigError
 from agent.workers import gpu_files
 from agent.workers.system_call_filter import (
     AUDIT_ARCH,
-    CUDA_CALL,
+    CUDA_CALLS,
     DENIED,
     SECCOMP,
     TCP_CALLS,
@@ -113,6 +114,7 @@ def confine(
     file_bytes_max: int | None = None,
     denied: Mapping[str, tuple[int, int]] = DENIED,
     has_own_network: bool = False,
+    may_fork: bool = False,
 ) -> str:
     """Drop all access except to the given paths, the Python runtime and open descriptors.
 
@@ -126,6 +128,7 @@ def confine(
         denied: system calls, as in ``agent.workers.system_call_filter``.
         has_own_network: it may use TCP, because its network reaches nothing else
         (``agent.workers.job_network_namespace``).
+        may_fork: it may fork, and make pairs of sockets for its children, which call ``confine_child``.
 
     Returns:
         What confines the process: ``landlock 7, seccomp``, with what is missing in brackets; ``none: why`` if
@@ -141,10 +144,22 @@ def confine(
     if has_own_network:
         denied = {name: numbers for name, numbers in denied.items() if name not in TCP_CALLS}
     if devices:
-        denied = {name: numbers for name, numbers in denied.items() if name != CUDA_CALL}
+        denied = {name: numbers for name, numbers in denied.items() if name not in CUDA_CALLS}
+    if may_fork:
+        denied = {name: numbers for name, numbers in denied.items() if name != "socketpair"}
     landlock = _restrict(_rights(read, write, devices), gaps, has_own_network=has_own_network)
-    is_filtered = _filter_calls(gaps, denied, has_devices=bool(devices))
+    is_filtered = _filter_calls(
+        gaps, denied, has_devices=bool(devices), has_cuda_socket=bool(devices), may_fork=may_fork
+    )
     return Confinement(landlock, is_filtered, tuple(gaps)).describe()
+
+
+def confine_child(memory_bytes: int) -> None:
+    """Limit the memory of a process that was forked in the sandbox, and end its right to fork."""
+    _limit(memory_bytes, None)
+    _filter_calls(
+        [], {"socketpair": DENIED["socketpair"]}, has_devices=False, has_cuda_socket=False
+    )
 
 
 def confine_further(
@@ -161,6 +176,19 @@ def confine_further(
     """
     gaps: list[str] = []
     _restrict(_rights(read, write, devices), gaps, has_own_network=has_own_network)
+    return "; ".join(gaps)
+
+
+def refuse_cuda_socket() -> str:
+    """Refuse further Unix sockets, once CUDA has started in a process with devices and a network of its own.
+
+    Such a process may call ``connect``, and would otherwise reach the sockets in this machine's file system.
+
+    Returns:
+        Why it can still make them; empty if it cannot.
+    """
+    gaps: list[str] = []
+    _filter_calls(gaps, {}, has_devices=True, has_cuda_socket=False)
     return "; ".join(gaps)
 
 
@@ -249,13 +277,25 @@ def _allow(rules: int, path: Path, rights: int) -> None:
 
 
 def _filter_calls(
-    gaps: list[str], denied: Mapping[str, tuple[int, int]], *, has_devices: bool
+    gaps: list[str],
+    denied: Mapping[str, tuple[int, int]],
+    *,
+    has_devices: bool,
+    has_cuda_socket: bool = False,
+    may_fork: bool = False,
 ) -> bool:
     machine = platform.machine()
     if machine not in AUDIT_ARCH:
         gaps.append(f"seccomp: no filter for {machine}")
         return False
-    program = filter_program(machine, os.getpid(), denied, has_devices=has_devices)
+    program = filter_program(
+        machine,
+        os.getpid(),
+        denied,
+        has_devices=has_devices,
+        has_cuda_socket=has_cuda_socket,
+        may_fork=may_fork,
+    )
     instructions = ctypes.create_string_buffer(program, len(program))
 
     class Program(ctypes.Structure):

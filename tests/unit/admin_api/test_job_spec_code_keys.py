@@ -55,10 +55,19 @@ def test_each_mistake_is_told_with_its_line():
 
 
 def test_keys_of_code_do_not_go_with_a_recipe():
-    text = JOB.replace('code = "cancer.py"', 'recipe = "mnist-2nn"')
+    text = JOB.replace('code = "cancer.py"', 'recipe = "mnist-2nn"').replace('"auc"', '"dice"')
     assert problems(text) == [
         "line 4: needs does nothing without code",
-        "line 5: best must be accuracy or -loss: recipes have no other metric",
+        "line 5: best must be one of accuracy, precision, recall, f1, auc, -loss: recipes have no other metric",
         "line 7: classes does nothing without code",
         "line 10: arguments does nothing without code",
+    ]
+
+
+def test_types_are_checked():
+    text = JOB + '\n[types]\nid = "long"\nDiagnosis = "text"\nscan = "rgb"\nday = "date"\n'
+    assert [one.partition(": ")[2] for one in problems(text)] == [
+        "types.id is 'long'; it must be one of float32, float64, int64, text, date, excel_date, grey, rgb",
+        "types.Diagnosis is also in classes, which makes it int64; remove one of them",
+        "types.scan is 'rgb', which is only for the column image of a folder",
     ]

@@ -98,12 +98,12 @@ def test_values_are_learned_too_whatever_the_models_output_is_shaped_like() -> N
     targets = inputs @ torch.tensor([1.0, -2.0, 0.5, 3.0])
     model = nn.Sequential(nn.BatchNorm1d(4), nn.Linear(4, 1))
     with torch.no_grad():
-        before = default_training_loop.evaluate(model.eval(), (inputs, targets))
+        before = dict(default_training_loop.evaluate(model.eval(), (inputs, targets))[0])
     # 301 samples leave one for the last batch, of which BatchNorm has no variance.
     job = replace(JOB, epochs=20, batch=10, learning_rate=0.05)
     assert default_training_loop.train_locally(model.train(), (inputs, targets), job, 1) == 600
     with torch.no_grad():
-        after = default_training_loop.evaluate(model.eval(), (inputs, targets))
+        after = dict(default_training_loop.evaluate(model.eval(), (inputs, targets))[0])
         error = model(inputs).squeeze(1) - targets
     assert after["mse"] < 0.02 < before["mse"]
     assert after["mae"] == pytest.approx(float(error.abs().mean()), rel=1e-5)
@@ -131,3 +131,9 @@ def test_all_that_a_step_needs_is_moved_to_the_models_device() -> None:
     assert {one.device.type for one in extra} == {"meta"}
     inputs, targets = torch.zeros(20, 64, dtype=torch.uint8), torch.zeros(20, dtype=torch.int64)
     assert default_training_loop.train_locally(model, (inputs, targets), JOB, 1, extra) == 4
+
+
+def test_a_single_output_is_not_taken_for_a_single_class() -> None:
+    data = torch.zeros(3, 2), torch.zeros(3).long()
+    with torch.no_grad(), pytest.raises(AttemptFailed, match="a score for each class"):
+        default_training_loop.evaluate(nn.Linear(2, 1), data)
