@@ -2,7 +2,7 @@
 
 ======  ===================  ==========================================================
 GET     /1/audit/verify      what is wrong with it, also by what others have witnessed
-GET     /1/audit/report      ``?jurisdiction=DE&since=T&until=T``: ``{"rows": [...]}``
+GET     /1/audit/report      ``?jurisdiction=DE&since=T&until=T``: ``{"rows", "relayed"}``
 GET     /1/audit/flows       ``?since=T&until=T&site=NAME&what=MODEL``: sums for a picture
 GET     /1/audit/entries     ``?after=N``: ``{"rows": [...]}``, at most a thousand
 GET     /1/audit/proof       whose log it is, and its witnesses' receipts
@@ -55,13 +55,15 @@ class AuditOperations(Protocol):
         Keys: rows [{kind, label [str], receiver, name, jurisdiction (of the receiver, by its certificate
         at that time), entries, bytes, answered, bytes_back, is_within}]. ``is_within``: whether the label
         allowed that jurisdiction; None if nobody knows any more where the receiver was.
+        relayed (see ``RelayedTraffic.rows``): the part of ``rows`` that passed a relay, and what this site carried
+        for others, which is not in ``rows``.
         """
         ...
 
     async def flows(self, selection: Selection) -> Json:
         """What left this site and what was refused, added up for a picture.
 
-        Keys: site, name, jurisdiction (of this site), until, and those of ``DataFlows.as_json``.
+        Keys: site, name, jurisdiction (of this site), until, relayed (as in ``report``), and those of ``DataFlows.as_json``.
         """
         ...
 

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 from agent.audit.egress_report import ANSWERED, Receiver, Sum, is_within
 from agent.audit.hash_chain import AuditEntry, Decision
 from agent.audit.refusals import refusal_in
+from agent.audit.relayed_traffic import OTHER_LABELS, RelayedTraffic, is_carried
 from agent.foundation.countries import folded
 from agent.foundation.ids import SiteId, short
 from agent.wire.residency_matching import Group, allowing
@@ -26,7 +27,6 @@ UNDER_WAY_MAX: Final = 10_000
 BINS: Final = 48
 """Bars of the plot over time."""
 OTHERS: Final = ""
-OTHER_LABELS: Final = ("other labels",)
 
 
 class Selection(NamedTuple):
@@ -80,6 +80,7 @@ class DataFlows:
         self._under_way: OrderedDict[tuple[str, SiteId], str] = OrderedDict()
         self._bytes: Counter[int] = Counter()
         self._refused: Counter[int] = Counter()
+        self.relayed = RelayedTraffic()
 
     def add(self, entry: AuditEntry) -> None:
         """Add the next entry."""
@@ -92,6 +93,10 @@ class DataFlows:
                     entry, (True, refusal.subject, refusal.who, refusal.why), refusal.count
                 )
             return
+        if is_carried(one):
+            if self._is_selected(entry, one.name, OTHERS):
+                self.relayed.add(one)
+            return
         if one.kind == "outcome":
             what = self._under_way.pop((one.subject, one.receiver), OTHERS)
         else:
@@ -102,6 +107,7 @@ class DataFlows:
                 self._under_way.popitem(last=False)
         if not self._is_selected(entry, one.name, what):
             return
+        self.relayed.add(one)
         total = self._sum(one, what)
         if one.kind != "outcome":
             total.entries += 1

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from agent.audit.hash_chain import AuditEntry, Decision
 from agent.audit.refusals import refusal_in
+from agent.audit.relayed_traffic import RelayedTraffic, is_carried
 from agent.foundation.countries import folded
 from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId
@@ -91,6 +92,7 @@ class EgressReport:
         """``jurisdiction``: count only entries whose label names it; empty for all."""
         self._jurisdiction = jurisdiction
         self._sums: dict[_Key, Sum] = {}
+        self.relayed = RelayedTraffic()
 
     def add(self, entry: AuditEntry) -> None:
         """Add an entry.
@@ -103,6 +105,9 @@ class EgressReport:
             return  # nothing has left
         if self._jurisdiction and folded(self._jurisdiction) not in map(folded, one.label):
             return
+        self.relayed.add(one)
+        if is_carried(one):
+            return  # the data of other sites
         if one.kind == "outcome":
             kind, counted = "forward", Sum(0, 0, one.detail == ANSWERED, one.bytes)
         else:

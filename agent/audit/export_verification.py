@@ -15,6 +15,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.audit.hash_chain import Head, Verifier
+from agent.audit.relayed_traffic import RelayedTraffic
 from agent.audit.witnesses import check_receipt
 from agent.foundation.database_write_requests import Scalar
 from agent.foundation.errors import AtollError, Malformed, Refused
@@ -51,6 +52,8 @@ class VerifiedExport:
     findings: tuple[str, ...]
     """What is wrong; empty if nothing was changed, removed or added."""
     witnesses: tuple[VerifiedReceipt, ...]
+    relayed: list[dict[str, Any]]
+    """See ``RelayedTraffic.rows``; empty if there are findings, because the sums would prove nothing."""
 
 
 class _Keys:
@@ -103,13 +106,17 @@ def verify_export(lines: Iterable[str], cluster: bytes) -> VerifiedExport:
     keys.known[owner.site] = owner.public_key
     seen, heads, findings = _receipts(head, root, owner, keys)
     verifier = Verifier(site=owner.site, signer=keys, heads=heads)
+    relayed = RelayedTraffic()
     for row in _rows(source):
         if verifier.is_hopeless:
             break
-        verifier.add(row)
+        if (entry := verifier.add(row)) is not None:
+            relayed.add(entry.decision)
     first, last = verifier.entries
     all_findings = (*findings, *verifier.findings())
-    return VerifiedExport(owner.claims.name, owner.site, first, last, all_findings, tuple(seen))
+    name = owner.claims.name
+    sums = [] if all_findings else relayed.rows(name, owner.claims.jurisdiction)
+    return VerifiedExport(name, owner.site, first, last, all_findings, tuple(seen), sums)
 
 
 def _receipts(

@@ -26,7 +26,7 @@ ENTRIES_MAX: Final = 500_000
 """About 200 MB, or six days at one forwarded request a second. Export the log to keep more."""
 
 ENTRY_BYTES_MAX: Final = 8192
-"""Room for 64 jurisdictions of 64 characters, four texts of 200 and four names."""
+"""Room for 64 jurisdictions of 64 characters, four texts of 200 and five names."""
 
 FINDINGS_MAX: Final = 20
 """Findings that are reported for a damaged chain."""
@@ -63,6 +63,8 @@ class Decision:
     """The name in the label that allowed the jurisdiction: its own, or that of a group."""
     relay: _Name = omitted("")
     """Name of the site through which the data went, encrypted; empty if there was none."""
+    relay_place: _Name = omitted("")
+    """The relay's jurisdiction in its certificate at that time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,14 +168,14 @@ class Verifier:
         self._first = 0
         self._findings: list[str] = []
 
-    def add(self, row: Mapping[str, Scalar]) -> None:
-        """Check the next row of the table ``audit``, in ascending order."""
+    def add(self, row: Mapping[str, Scalar]) -> AuditEntry | None:
+        """Check the next row of the table ``audit``, in ascending order; return its entry if it decodes."""
         try:
             entry, digest, signature = _decoded(row)
         except Corruption as error:
             self._findings.append(str(error))
             self._last = None
-            return
+            return None
         number = entry.sequence
         self._findings.extend(_defects(entry, self._last))
         if not self._signer.is_signed_by(self._site, digest, signature):
@@ -182,6 +184,7 @@ class Verifier:
         if any(digest != known for known in self._heads.pop(number, ())):
             self._findings.append(f"audit entry {number} is not the one known elsewhere")
         self._first = self._first or number
+        return entry
 
     def findings(self) -> list[str]:
         """Return what is wrong, after the last row; empty if the chain is intact."""

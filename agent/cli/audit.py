@@ -5,7 +5,7 @@ import csv
 import json
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any, TextIO
 
 from agent.cli.client import AdminClient
@@ -20,6 +20,10 @@ WITNESSES_ASKED = 12
 _ALLOWED = {True: "yes", False: "NO", None: "unknown"}
 """By the receiver's jurisdiction when the data left. Unknown: an older version did not record it, and
 the receiver is no longer known."""
+_RELAYED_KEYS = (
+    "kind", "label", "relay", "relay_jurisdiction", "sender", "sender_jurisdiction", "receiver", "jurisdiction",
+    "entries", "bytes", "unmeasured",
+)  # fmt: skip
 
 
 def verify(args: argparse.Namespace) -> int:
@@ -100,7 +104,7 @@ def _verify_file(args: argparse.Namespace) -> int:
         print_json(
             {
                 "site": proven.site.hex(), "name": proven.name, "first": proven.first,
-                "last": proven.last, "findings": list(proven.findings),
+                "last": proven.last, "findings": list(proven.findings), "relayed": proven.relayed,
                 "witnesses": [
                     {"name": one.name, "jurisdiction": one.jurisdiction,
                      "sequence": one.sequence, "seen_at": one.seen_ms / 1000}
@@ -113,6 +117,8 @@ def _verify_file(args: argparse.Namespace) -> int:
         for one in proven.witnesses:
             name = f"{one.name} ({one.jurisdiction})"
             _print_witness(name, one.sequence, one.seen_ms / 1000)
+        if _print_relayed(proven.relayed, proven.name):
+            print()
     return _conclude(list(proven.findings), len(proven.witnesses), as_json=args.json)
 
 
@@ -147,7 +153,9 @@ def report(args: argparse.Namespace) -> int:
     for name in ("since", "until"):
         if (day := getattr(args, name)) is not None:
             query[name] = str(day.timestamp())
-    rows: list[dict[str, Any]] = admin_client(args).get("/1/audit/report", **query)["rows"]
+    answer = admin_client(args).get("/1/audit/report", **query)
+    rows: list[dict[str, Any]] = answer["rows"]
+    relayed = answer.get("relayed", [])  # the agent may be of an older release
     columns = (
         "kind",
         "label",
@@ -160,13 +168,19 @@ def report(args: argparse.Namespace) -> int:
         "allowed",
     )
     plain = [
-        (row["kind"], ",".join(row["label"]) or "anywhere", row["name"], row["jurisdiction"],
+        (row["kind"], _label(row), row["name"], row["jurisdiction"],
          row["entries"], row["bytes"], row["answered"] if row["kind"] == "forward" else "-",
          row["bytes_back"], _ALLOWED[row["is_within"]])
         for row in rows
     ]  # fmt: skip
     if args.json:
-        print_json({"rows": rows})
+        print_json({"rows": rows, "relayed": relayed})
+    elif args.relays_csv:
+        writer = csv.writer(sys.stdout)
+        writer.writerow(key.replace("_", " ") for key in _RELAYED_KEYS)
+        for row in relayed:
+            cells = {**row, "receiver": row["name"], "label": _label(row)}
+            writer.writerow(cells[key] for key in _RELAYED_KEYS)
     elif args.csv:
         writer = csv.writer(sys.stdout)
         writer.writerow(columns)
@@ -175,8 +189,39 @@ def report(args: argparse.Namespace) -> int:
         shown = [(*one[:5], size(one[5]), one[6], size(one[7]), one[8]) for one in plain]
         what = f"Nothing with {args.jurisdiction} in its label" if args.jurisdiction else "Nothing"
         when = " in that time" if args.since or args.until else ""
-        print_table(columns, shown, nothing=f"{what} has left this site{when}.")
+        own = " of its own" if relayed else ""
+        print_table(columns, shown, nothing=f"{what}{own} has left this site{when}.")
+        _print_relayed(relayed, "this site")
     return 1 if any(row["is_within"] is False for row in rows) else 0
+
+
+def _label(row: dict[str, Any]) -> str:
+    """A relay cannot see the labels of what it carries."""
+    return ",".join(row["label"]) or ("unknown" if row["kind"] == "carried" else "anywhere")
+
+
+def _print_relayed(rows: Sequence[dict[str, Any]], site: str) -> bool:
+    """Print what a site sent through relays, and what it carried as one; return whether there is any."""
+    sent = [
+        (row["relay"], row["relay_jurisdiction"] or "unknown", row["kind"], _label(row), row["name"],
+         row["jurisdiction"], row["entries"], size(row["bytes"]))
+        for row in rows if row["kind"] != "carried"
+    ]  # fmt: skip
+    carried = [
+        (row["sender"], row["sender_jurisdiction"], row["name"], row["jurisdiction"], row["entries"],
+         ("at least " if row["unmeasured"] else "") + size(row["bytes"]))
+        for row in rows if row["kind"] == "carried"
+    ]  # fmt: skip
+    if sent:
+        print(f"\nOf what left {clean(site)}, this passed a relay, which cannot decrypt it:")
+        columns = ("relay", "in", "kind", "label", "receiver", "in", "entries", "bytes")
+        print_table(columns, sent, nothing="")
+    if carried:
+        print(
+            f"\nAs a relay, {clean(site)} carried this for other sites, and could not decrypt it:"
+        )
+        print_table(("sender", "in", "receiver", "in", "connections", "bytes"), carried, nothing="")
+    return bool(rows)
 
 
 def export(args: argparse.Namespace) -> int:

@@ -47,6 +47,7 @@ def members(args: argparse.Namespace) -> int:
             for row in answer["members"]
         ],
         nothing="No members.",
+        optional=("tier", "load", "site", "region", "jurisdiction", "serving"),
     )
     for row in answer["members"]:
         if _is_unreachable(row):
@@ -61,8 +62,6 @@ def _connection(row: dict[str, Any]) -> str:
     """The agent may be of an older release, which does not report it."""
     if row["self"] and row.get("homes"):
         return f"homes: {', '.join(row['homes'])}"
-    if row["status"] in ("dead", "left"):
-        return ""
     return f"relayed by {row['via']}" if row.get("via") else str(row.get("connection", ""))
 
 

@@ -9,6 +9,7 @@ import re
 import sys
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
+from itertools import compress
 from typing import Any
 
 PLAIN_WIDTH = 400
@@ -16,6 +17,11 @@ PLAIN_WIDTH = 400
 
 _CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 """Control characters, without tab and end of line."""
+
+TIGHT_GAP = 2
+"""Characters between the columns of a table that may be too wide for a terminal."""
+WRAPPED_WIDTH = 24
+"""A longer cell may wrap before columns are left out for it."""
 
 DRAWN_ROWS_MAX = 500
 """Longer tables are not drawn but printed: ten thousand rows would take ten seconds."""
@@ -43,8 +49,17 @@ def print_json(value: Any) -> None:
     print(json.dumps(value, indent=2, ensure_ascii=not is_utf8))
 
 
-def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, nothing: str) -> None:
-    """Aligned columns, or the sentence ``nothing`` if there are no rows."""
+def print_table(
+    columns: Sequence[str],
+    rows: Iterable[Sequence[object]],
+    *,
+    nothing: str,
+    optional: Sequence[str] = (),
+) -> None:
+    """Aligned columns, or the sentence ``nothing`` if there are no rows.
+
+    ``optional``: columns that are left out, in this order, while a terminal is too narrow.
+    """
     from rich import box  # noqa: PLC0415 - 60 ms that only tables pay for
     from rich.console import Console  # noqa: PLC0415
     from rich.table import Table  # noqa: PLC0415
@@ -57,20 +72,41 @@ def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, not
     if len(lines) > DRAWN_ROWS_MAX:
         _print_plain([list(columns), *lines])
         return
-    table = Table(box=box.SIMPLE_HEAD, pad_edge=False, show_edge=False)
-    for column in columns:
+    console = Console(highlight=False, markup=False, emoji=False)
+    left_out = _left_out(columns, lines, optional, console.width) if console.is_terminal else []
+    kept = [column not in left_out for column in columns]
+    padding = (0, 1, 0, 0) if optional and console.is_terminal else (0, 1)
+    table = Table(box=box.SIMPLE_HEAD, padding=padding, pad_edge=False, show_edge=False)
+    for column in compress(columns, kept):
         table.add_column(column, overflow="fold")
     for line in lines:
-        table.add_row(*(Text(cell, style=_STYLES.get(cell, "")) for cell in line))
-    console = Console(highlight=False, markup=False, emoji=False)
+        table.add_row(*(Text(cell, style=_STYLES.get(cell, "")) for cell in compress(line, kept)))
     if console.is_terminal:
         console.print(table)
+        if left_out:
+            console.print(f"No room for {', '.join(left_out)}; add | less -S", style="dim")
         return
     console = Console(highlight=False, markup=False, emoji=False, width=PLAIN_WIDTH)
     with console.capture() as drawn:
         console.print(table)
     for shown in drawn.get().splitlines():
         print(shown.rstrip())
+
+
+def _left_out(
+    columns: Sequence[str], lines: Sequence[Sequence[str]], optional: Sequence[str], width: int
+) -> list[str]:
+    """The optional columns that must go for the table to fit."""
+    widths = {
+        cells[0]: min(max(map(len, cells)), WRAPPED_WIDTH)
+        for cells in zip(columns, *lines, strict=True)
+    }
+    found = []
+    for column in optional:
+        if sum(widths.values()) + TIGHT_GAP * (len(widths) - 1) > width:
+            del widths[column]
+            found.append(column)
+    return found
 
 
 def _print_plain(lines: Sequence[Sequence[str]]) -> None:

@@ -274,6 +274,7 @@ audit report  audit:report  Summarize the data that left this site, by label and
   --since DATE  moment  from this moment on (UTC)
   --until DATE  moment  up to this moment (UTC)
   --csv  flag  print CSV
+  --relays-csv  flag  print as CSV what passed a relay, and what this site carried as one
 audit export  audit:export  Write the log to a new file that can be verified on any machine.
   file FILE  Path
 backup  backup:back_up  Write this site's keys, settings, database and audit log to one encrypted file.

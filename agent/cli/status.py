@@ -8,8 +8,9 @@ from agent.cli.config_lookup import admin_client
 from agent.cli.output import clean, print_json, size, span, utc
 
 STATES = ("alive", "suspect", "dead", "left")
+SCREEN_LINES = 24
 LINES_PER_LIST_MAX = 3
-"""Processes, workers, models, jobs: with six other lines, reasons and findings they fill a screen of 24."""
+"""Processes, workers, models, jobs: with eight other lines, reasons and findings they fill the screen."""
 
 
 def status(args: argparse.Namespace) -> int:
@@ -40,6 +41,7 @@ def lines(answer: dict[str, Any]) -> list[str]:
         *(f"  note     {clean(reason)}" for reason in answer["reasons"][:LINES_PER_LIST_MAX]),
         f"site      {clean(answer['site'][:16])}  {place}",
         f"cluster   {clean(answer['cluster'][:16])}  {counts}",
+        *_network(answer.get("network")),
         f"http      {clean(answer['http'])}",
         f"identity  {_certificate(answer['certificate'])}",
         f"hardware  {clean(hardware['profile'])} ({clean(hardware['why'])}); {provided}"
@@ -76,7 +78,18 @@ def lines(answer: dict[str, Any]) -> list[str]:
         ],
     )
     found += [f"store     {clean(finding)}" for finding in answer["store"][:LINES_PER_LIST_MAX]]
-    return found
+    return found[:SCREEN_LINES]
+
+
+def _network(network: dict[str, Any] | None) -> list[str]:
+    """A line for a hidden site or a home; older sites do not tell it."""
+    if network and network["hidden"]:
+        homes = " and ".join(map(clean, network["homes"]))
+        way = f"reached through {homes}" if homes else "no home is connected (see atoll doctor)"
+        return [f"network   accepts no calls; {way}"]
+    if network and (guests := network["guests"]):
+        return [f"network   home of {guests} site{'s' * (guests != 1)}"]
+    return []
 
 
 def _sensor_readings(answer: dict[str, Any]) -> str:

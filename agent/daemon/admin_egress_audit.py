@@ -8,6 +8,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import chain
 from typing import Any
 
 from agent.admin_api.audit_log import Period
@@ -55,10 +56,22 @@ def receiver_of(site: Site, receiver: SiteId) -> Receiver | None:
 
 
 def described(site: Site, decision: Decision) -> Decision:
-    """Add the receiver's identity to a decision, and for a blob also the model or job that it belongs to."""
+    """Add the receiver's identity to a decision, the relay's jurisdiction, and the model or job that a blob belongs to."""
+    if decision.relay:
+        decision = replace(decision, relay_place=_relay_place(site, decision))
     if decision.kind == "blob" and not decision.detail:
         decision = replace(decision, detail=_owner(site, Digest(bytes.fromhex(decision.subject))))
     return describe(decision, receiver_of(site, decision.receiver), site.identities.groups)
+
+
+def _relay_place(site: Site, decision: Decision) -> str:
+    """The relay is nearly always a home of one of the two sites, so the other members are rarely read."""
+    planner = site.planner
+    ends = (planner.record(one) for one in (decision.receiver, site.me))
+    sites = chain(*(one.homes for one in ends if one is not None), planner.members)
+    return next(
+        (planner.jurisdiction(one) for one in sites if planner.name(one) == decision.relay), ""
+    )
 
 
 def _owner(site: Site, digest: Digest) -> str:
@@ -101,13 +114,14 @@ class AdminEgressAudit:
             await asyncio.to_thread(_count, report, rows, period)
         groups = self._site.identities.groups
         lines = report.lines(partial(receiver_of, self._site), groups)
+        claims = self._site.identity.claims
         return {"rows": [
             {"kind": one.kind, "label": list(one.label), "receiver": one.receiver.hex(),
              "name": one.name or short(one.receiver), "jurisdiction": one.jurisdiction,
              "entries": one.total.entries, "bytes": one.total.bytes, "answered": one.total.answered,
              "bytes_back": one.total.bytes_back, "is_within": one.is_within}
             for one in lines
-        ]}  # fmt: skip
+        ], "relayed": report.relayed.rows(claims.name, claims.jurisdiction)}  # fmt: skip
 
     async def flows(self, selection: Selection) -> Json:
         """See ``AuditOperations.flows``. A repeated call reads only the new entries."""
@@ -128,7 +142,8 @@ class AdminEgressAudit:
             sums = counted.flows.as_json(
                 partial(receiver_of, self._site), self._site.identities.groups
             )
-        claims = self._site.identity.claims
+            claims = self._site.identity.claims
+            sums["relayed"] = counted.flows.relayed.rows(claims.name, claims.jurisdiction)
         return {
             "site": self._site.me.hex(), "name": claims.name, "jurisdiction": claims.jurisdiction,
             "until": None if selection.until_s == math.inf else selection.until_s,

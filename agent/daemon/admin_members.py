@@ -47,6 +47,7 @@ class AdminMembers:
             "region": claims.region, "jurisdiction": folded(claims.jurisdiction),
             "status": "draining" if site.is_draining else "alive", "rtt_ms": 0.0,
             "unreachable": unreachable_reason(record), **NO_CONNECTION, **self._homes(record),
+            "address": self._parts.network.own_address(),
             "rtt_is_estimated": False, "estimated_rtt_ms": 0.0,
             "load": record.load, "endpoint": host_port(record.endpoint.host, record.endpoint.mesh_port),
             "serving": _serving(site.swim.serving, models), "incarnation": record.incarnation,
@@ -69,7 +70,7 @@ class AdminMembers:
             "rtt_ms": None, "rtt_is_estimated": False, "estimated_rtt_ms": None, "load": 0.0,
             "endpoint": host_port(endpoint.host, endpoint.mesh_port), "serving": [], "incarnation": 0,
             "self": False, "relayed": False, "unreachable": "", "away": expiry_note(identity, wall()),
-            **NO_CONNECTION, "hidden": False, "homes": [],
+            **NO_CONNECTION, "address": host_port(endpoint.host, endpoint.mesh_port), "hidden": False, "homes": [],
         }  # fmt: skip
 
     def _member(self, member: Member, models: Mapping[bytes, str]) -> Json:

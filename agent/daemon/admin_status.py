@@ -42,6 +42,7 @@ class AdminStatus:
         http "host:port", http_certificate (path; empty: no TLS there), store [str] (findings at boot; empty is good),
         trust {height, head, revoked, forked_at (or None), doubt},
         traffic {month, sent_bytes, received_bytes}: with other sites, since the first of the month;
+        network (see ``AdminNetwork.summary``),
         gossip {sent, received, dropped (not authentic, not new, or not a message), limited (of
         members that send too many), malformed, forged} (datagrams; the last two are statements).
         """
@@ -66,6 +67,7 @@ class AdminStatus:
             "certificate": parts.renewing.summary(),
             "trust": parts.admin_trust.summary(),
             "loop_lag": parts.driver.lag.summary(),
+            "network": parts.network.summary(),
             "http": parts.http,
             "http_certificate": parts.applications.certificate,
             "store": parts.store_troubles(),

@@ -7,6 +7,7 @@ from itertools import count
 from typing import Final
 
 from agent.audit.hash_chain import Decision
+from agent.audit.relayed_traffic import carried
 from agent.drivers.connection_pool import Target
 from agent.drivers.dialer import Dialer
 from agent.foundation.ids import SiteId
@@ -21,8 +22,6 @@ from agent.wire.gateway_control_messages import (
 from agent.wire.membership_records import Address
 
 REASON_CHARS_MAX: Final = 1000
-RELAYED: Final = "relayed"
-"""Subject of the audit entries in which a relay records whom it has connected."""
 
 
 class GatewayConnections:
@@ -77,8 +76,8 @@ class GatewayConnections:
         there, back = (0, 0) if ended is None else (ended.bytes_there, ended.bytes_back)
         self.relayed_bytes += there + back
         for sender, receiver, size in ((caller, site, there), (site, caller, back)):
-            detail = f"from {self._planner.name(sender)}{'' if ended else ', size unknown'}"
-            self.record(Decision("other", RELAYED, receiver, (), size, detail))
+            name, place = self._planner.name(sender), self._planner.jurisdiction(sender)
+            self.record(carried(name, place, receiver, size if ended else None))
 
     def relay_ended(self, message: RelayEnded) -> None:
         """The gateway has finished a ``copy``."""

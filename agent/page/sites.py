@@ -18,6 +18,7 @@ from typing import Any
 from aiohttp import web
 
 from agent.admin_api.json_bodies import Json, answer
+from agent.drivers.clock import wall_s
 from agent.foundation.errors import AtollError, NotFound
 from agent.hardware.fleet_drift import differences, read_report
 
@@ -33,6 +34,8 @@ PAUSE_S = 0.05
 IDLE_S = 1.0
 DIGITS = 2
 """Round trips are rounded, so that a page is told of real changes only."""
+HEARD_FRESH_S = 30.0
+"""The minutes since sites were heard are updated for all at once, or a page would be told every second."""
 REASONS_MAX = 5
 
 _log = logging.getLogger("atoll.page")
@@ -121,6 +124,8 @@ class SiteViews:
         """See ``sites`` for ``coordinates`` and ``places``; ``members`` is that of ``AdminMembers``."""
         self._members, self._coordinates, self._reports = members, coordinates, reports
         self._places = places
+        self._silences: dict[tuple[str, str], int | None] = {}
+        self._silences_at = float("-inf")
 
     def sites(self) -> Json:
         """All sites.
@@ -128,12 +133,15 @@ class SiteViews:
         Keys: places {name of a site or region: [latitude, longitude]}, sites [{site, name, region, tier,
         jurisdiction, is_here, kind (``good``, ``warning``, ``bad``, ``off``), state, causes [str], rtt_ms, load, models
         (their number), version, power_w, temperature_c, coordinate (milliseconds; the last one is the height), firmware
-        (None until the site has reported: machine, profile, versions by name, differences [str])}].
+        (None until the site has reported: machine, profile, versions by name, differences [str]), connection, via,
+        address, hidden, homes (as in ``AdminMembers.members``), silent_min (whole minutes since it was last heard, or
+        None), last_heard_at (None while it is alive)}].
         """
         members, coordinates = self._members(), self._coordinates()
         reports = self._reports.watch([one["name"] for one in members if is_present(one)])
         rows = [
-            site_row(one, reports.get(one["name"]), coordinates.get(one["site"])) for one in members
+            site_row(one, reports.get(one["name"]), coordinates.get(one["site"])) | self._heard(one)
+            for one in members
         ]
         machines = {
             name: read_report(name, one.body.get("hardware"))
@@ -159,10 +167,19 @@ class SiteViews:
         if member is None:
             raise NotFound(f"there is no site {name[:80]!r}")
         report = await self._reports.fetch(name) if is_present(member) else None
-        row = site_row(member, report, None)
+        row = site_row(member, report, None) | self._heard(member)
         body = None if report is None else report.body
         problem = "" if report is None else report.problem
         return {"site": row, "serving": member["serving"], "report": body, "problem": problem}
+
+    def _heard(self, member: Json) -> Json:
+        if _now() - self._silences_at >= HEARD_FRESH_S:
+            self._silences, self._silences_at = {}, _now()
+        at, key = member["last_heard_at"], (member["site"], member["status"])
+        if self._silences.get(key) is None:
+            self._silences[key] = None if at is None else max(0, int((wall_s() - at) // 60))
+        is_heard = member["status"] in ("alive", "draining")
+        return {"silent_min": self._silences[key], "last_heard_at": None if is_heard else at}
 
 
 def is_present(member: Json) -> bool:
@@ -178,6 +195,7 @@ def site_row(member: Json, report: _Report | None, coordinate: Sequence[float] |
     kind, state, causes = health(member, body)
     return {
         **{key: member[key] for key in ("site", "name", "region", "tier", "jurisdiction")},
+        **{key: member[key] for key in ("connection", "via", "address", "hidden", "homes")},
         "is_here": member["self"], "kind": kind, "state": state, "causes": causes[:REASONS_MAX],
         "rtt_ms": _rounded(member["rtt_ms"]), "load": round(member["load"], 2),
         "models": len(member["serving"]),

@@ -3,6 +3,7 @@
 import asyncio
 import hashlib
 import math
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from random import Random
@@ -50,7 +51,7 @@ class SimulatedSites:
         """What admins have signed in the browser."""
         self._challenges: dict[str, Challenges] = {}
         self.release = Release("release", "atoll", "0.2.0", (), (), Rollout(attempt=1))
-        self.rows[0] |= {"self": True, "rtt_ms": 0.0}
+        self.rows[0] |= {"self": True, "rtt_ms": 0.0, "connection": "", "last_heard_at": None}
 
     def _add(self, country: str, region: str, number: int, away: tuple[float, float]) -> None:
         name = f"{KINDS[number % 4]}-{region}-{number}"
@@ -59,8 +60,16 @@ class SimulatedSites:
         self.places[site] = (north, east, 0.0, 0.0, self._random.uniform(0.2, 2))
         far = math.hypot(north, east) + 1
         state = self._random.choices(("alive", "dead", "draining", "suspect"), (92, 4, 3, 1))[0]
+        is_hidden, hub = KINDS[number % 4] == "shop", f"hub-{region}-3"
+        kind = "" if state == "dead" else "direct"
+        if kind and is_hidden:
+            kind = "reversed" if country == "DE" else "relayed"
+        host = f"198.51.100.{len(self.rows) + 1}"
         self.rows.append(
             {
+                "connection": kind, "via": hub if kind == "relayed" else "", "hidden": is_hidden,
+                "homes": [hub, f"hub-{region}-7"] if is_hidden else [], "address": host if is_hidden else f"{host}:7411",
+                "last_heard_at": time.time() - (3 * 86_400 if state == "dead" else 0),
                 "site": site, "name": name, "region": region, "tier": ("edge", "edge", "regional", "core")[number % 4],
                 "jurisdiction": country, "status": state if self.rows else "alive",
                 "rtt_ms": None if state == "dead" else self._random.uniform(0.8, 1.3) * far,

@@ -220,6 +220,15 @@ class SimulatedViews:
             for n, one in enumerate(self._sites)
             if request.query.get("site", "") in ("", one["name"])
         ]  # fmt: skip
+        way = {
+            "kind": "forward", "label": ["EU"], "relay": "hub-paris-3", "relay_jurisdiction": "FR",
+            "sender": self._here["name"], "sender_jurisdiction": "DE", "name": "shop-paris-1", "jurisdiction": "FR",
+            "entries": 40, "bytes": 3 << 20, "unmeasured": 0,
+        }  # fmt: skip
+        carried = way | {
+            "kind": "carried", "label": [], "relay": self._here["name"], "relay_jurisdiction": "DE",
+            "sender": "shop-berlin-5", "entries": 2, "bytes": 5 << 30, "unmeasured": 1,
+        }  # fmt: skip
         refused = {
             "what": "model-3:7",
             "who": MARKUP,
@@ -230,7 +239,7 @@ class SimulatedViews:
         return answer(
             {
                 "site": "", "name": self._here["name"], "jurisdiction": "DE", "since": 1.7e9, "until": None,
-                "flows": flows, "refused": [refused], "failed": [], "bin_s": 1800.0,
+                "flows": flows, "refused": [refused], "failed": [], "relayed": [way, carried], "bin_s": 1800.0,
                 "bytes_by_bin": [made.randrange(10**7) for _ in range(48)],
                 "refused_by_bin": [n // 20 * (n % 5 == 0) for n in range(48)],
             }

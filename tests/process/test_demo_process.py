@@ -17,6 +17,11 @@ def test_the_demo_shows_what_it_claims(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout[-6000:] + done.stderr[-2000:]
     assert "no update was counted twice" in done.stdout
     assert "digits.py is plain PyTorch" in done.stdout
+    assert (
+        "lyon (inbound = false) listens at no mesh port, and served magika to the 4 others"
+        in done.stdout
+    )
+    assert "[network] inbound = false" in done.stdout
     measured = json.loads(figures.read_text())
     assert measured["accuracy"] > 0.6
     assert {"control", "gateway", "model-worker"} <= set(measured["memory_mib"])

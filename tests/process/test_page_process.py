@@ -400,6 +400,51 @@ async def test_a_job_is_followed_and_cancelled(browser: Chromium, page: Simulate
     assert (signed.id, signed.is_cancelled) == ("digits-00000000", True)
 
 
+async def saved_table(browser: Chromium) -> list[str]:
+    saved = await browser.run(
+        """new Promise((resolve) => {
+          HTMLAnchorElement.prototype.click = () => null; // nothing is saved on this machine
+          URL.createObjectURL = (blob) => (resolve(blob.text()), "");
+          [...document.querySelectorAll("button")].find((one) => one.innerText === "Table as CSV").click();
+        })"""
+    )
+    return saved.splitlines()
+
+
+async def test_the_way_to_each_site_is_listed_and_explained(
+    browser: Chromium, page: SimulatedPage
+) -> None:
+    row = next(one for one in page.sites.rows if one["via"] and one["status"] == "alive")
+    await page.open(f"sites/{row['name']}", "network")
+    await browser.until("document.querySelector('.site-details').innerText.includes('Last heard')")
+    await browser.until("!!document.querySelector('.site-picture td')")
+    lines = (await browser.run("document.querySelector('.site-picture').innerText")).splitlines()
+    (line,) = (one for one in lines if one.startswith(f"{row['name']}\t"))
+    assert f"relayed by {row['via']}\t{row['address']}\t" in line
+    assert line.endswith(f" min ago\tno\t{', '.join(row['homes'])}")
+    assert any("\tnone\t" in one and "3 days ago" in one for one in lines), "a dead site"
+    details = await browser.run("document.querySelector('.site-details').innerText")
+    assert f"relayed by {row['via']}, which cannot decrypt" in details
+    assert f"{row['address']} (accepts no calls)" in details
+
+
+@pytest.mark.parametrize("site_count", [6])
+async def test_what_a_relay_carried_is_shown_apart_from_what_left_it(
+    browser: Chromium, page: SimulatedPage
+) -> None:
+    await page.open("flows")
+    text = "document.querySelector('.view').innerText"
+    await browser.until(f"{text}.includes('3 MiB passed relays in FR')")
+    assert "GiB" not in await browser.run(text)
+    await browser.click("[aria-label=Show] button:nth-child(4)")
+    sent, carried = (await browser.run(text)).split("Carried for other sites", 1)
+    assert "hub-paris-3\tFR" in sent
+    assert "shop-berlin-5 (DE)\tshop-paris-1 (FR)\t2\tat least 5 GiB" in carried
+    titles, first, _ = await saved_table(browser)
+    assert titles.startswith("kind,label,relay,relay jurisdiction,sender,")
+    assert first.startswith("forward,EU,hub-paris-3,FR,")
+
+
 async def test_data_flows_are_narrowed_and_saved(browser: Chromium, page: SimulatedPage) -> None:
     await page.open("flows")
     await browser.until("document.querySelectorAll('.band.forbidden').length > 0")
@@ -410,14 +455,7 @@ async def test_data_flows_are_narrowed_and_saved(browser: Chromium, page: Simula
         "who was refused"
     )
     await browser.click("[aria-label=Show] button")
-    saved = await browser.run(
-        """new Promise((resolve) => {
-          HTMLAnchorElement.prototype.click = () => null; // nothing is saved on this machine
-          URL.createObjectURL = (blob) => (resolve(blob.text()), "");
-          [...document.querySelectorAll("button")].find((one) => one.innerText === "Table as CSV").click();
-        })"""
-    )
-    titles, *lines = saved.splitlines()
+    titles, *lines = await saved_table(browser)
     assert titles.startswith("kind,what,label,receiver,jurisdiction,entries,bytes")
     assert len(lines) == 200
     await select(browser, "#flows-site", "hub-rome-3")

@@ -19,9 +19,10 @@ from agent.drivers.python_command import module_command, without_python_settings
 from agent.foundation.errors import AtollError
 
 T = TypeVar("T")
+HTTP_PORT = 8000
 MESH_PORT, DATA_PORT = 17411, 17412
 """Not the usual ones: an installed site on this machine holds those at every address."""
-PORTS = ((socket.SOCK_STREAM, (8000, MESH_PORT, DATA_PORT)), (socket.SOCK_DGRAM, (MESH_PORT,)))
+PORTS = ((socket.SOCK_STREAM, (HTTP_PORT, MESH_PORT, DATA_PORT)), (socket.SOCK_DGRAM, (MESH_PORT,)))
 NETWORKS = range(77, 97)
 """127.0.N.x: the first of these loopback networks whose ports are free."""
 COMMAND_TIMEOUT_S = 60.0
@@ -40,12 +41,14 @@ class DemoSiteProperties:
     tier: str
     region: str
     jurisdiction: str
+    is_hidden: bool = False
+    """No part of the certificate: the site listens at no port for other sites, as if it were behind a router."""
 
 
 PLACES = (
     DemoSiteProperties("hamburg", "core", "north", "DE"),
     DemoSiteProperties("munich", "edge", "south", "DE"),
-    DemoSiteProperties("lyon", "edge", "west", "FR"),
+    DemoSiteProperties("lyon", "edge", "west", "FR", is_hidden=True),
     DemoSiteProperties("milan", "regional", "south", "IT"),
     DemoSiteProperties("utrecht", "edge", "north", "NL"),
 )
@@ -61,7 +64,7 @@ class DemoSite:
         self.config = folder / f"{place.name}.toml"
         self.log = folder / f"{place.name}.log"
         self.data = folder / "data" / place.name
-        self.http = f"{host}:8000"
+        self.http = f"{host}:{HTTP_PORT}"
         self.process: subprocess.Popen[bytes] | None = None
         self.admin = AdminClient(self.folder / "run" / "agent.sock")
 
@@ -72,10 +75,11 @@ class DemoSite:
 
     def write_config(self) -> None:
         """A complete configuration: everything else is default."""
+        network = "[network]\ninbound = false\n\n" if self.place.is_hidden else ""
         self.config.write_text(
             f'[site]\nstate_dir = "{self.folder}"\n\n'
             f'[listen]\nhttp_host = "{self.host}"\nmesh_host = "{self.host}"\n'
-            f"mesh_port = {MESH_PORT}\ndata_port = {DATA_PORT}\n\n"
+            f"mesh_port = {MESH_PORT}\ndata_port = {DATA_PORT}\n\n{network}"
             f'[datasets.digits]\npath = "{self.data}"\ncode = "signers"\n'
         )
 
@@ -120,6 +124,11 @@ class DemoSite:
                 f"atoll {' '.join(arguments[:2])} at {self.name}: {done.stderr.strip()}"
             )
         return done.stdout.strip()
+
+    def has_mesh_port(self) -> bool:
+        """Whether a TCP or UDP port for other sites is bound at this site's address."""
+        wanted = [(kind, port) for kind, ports in PORTS for port in ports if port != HTTP_PORT]
+        return not all(_is_free(kind, self.host, port) for kind, port in wanted)
 
     def tail(self) -> str:
         """The last lines of the daemon's log."""

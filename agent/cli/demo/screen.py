@@ -98,11 +98,22 @@ class MembersView:
                 row["name"], row["tier"], row["region"], row["jurisdiction"],
                 f"[{STATUS_COLOUR.get(row['status'], 'white')}]{row['status']}[/]",
                 "here" if row["self"] else "-" if row["rtt_ms"] is None else f"{row['rtt_ms']:.1f}",
+                f"relayed by {row['via']}" if row["via"] else row["connection"] or "-",
                 f"{row['load']:.2f}", ", ".join(row["serving"]) or "-",
             )
             for row in rows
         ]  # fmt: skip
-        columns = ("site", "tier", "region", "jurisdiction", "status", "rtt ms", "load", "serves")
+        columns = (
+            "site",
+            "tier",
+            "region",
+            "jurisdiction",
+            "status",
+            "rtt ms",
+            "connection",
+            "load",
+            "serves",
+        )
         return _table(columns, cells, "")
 
 

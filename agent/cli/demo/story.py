@@ -4,6 +4,7 @@ import json
 import statistics
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -57,6 +58,7 @@ class Story:
         try:
             self._meet()
             self._serve()
+            self._serve_from_hidden_site()
             self._submit()
             self._lose_the_aggregator()
             self._finish()
@@ -193,6 +195,37 @@ class Story:
             raise DemoFailed(f"magika takes this Python file for {answer.label}")
         self._prove(
             f"a site without the model had it answered by the nearest that has it ({answer.served_by})"
+        )
+
+    def _serve_from_hidden_site(self) -> None:
+        from agent.cli.demo import triton_client  # noqa: PLC0415 - numpy and the Triton client
+
+        screen, cluster = self.screen, self._cluster
+        hidden = next(site for site in cluster.sites if site.place.is_hidden)
+        screen.step(
+            f"{hidden.name} accepts no calls, like a shop behind a router, and serves all the same"
+        )
+        network = hidden.admin.get("/1/status")["network"]
+        if not network["hidden"] or hidden.has_mesh_port():
+            raise DemoFailed(f"{hidden.name} listens for other sites")
+        screen.say(
+            f"it has \\[network] inbound = false, and keeps connections to {' and '.join(network['homes'])}"
+        )
+        model, content = triton_client.FileTypes.find(), Path(__file__).read_bytes()
+        place = hidden.place.jurisdiction
+        screen.say(f"requests labelled {place} may be answered only there:")
+        rows = []
+        for asker in (site for site in cluster.sites if site is not hidden):
+            ask = partial(triton_client.file_type, asker.http, model, content, place)
+            answer, _ = until(f"{hidden.name} answers {asker.name}", PATIENCE_S, ask)
+            if (answer.served_by, answer.label) != (hidden.name, "python"):
+                raise DemoFailed(f"{asker.name} got {answer.label!r} from {answer.served_by!r}")
+            members = asker.admin.get("/1/members")["members"]
+            way = next(row["connection"] for row in members if row["name"] == hidden.name)
+            rows.append((asker.name, answer.served_by, way, f"{answer.took_ms:.1f}"))
+        screen.table(("asked", "served by", "connection", "ms"), rows)
+        self._prove(
+            f"{hidden.name} (inbound = false) listens at no mesh port, and served magika to the {len(rows)} others"
         )
 
     # --- 3 ---------------------------------------------------------------------------------------

@@ -71,14 +71,15 @@ class Classification:
     took_ms: float
 
 
-def file_type(http: str, model: FileTypes, content: bytes) -> Classification:
-    """Ask ``magika`` through the site at ``http`` what kind of file ``content`` is."""
+def file_type(http: str, model: FileTypes, content: bytes, residency: str = "") -> Classification:
+    """Ask ``magika`` through the site at ``http`` what kind of file ``content`` is; ``residency``: its label."""
+    headers = {"Atoll-Residency": residency} if residency else {}
     features = model.features(content)
     with _client(http, timeout_s=20.0) as client:
         tensor = triton.InferInput("bytes", list(features.shape), "INT32")
         tensor.set_data_from_numpy(features)
         began = time.perf_counter()
-        result = client.infer("magika", [tensor])
+        result = client.infer("magika", [tensor], headers=headers)
         took_ms = (time.perf_counter() - began) * 1000
     scores = result.as_numpy("target_label")[0]
     served_by = result.get_response().get("parameters", {}).get("served_by", "")

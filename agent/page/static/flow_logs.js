@@ -32,7 +32,7 @@ export async function readLogs(site, names, wanted, goesOn) {
 export function together(answers) {
   const rows = (key) => answers.flatMap((one) => one[key].map((row) => ({ ...row, from: one.name, from_jurisdiction: one.jurisdiction })));
   const whose = answers.length === 1 ? `${answers[0].name} (${answers[0].jurisdiction})` : `${answers.length} sites`;
-  return { ...bins(answers), whose, isOne: answers.length === 1, flows: rows("flows"), refused: rows("refused"), failed: rows("failed") };
+  return { ...bins(answers), whose, isOne: answers.length === 1, flows: rows("flows"), refused: rows("refused"), failed: rows("failed"), relayed: answers.flatMap((one) => one.relayed ?? []) }; // older sites have no relayed
 }
 
 /** Logs begin at different times, so their bars have different widths. */

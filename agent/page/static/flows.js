@@ -46,10 +46,11 @@ export function mount(root, site) {
   });
   const refused = reasons("What labels and policies refused", "Asked by");
   const failed = reasons("Sent without an answer", "Sent to");
+  const relayed = relays();
   const count = (title) => [title, element("strong", {}, "0")];
-  const tabs = [count("What left"), count("Refused"), count("Unanswered")];
+  const tabs = [count("What left"), count("Refused"), count("Unanswered"), count("Relayed")];
   const field = (control, title) => element("span", { class: "choose" }, element("label", { for: control.id }, title), control);
-  const save = element("button", { type: "button", onclick: () => saveTable(told, whose || "all-sites") }, "Table as CSV");
+  const save = element("button", { type: "button", onclick: () => told && (relayed.element.hidden ? saveFlows : saveRelayed)(told, whose || "all-sites") }, "Table as CSV");
   const saveLog = element("a", { class: "button", href: "/data/flows/export", download: "" }, "Whole log");
   const cut = element("p", { class: "hint" });
   const details = element("details", { class: "long", ontoggle: () => fillTable() }, element("summary", {}, "Table"), flows.element, cut);
@@ -78,9 +79,10 @@ export function mount(root, site) {
     left,
     refused.element,
     failed.element,
+    relayed.element,
   );
   function showTab(chosen) {
-    [left, refused.element, failed.element].forEach((one, index) => (one.hidden = index !== chosen));
+    [left, refused.element, failed.element, relayed.element].forEach((one, index) => (one.hidden = index !== chosen));
   }
   showTab(0);
   log.addEventListener("change", () => ((whose = log.value), follow()));
@@ -136,17 +138,21 @@ export function mount(root, site) {
     const from = told.since ? `since ${instant(told.since)}` : "since the start of the log";
     const total = told.flows.reduce((sum, one) => sum + one.bytes, 0);
     const wrong = told.flows.filter((one) => one.is_within === false).length;
-    setText(forbidden, wrong ? `${wrong} of these flows went where a label forbids it` : "No flow went where a label forbids it");
+    const passed = told.relayed.filter((one) => !isCarried(one));
+    const places = [...new Set(passed.map((one) => one.relay_jurisdiction || "an unknown place"))].sort().join(", ");
+    const detour = passed.length ? `; ${bytes(passed.reduce((sum, one) => sum + one.bytes, 0))} passed relays in ${places}, encrypted` : "";
+    setText(forbidden, (wrong ? `${wrong} of these flows went where a label forbids it` : "No flow went where a label forbids it") + detour);
     forbidden.className = wrong ? "problem" : "hint";
     const sum = (rows, key) => rows.reduce((all, one) => all + one[key], 0).toLocaleString("en");
-    [sum(told.flows, "entries"), sum(told.refused, "count"), sum(told.failed, "count")].forEach((all, index) => setText(tabs[index][1], all));
+    [sum(told.flows, "entries"), sum(told.refused, "count"), sum(told.failed, "count"), sum(told.relayed, "entries")].forEach((all, index) => setText(tabs[index][1], all));
     setText(since, `${bytes(total)} from ${told.whose} ${from}, by ${told.isOne ? "its own audit log" : "their own audit logs"}`);
-    offer(receiver, told.flows.map((one) => one.site), "every site");
+    offer(receiver, [...told.flows.map((one) => one.site), ...told.relayed.map((one) => one.name)], "every site");
     offer(model, told.flows.map((one) => one.what).filter(Boolean), "everything");
     picture.update(linksOf(told), measure === "bytes" ? bytes : number, measure);
     time.replaceChildren(...overTime(told));
     fillTable();
     refused.update(told.refused);
+    relayed.update(told.relayed);
     failed.update(told.failed.map((one) => (one.why === "given up" ? { ...one, why: GIVEN_UP } : one)));
   }
 
@@ -162,6 +168,7 @@ export function mount(root, site) {
 }
 
 const labelOf = (row) => row.label.join(", ") || "anywhere";
+const isCarried = (row) => row.kind === "carried";
 const whatOf = (row) => row.what || (row.kind === "blob" ? "files" : "others");
 const kindOf = (row) => (row.kind === "blob" && row.what ? (row.what.includes(":") ? "model" : "training") : (KINDS[row.kind] ?? row.kind));
 const allowed = (row) => ({ true: ["good", "yes"], false: ["bad", "no"] })[row.is_within] ?? ["off", "unknown"];
@@ -221,20 +228,63 @@ function reasons(title, whoTitle) {
   };
 }
 
-/** The columns of `atoll audit report --csv`, what the data was, and who sent it. */
-function saveTable(answer, name) {
-  if (!answer) return;
-  const titles = ["kind", "what", "label", "receiver", "jurisdiction", "entries", "bytes", "answered", "bytes back", "allowed", "sender"];
-  const quote = (value) => {
-    const text = String(value).replace(/^(?=[=+\-@\t\r])/, "'"); // a spreadsheet would run it as a formula
-    return /[",\r\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text;
+/** Two tables, because a sender and its relay each record the same bytes. */
+function relays() {
+  const sender = { title: "From", value: (row) => `${row.sender} (${row.sender_jurisdiction || "unknown"})` };
+  const receiver = { title: "To", value: (row) => `${row.name} (${row.jurisdiction || "unknown"})` };
+  const relay = [{ title: "Relay", value: (row) => row.relay }, { title: "In", value: (row) => row.relay_jurisdiction || "unknown" }];
+  const size = { title: "Bytes", value: (row) => row.bytes, show: (row) => (row.unmeasured ? "at least " : "") + bytes(row.bytes), numeric: true };
+  const times = (title) => ({ title, value: (row) => row.entries, numeric: true });
+  function part(title, about, columns) {
+    const key = (row) => [row.kind, row.relay, row.relay_jurisdiction, sender.value(row), receiver.value(row), row.label].join("\n");
+    const [rows, cut] = [table({ caption: title, key, columns, empty: "None in this period." }), element("p", { class: "hint" })];
+    return {
+      element: element("section", { class: "panel reasons" }, element("h2", {}, title), element("p", { class: "hint" }, about), rows.element, cut),
+      update(given) {
+        rows.update(given.toSorted((a, b) => b.bytes - a.bytes).slice(0, ROWS_MAX));
+        setText(cut, given.length > ROWS_MAX ? `The largest ${number(ROWS_MAX)} of ${number(given.length)}; the CSV file has all.` : "");
+      },
+    };
+  }
+  const sent = part("Sent through a relay", "A part of what left. It is encrypted for the receiver, so the relay cannot read it.", [
+    ...relay, sender, receiver, { title: "Kind", value: kindOf }, { title: "May be in", value: labelOf }, times("Transfers"), size,
+  ]);
+  const carried = part("Carried for other sites", "The relay's own record, written when a connection ends. It is not the relay's data, and does not count as having left it.", [
+    ...relay, sender, receiver, times("Connections"), size,
+  ]);
+  return {
+    element: element("div", { class: "stack" }, sent.element, carried.element),
+    update(given) {
+      sent.update(given.filter((one) => !isCarried(one)));
+      carried.update(given.filter(isCarried));
+    },
   };
+}
+
+/** The columns of `atoll audit report --relays-csv`. */
+function saveRelayed(answer, name) {
+  const keys = ["kind", "label", "relay", "relay_jurisdiction", "sender", "sender_jurisdiction", "receiver", "jurisdiction", "entries", "bytes", "unmeasured"];
+  const rows = answer.relayed.map((row) => ({ ...row, receiver: row.name, label: isCarried(row) ? "unknown" : row.label.join(",") || "anywhere" }));
+  saveCsv(`relayed-${name}.csv`, keys.map((key) => key.replace("_", " ")), rows.map((row) => keys.map((key) => row[key])));
+}
+
+/** The columns of `atoll audit report --csv`, what the data was, and who sent it. */
+function saveFlows(answer, name) {
+  const titles = ["kind", "what", "label", "receiver", "jurisdiction", "entries", "bytes", "answered", "bytes back", "allowed", "sender"];
   const lines = answer.flows.map((row) => [
     row.kind, row.what, row.label.join(",") || "anywhere", row.site, row.jurisdiction, row.entries, row.bytes,
     row.kind === "forward" ? row.answered : "–", row.bytes_back, allowed(row)[1], row.from,
   ]);
+  saveCsv(`data-flows-${name}.csv`, titles, lines);
+}
+
+function saveCsv(file, titles, lines) {
+  const quote = (value) => {
+    const text = String(value).replace(/^(?=[=+\-@\t\r])/, "'"); // a spreadsheet would run it as a formula
+    return /[",\r\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text;
+  };
   const text = [titles, ...lines].map((line) => line.map(quote).join(",")).join("\r\n");
   const url = URL.createObjectURL(new Blob([text], { type: "text/csv" }));
-  element("a", { href: url, download: `data-flows-${name}.csv` }).click();
+  element("a", { href: url, download: file }).click();
   setTimeout(() => URL.revokeObjectURL(url), 10_000);
 }

@@ -5,6 +5,12 @@ import { upgradeSite } from "./upgrade_changes.js";
 
 const LOG_LINES = 100;
 const NO_SENSOR = "not measured";
+const WAYS = { reversed: ": it connects to this site when asked", relayed: ", which cannot decrypt the traffic" };
+
+/** How the page's own site reaches the site of a row. */
+export const connectionOf = (row) => (row.is_here ? "this site" : row.via ? `relayed by ${row.via}` : row.connection || "none");
+
+export const heardOf = (row) => (row.silent_min === null ? "" : `${row.silent_min ? duration(60 * row.silent_min) : "< 1 min"} ago`);
 
 /** Fills `aside`; `near()` returns the nearest sites. What can be pressed stands above all that changes its length. */
 export function siteDetails(aside, name, site, near) {
@@ -90,6 +96,10 @@ function factsOf(row, report, problem, near) {
     ["Temperature", row.temperature_c === null ? report && NO_SENSOR : number(row.temperature_c, "°C")],
     ["Throttled", report?.throttling?.reason],
     ["Round trip", row.is_here || row.rtt_ms === null ? null : number(row.rtt_ms, "ms")],
+    ["Connection", !row.is_here && connectionOf(row) + (WAYS[row.connection] ?? "")],
+    ["Address", row.address && row.address + (row.hidden ? " (accepts no calls)" : "")],
+    ["Homes", row.homes.join(", ") || (row.hidden && "none")],
+    ["Last heard", row.last_heard_at ? `${heardOf(row)}, ${instant(row.last_heard_at)}` : heardOf(row)],
     ["Nearest", near.map(([ms, other]) => `${other.name} (${number(ms, "ms")})`).join(", ")],
     ["Disk", disk && `${bytes(disk.free_bytes)} of ${bytes(disk.total_bytes)} free`],
     ["Hardware", report?.hardware?.profile],

@@ -3,7 +3,7 @@
 import { badge, choice, element, explanation, number, percent, setAttribute, setText, svg, table } from "./elements.js";
 import { drawRings, farthestOf, neighbours, placeByLatency } from "./latency.js";
 import { plane } from "./plane.js";
-import { siteDetails } from "./site_details.js";
+import { connectionOf, heardOf, siteDetails } from "./site_details.js";
 import { placeSites, readWorld } from "./world_map.js";
 
 const FILTERS = [
@@ -17,6 +17,7 @@ const PICTURES = [
   ["map", "Map"],
   ["latency", "Latency"],
   ["table", "Table"],
+  ["network", "Network"],
   ["firmware", "Firmware"],
 ];
 const MAP_SCALE = { fitMax: 30, scaleMax: 400 }; // pixels for a degree: a country, a town
@@ -71,7 +72,7 @@ export function mount(root, site) {
     localStorage.setItem("sites", name);
     shown?.close();
     shown = null;
-    const made = await { map: showMap, latency: showLatency, table: showTable, firmware: showFirmware }[name]();
+    const made = await { map: showMap, latency: showLatency, table: showTable, network: showNetwork, firmware: showFirmware }[name]();
     if (wish !== mine) return made.close();
     shown = made;
     place.replaceChildren(made.element);
@@ -156,7 +157,28 @@ export function mount(root, site) {
         { title: "Power", value: (row) => row.power_w, show: (row) => number(row.power_w, "W"), numeric: true },
         { title: "Temperature", value: (row) => row.temperature_c, show: (row) => number(row.temperature_c, "°C"), numeric: true },
         { title: "Round trip", value: (row) => row.rtt_ms, show: (row) => number(row.rtt_ms, "ms"), numeric: true },
+        { title: "Connection", value: connectionOf },
         { title: "Models", value: (row) => row.models, numeric: true },
+      ],
+    });
+    return { ...made, select: () => null, close: () => null };
+  }
+
+  async function showNetwork() {
+    const made = table({
+      caption: `How ${site.name} reaches each site`,
+      key: (row) => row.site,
+      open: (row) => site.show(row.name),
+      empty: NONE,
+      columns: [
+        { title: "Site", value: (row) => row.name },
+        { title: "State", value: (row) => TROUBLE.indexOf(row.kind), show: (row) => badge(row.kind, row.state) },
+        { title: "Connection", value: connectionOf },
+        { title: "Address", value: (row) => row.address },
+        { title: "Round trip", value: (row) => row.rtt_ms, show: (row) => number(row.rtt_ms, "ms"), numeric: true },
+        { title: "Last heard", value: (row) => row.silent_min, show: (row) => heardOf(row) || "–", numeric: true },
+        { title: "Accepts calls", value: (row) => (row.hidden ? "no" : "yes") },
+        { title: "Homes", value: (row) => row.homes.join(", ") },
       ],
     });
     return { ...made, select: () => null, close: () => null };
@@ -191,7 +213,7 @@ export function mount(root, site) {
     const rows = answer.sites.filter(
       (one) =>
         (!only || one.kind === only) &&
-        (!wanted || [one.name, one.region, one.jurisdiction, one.version].some((text) => text?.toLowerCase().includes(wanted))),
+        (!wanted || [one.name, one.region, one.jurisdiction, one.version, one.address, connectionOf(one)].some((text) => text?.toLowerCase().includes(wanted))),
     );
     shown?.update(rows, isAsked);
     inTrouble.update(answer.sites.filter((one) => one.kind === "bad" || one.kind === "warning"), isAsked);

@@ -1,6 +1,8 @@
 """``agent.cli.cluster_tables``: the tables."""
 
 import json
+import re
+import time
 from typing import TYPE_CHECKING
 
 import pytest
@@ -20,6 +22,43 @@ def test_members_are_shown_with_what_matters(atoll: "Atoll") -> None:
     assert "~12.3" in other
     assert "dead" in other
     assert "\x1b" not in found.out
+
+
+@pytest.fixture
+def hidden(canned, monkeypatch):
+    one = canned.members()[0] | {"hidden": True, "homes": ["hub"], "via": "", "self": False}
+    heard = {"last_heard_at": time.time() - 600, "rtt_ms": 21.0}
+    rows = [
+        one | {"name": "lyon", "self": True, "connection": "", "address": "192.168.1.2"},
+        one | heard | {"name": "hub", "connection": "direct", "address": "hub.example.org:443", "homes": []},
+        one | heard | {"name": "paris", "connection": "relayed", "via": "hub", "address": "198.51.100.7"},
+    ]  # fmt: skip
+    monkeypatch.setattr(canned, "members", lambda: rows)
+
+
+@pytest.mark.usefixtures("hidden")
+def test_members_show_how_each_is_reached(atoll: "Atoll") -> None:
+    here, hub, paris = (re.split(" {2,}", line) for line in atoll("members").out.splitlines()[-3:])
+    assert here[8:11] == ["homes: hub", "192.168.1.2", "-"]
+    assert hub[8:11] == ["direct", "hub.example.org:443", "10 min ago"]
+    assert paris[6:11] == ["21.0", "0.25", "relayed by hub", "198.51.100.7", "10 min ago"]
+
+
+@pytest.mark.usefixtures("hidden")
+@pytest.mark.parametrize(("width", "left_out"), [(80, True), (110, True), (160, False)])
+def test_a_narrow_terminal_gets_fewer_columns_and_no_broken_rows(
+    atoll: "Atoll", monkeypatch, width, left_out
+) -> None:
+    for name, value in (("TTY_COMPATIBLE", "1"), ("COLUMNS", str(width)), ("TERM", "xterm")):
+        monkeypatch.setenv(name, value)
+    lines = re.sub(r"\x1b\[[\d;]*m", "", atoll("members").out).splitlines()
+    assert max(map(len, lines)) <= width
+    assert "hub.example.org:443" in lines[3]
+    assert "relayed by hub" in lines[4]
+    assert ("tier" not in lines[0], lines[-1].startswith("No room for tier")) == (
+        left_out,
+        left_out,
+    )
 
 
 def test_peers_say_why_when_asked(atoll: "Atoll") -> None:

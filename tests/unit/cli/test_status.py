@@ -3,6 +3,8 @@
 import json
 from typing import TYPE_CHECKING, Any
 
+import pytest
+
 from agent.cli import status
 
 if TYPE_CHECKING:
@@ -35,6 +37,20 @@ def test_however_much_there_is_it_fits_a_screen(canned: "CannedSite", atoll: "At
     answer = _plenty(canned.status())
     assert len(status.lines(answer)) <= 24
     assert "and 7 more" in atoll("status").out
+
+
+@pytest.mark.parametrize(
+    ("network", "expected"),
+    [
+        ({"hidden": True, "homes": ["a", "b"]}, ["accepts no calls; reached through a and b"]),
+        ({"hidden": True, "homes": []}, ["accepts no calls; no home is connected (see atoll doctor)"]),
+        ({"hidden": False, "guests": 2}, ["home of 2 sites"]),
+        ({"hidden": False, "guests": 0}, []),
+    ],
+)  # fmt: skip
+def test_a_hidden_site_and_a_home_have_a_line_about_the_network(canned, network, expected) -> None:
+    lines = status.lines(canned.status() | {"network": network})
+    assert [line[10:] for line in lines if line.startswith("network")] == expected
 
 
 def _plenty(answer: dict[str, Any]) -> dict[str, Any]:

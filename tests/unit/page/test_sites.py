@@ -11,6 +11,8 @@ from agent.page.sites import SiteReports, SiteViews, health
 MEMBER = {
     "site": "aa", "name": "shop-7", "region": "south", "tier": "edge", "jurisdiction": "FR", "status": "alive",
     "rtt_ms": 12.345, "load": 0.123, "serving": ["double:2"], "unreachable": "", "away": "", "self": False,
+    "connection": "relayed", "via": "hub", "address": "198.51.100.7", "hidden": True, "homes": ["hub"],
+    "last_heard_at": None,
 }  # fmt: skip
 
 
@@ -64,6 +66,28 @@ async def test_reports_arrive_while_somebody_looks(monkeypatch: pytest.MonkeyPat
     assert asked.empty()  # the dead one is not asked, and the others not again
     paris = await views.site("paris")
     assert (paris["report"], paris["problem"]) == (None, "it is off")
+    await reports.close()
+
+
+async def test_hearing_a_site_does_not_change_the_answer_every_second(monkeypatch) -> None:
+    async def ask(_):
+        return {}
+
+    def shown(now, **changes):
+        monkeypatch.setattr(sites, "_now", lambda: now)
+        monkeypatch.setattr(sites, "wall_s", lambda: now)
+        member.update(changes)
+        return views.sites()["sites"][0]
+
+    member, reports = {**MEMBER}, SiteReports(ask)
+    views = SiteViews(lambda: [member], dict, reports, {})
+    assert shown(1000.0)["silent_min"] is None
+    first = shown(1001.0, last_heard_at=870.0)
+    assert (first["silent_min"], first["last_heard_at"], first["via"]) == (2, None, "hub")
+    assert shown(1002.0, last_heard_at=1001.5) == first
+    assert shown(1000.0 + sites.HEARD_FRESH_S)["silent_min"] == 0
+    dead = shown(1700.0, status="dead")
+    assert (dead["silent_min"], dead["last_heard_at"]) == (11, 1001.5)
     await reports.close()
 
 
