@@ -14,17 +14,12 @@ from typing import Final, Literal, NamedTuple
 
 from agent.foundation.countries import folded
 from agent.foundation.ids import SiteId, short
+from agent.foundation.private_addresses import is_private
 from agent.foundation.state_machine_interface import NEVER
 from agent.identity.claims import Claims
 from agent.membership.home_selection import HomeCandidate
 from agent.membership.member import REACHABLE, Member
-from agent.membership.member_addresses import (
-    addresses_of,
-    can_relay,
-    has_one_port,
-    is_hidden,
-    is_private,
-)
+from agent.membership.member_addresses import addresses_of, can_relay, has_one_port, is_hidden
 from agent.site.relay_selection import RELAYS_MAX, relays
 from agent.wire.membership_records import Address, Closed, Endpoint, SiteRecord
 from agent.wire.residency_matching import Group, is_within

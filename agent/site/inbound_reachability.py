@@ -12,15 +12,10 @@ from collections.abc import Callable
 from typing import Final
 
 from agent.foundation.ids import SiteId
+from agent.foundation.private_addresses import is_private
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import NEVER
-from agent.membership.member_addresses import (
-    addresses_of,
-    has_one_port,
-    is_hidden,
-    is_private,
-    is_reachable,
-)
+from agent.membership.member_addresses import addresses_of, has_one_port, is_hidden, is_reachable
 from agent.membership.swim import Swim
 from agent.site.site_events_and_effects import AskSite, CallEnded
 from agent.wire.membership_records import Closed, Endpoint, SiteRecord
