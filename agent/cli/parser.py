@@ -124,7 +124,7 @@ model push  model_push:push  Publish a model and serve it.
   --memory-min MIB  mebibytes =0  only at sites with at least this much memory, MiB
   --power-min W  watts =0.0  only at sites with at least this much spare power, watts
   --golden FILE.json  Path  a request with its expected outputs; sites serve the version only if it gives these outputs
-  --no-check  flag  publish it without a test run here, for example if this site is too small for it
+  --no-check  flag  publish it without a test run here or a comparison with its original, for example if this site is too small for it
   @yes
   --no-wait  flag  do not wait until it is ready
   --timeout TIME  seconds =2m  wait at most this long (2m)
@@ -274,6 +274,7 @@ audit report  audit:report  Summarize the data that left this site, by label and
   --since DATE  moment  from this moment on (UTC)
   --until DATE  moment  up to this moment (UTC)
   --csv  flag  print CSV
+  --relays-csv  flag  print as CSV what passed a relay, and what this site carried as one
 audit export  audit:export  Write the log to a new file that can be verified on any machine.
   file FILE  Path
 backup  backup:back_up  Write this site's keys, settings, database and audit log to one encrypted file.

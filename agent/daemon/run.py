@@ -271,7 +271,7 @@ class _Daemon:
             wall_offset_s=wall_s() - monotonic_s(), mark=os.urandom(MARK_BYTES), addresses=location.addresses,
         )  # fmt: skip
         verify = tls.verifier(keys, trust.reasons, wall, identities.require_current)
-        trainers = self._close_later(_trainers(settings, hardware), "close")
+        trainers = self._close_later(_trainers(settings, hardware, keys.training_secret), "close")
         network = self._network = self._close_later(
             MeshNetwork(settings, site, keys, verify), "close"
         )
@@ -651,9 +651,10 @@ def _make(folder: Path) -> None:
         ) from None
 
 
-def _trainers(settings: SiteSettings, hardware: Hardware) -> Trainers:
+def _trainers(settings: SiteSettings, hardware: Hardware, secret: bytes) -> Trainers:
     part = settings.training
     return Trainers(
+        secret=secret,
         jobs_dir=settings.jobs_dir,
         packages_dir=settings.packages_dir,
         threads=part.threads or hardware.training_threads,

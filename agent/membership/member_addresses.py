@@ -9,7 +9,6 @@ from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final
 
-from agent.foundation import private_addresses
 from agent.membership.member import REACHABLE, Member
 from agent.wire.limits import MEMBERS_MAX
 from agent.wire.membership_records import Address, Closed, Feature, SiteRecord
@@ -29,9 +28,6 @@ def ip_of(host: str) -> IPv4Address | IPv6Address | None:
     except ValueError:
         return None
     return getattr(address, "ipv4_mapped", None) or address
-
-
-is_private: Final = lru_cache(MEMBERS_MAX)(private_addresses.is_private)
 
 
 def is_off_limits(host: str, own_host: str) -> bool:

@@ -179,7 +179,7 @@ class Roster:
         if (
             has_moved
             or before.boot_epoch != record.boot_epoch
-            or (before.closed, before.homes) != (record.closed, record.homes)
+            or (before.closed, bool(before.homes)) != (record.closed, bool(record.homes))
             or (before.status == "left") != (record.status == "left")
         ):
             self._out.append(RememberPeer(peer.site, signed))

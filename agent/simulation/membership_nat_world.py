@@ -13,6 +13,7 @@ from random import Random
 from typing import Any, NamedTuple
 
 from agent.foundation.ids import SiteId, short
+from agent.foundation.private_addresses import is_private
 from agent.foundation.state_machine_interface import NEVER
 from agent.identity.claims import Claims
 from agent.identity.gossip_encryption import FORWARD_BYTES, FORWARDS_MAX
@@ -29,7 +30,6 @@ from agent.membership.events import (
 )
 from agent.membership.gossip_paths import GossipPaths, Hop
 from agent.membership.home_selection import HomeSelection
-from agent.membership.member_addresses import is_private
 from agent.simulation.membership_encrypted_world import Datagram, SealedWorld
 from agent.simulation.membership_world import IP_UDP_BYTES, SYNC_TIMEOUT_S, MembershipSite
 from agent.simulation.nat import PORT, ConnectionEnd, Router

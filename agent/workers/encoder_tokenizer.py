@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
-from tokenizers import Tokenizer
+from tokenizers import Tokenizer, normalizers
 
 from agent.foundation.errors import UsageError
 from agent.serving.encoder_request import Text
@@ -14,6 +14,8 @@ NOTE = "atoll.language.tokenizer"
 """Key of ``tokenizer.json`` in the file's metadata."""
 CHARS_MAX = 1 << 18
 """Longer texts are refused before they are tokenized, which would take seconds."""
+QUERY_CHARS_MAX = 1 << 24
+"""Of the query times the documents, since it is tokenized with each; as much as a body can have."""
 
 
 class EncoderTokenizer:
@@ -34,7 +36,15 @@ class EncoderTokenizer:
             ) from None
         self._tokenizer.no_truncation()
         self._tokenizer.no_padding()
+        if settings.is_lowercase:  # not of the whole text, which would hide special tokens
+            given = [self._tokenizer.normalizer] if self._tokenizer.normalizer else []
+            self._tokenizer.normalizer = normalizers.Sequence([normalizers.Lowercase(), *given])
         self._size = self._tokenizer.get_vocab_size()
+        self._skipped = 0
+        if settings.skips_prompt:
+            ids = self._tokenizer.encode(settings.prompt).ids
+            last = self._tokenizer.get_added_tokens_decoder().get(ids[-1]) if ids else None
+            self._skipped = len(ids) - bool(last and last.special)
 
     def texts(self, texts: Sequence[Text]) -> list[Tokens]:
         """Return the tokens of texts to be embedded; those that are given as tokens stay as they are.
@@ -45,7 +55,7 @@ class EncoderTokenizer:
         """
         names = (f"input[{index}]" if len(texts) > 1 else "input" for index in range(len(texts)))
         return [
-            self._encoded(where, self._text(one))
+            self._encoded(where, self._settings.prompt + one)
             if isinstance(one, str)
             else self._checked(where, Tokens(one, [0] * len(one)))
             for where, one in zip(names, texts, strict=True)
@@ -56,24 +66,25 @@ class EncoderTokenizer:
 
         Raises:
             PromptTooLong: a pair has more tokens than the model takes.
-            UsageError: a pair has no tokens.
+            UsageError: a pair has no tokens, or all together are too long.
         """
-        first = self._text(query)
+        first = self._settings.query_prompt + query
+        if len(query) * len(documents) > QUERY_CHARS_MAX:
+            raise UsageError(
+                f"a query of {len(query)} characters is too long for {len(documents)} documents",
+                mend="send fewer documents at once",
+            )
         return [
-            self._encoded(f"documents[{index}] with the query", first, self._text(one))
+            self._encoded(f"documents[{index}] with the query", first, one)
             for index, one in enumerate(documents)
         ]
-
-    def _text(self, text: str) -> str:
-        text = self._settings.prompt + text
-        return text.lower() if self._settings.is_lowercase else text
 
     def _encoded(self, where: str, *texts: str) -> Tokens:
         if (chars := sum(map(len, texts))) > CHARS_MAX:
             raise self._too_long(where, f"{chars} characters")
         given = texts[0] if len(texts) == 1 else texts
         (found,) = self._tokenizer.encode_batch_fast([given])
-        return self._checked(where, Tokens(found.ids, found.type_ids))
+        return self._checked(where, Tokens(found.ids, found.type_ids, self._skipped))
 
     def _checked(self, where: str, tokens: Tokens) -> Tokens:
         if not tokens.ids:  # some tokenizers add none to an empty text

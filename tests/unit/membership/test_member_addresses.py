@@ -1,11 +1,11 @@
 import pytest
 
+from agent.foundation.private_addresses import is_private
 from agent.membership.member_addresses import (
     addresses_of,
     can_relay,
     has_older,
     is_off_limits,
-    is_private,
     is_reachable,
 )
 from agent.wire.membership_records import Address, Closed, Feature
