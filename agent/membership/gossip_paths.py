@@ -222,6 +222,9 @@ class GossipPaths:
         hops = self._living_first(list(dict.fromkeys((*self._its_homes(record, now), *mine))))
         if site in self.links:
             return [Hop(site, None), *(one for one in hops if one.site != site)]
+        if (self.me[-1] ^ site[-1]) & 1:  # half of all pairs use the other home
+            count = len(record.homes) or len(hops)
+            hops[:count] = reversed(hops[:count])
         last = self._paths[site].last
         return sorted(hops, key=lambda one: (not self._is_alive(one.site), one != last))
 

@@ -116,6 +116,8 @@ class HomeSelection:
             if (at := one.at + min(one.pause_s, most_s) * one.share) > now
         }
         ready = [one for one in candidates if one.site not in retries]
+        if len(homes) < HOMES_MAX:  # sites that know no distances yet must not all take the same
+            ready = self._rng.sample(ready, len(ready))
         while len(homes) < HOMES_MAX and (best := _best(ready, homes)) is not None:
             homes.append(best)
         if len(homes) < HOMES_MAX or not all(one.site in connected for one in homes):

@@ -30,6 +30,14 @@ ROUTERS: dict[str, dict[str, bool]] = {
 }
 
 
+def _scale_bounds(world: NatWorld, sites: int) -> None:
+    """The limits of traffic are made for ten sites, whose rumors do not fill the packets."""
+    bounds, factor = world.checks.bounds, min(4, max(1, sites // 10))
+    world.checks.bounds = replace(
+        bounds, packets_per_s=factor * bounds.packets_per_s, bytes_per_s=factor * bounds.bytes_per_s
+    )
+
+
 def hubs_and_shops(
     hubs: int,
     shops: int,
@@ -44,6 +52,7 @@ def hubs_and_shops(
     """Start hubs, and sites in shops that all use the same private addresses; they join through the first hub."""
     sites = hubs + shops * sites_per_shop
     made = world(seed=seed, faults=replace(INTERNET), settings=settings or Settings.lan(sites))
+    _scale_bounds(made, sites)
     made.metered = frozenset(range(sites - metered_shops * sites_per_shop, sites))
     hosts = [f"203.0.113.{number + 1}" for number in range(hubs)]
     for shop in range(shops):
@@ -68,8 +77,7 @@ class NatChaos(Chaos):
         """As ``Chaos``; the first tenth of the sites are hubs."""
         super().__init__(seed, sites=sites, seconds=seconds, parts=parts)
         self._hub_count = max(1, sites // SITES_PER_HUB)
-        bounds = self.checks.bounds  # made for ten sites, whose rumors do not fill the packets
-        self.checks.bounds = replace(bounds, bytes_per_s=bounds.bytes_per_s * self._hub_count)
+        _scale_bounds(self.world, sites)
         self._actions += ((3, self._renumber), (3, self._break_connections))
 
     def _hubs(self) -> list[SiteId]:

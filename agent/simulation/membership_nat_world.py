@@ -104,6 +104,8 @@ class NatWorld(SealedWorld):
         self.without_udp: set[SiteId] = set()
         """Sites whose own firewall drops datagrams."""
         self.guests_max: dict[SiteId, int] = {}
+        self.abroad: set[SiteId] = set()
+        """Sites in another jurisdiction, which may not relay connections between the others."""
         self.forwarded = Counter[SiteId]()
         self.alarms: list[tuple[float, SiteId, SiteId]] = []
         """Time, observer and subject of each suspicion; a site that feels isolated is its own subject."""
@@ -151,6 +153,10 @@ class NatWorld(SealedWorld):
             network.planner.forget()
             network.selection.retry_now()
 
+    def _claims(self, site: SiteId) -> Claims:
+        place = "DE" if site in self.abroad else "FR"
+        return Claims(bytes(32), short(site), "region", "edge", place, (), bytes(32))
+
     def _first_record(self, site: MembershipSite) -> SiteRecord:
         name = f"{short(site.id)}.example"
         self._names[name] = site.id
@@ -165,7 +171,7 @@ class NatWorld(SealedWorld):
         swim, rng = self.swim(site.id), Random(self.rng.getrandbits(64))  # noqa: S311 - reproducible on purpose
         paths = self.paths_class(lambda: swim.record, swim.members())
         paths.versions = frozenset((4,))
-        planner = ConnectionPlanner(lambda: swim.record, swim.members(), lambda _: _CLAIMS)
+        planner = ConnectionPlanner(lambda: swim.record, swim.members(), self._claims)
         inbound = InboundReachability(
             swim, rng, partial(self._ask_to_dial_back, site), partial(self._closed, site), planner.is_public
         )  # fmt: skip
@@ -483,6 +489,3 @@ class NatWorld(SealedWorld):
 
     def _note_links(self, network: SiteNetwork) -> None:
         network.paths.links = {*network.homes, *network.guests}
-
-
-_CLAIMS = Claims(bytes(32), "site", "region", "edge", "DE", (), bytes(32))

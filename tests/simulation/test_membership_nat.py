@@ -153,6 +153,7 @@ def test_a_site_that_moves_to_another_shop_does_not_accuse_its_former_neighbour(
 # --- a home fails --------------------------------------------------------------------------------
 def lose_one_home(fault, hubs, router, seed, **options):
     world, public, hidden = settled(hubs, 8, seed, routers=(router,), **options)
+    world.abroad = set(public)  # else a relayed sync would make up for lost gossip
     home = max(public, key=lambda site: len(world.networks[site].guests))
     world.checks.troubled(home, world.now + 20.0)
     if fault == "freeze":

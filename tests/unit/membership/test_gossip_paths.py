@@ -53,15 +53,19 @@ def test_a_mapping_is_not_used_after_the_router_may_have_forgotten_it():
 
 def test_a_ping_goes_through_one_home_tries_udp_now_and_then_and_is_repeated_on_every_way():
     paths = paths_of(shop("s", "a", "b"), *HUBS, shop("t", "b", "c", last=3), links=[A, B])
-    assert hops(paths, T, Ping(1)) == [Hop(T, IN_LAN), Hop(B, None)]
-    assert hops(paths, T, Ping(2), 1.0) == [Hop(B, None)]
-    assert hops(paths, T, Ping(2), 1.2) == [
-        Hop(T, IN_LAN),
-        Hop(B, None),
-        Hop(C, AT_C),
-        Hop(A, None),
-    ]
-    assert hops(paths, T, Ping(3), TRY_UDP_S) == [Hop(T, IN_LAN), Hop(B, None)]
+    direct, home = hops(paths, T, Ping(1))
+    its_homes = {Hop(B, None), Hop(C, AT_C)}
+    assert direct == Hop(T, IN_LAN)
+    assert home in its_homes
+    assert hops(paths, T, Ping(2), 1.0) == [home]
+    assert set(hops(paths, T, Ping(2), 1.2)) == {direct, *its_homes, Hop(A, None)}
+    assert hops(paths, T, Ping(3), TRY_UDP_S) == [direct, home]
+
+
+def test_both_homes_share_the_packets():
+    others = [shop(str(number), "a", "b") for number in range(40)]
+    paths = paths_of(shop("s", "a", "b"), *HUBS, *others, links=[A, B])
+    assert 10 < [hops(paths, one.site, Gossip())[0].site for one in others].count(A) < 30
 
 
 def test_a_suspected_home_comes_last():

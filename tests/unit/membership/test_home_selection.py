@@ -112,3 +112,9 @@ def test_a_callable_site_has_homes_until_udp_has_worked_for_a_while():
     assert update(selection, hub("c"), (), 1.0, is_blocked=True)[0] == (A, B)
     assert update(selection, hub("c"), (A, B), 2.0)[0] == (A, B)
     assert update(selection, hub("c"), (A, B), 1.0 + module.KEEP_S) == ((), ())
+
+
+def test_sites_spread_over_relays_at_equal_distances():
+    equal = [relay(name, 1000) for name in "abc"]
+    chosen = [HomeSelection(Random(n), is_metered=False).choose(equal, (), 0.0) for n in range(20)]
+    assert len(set(map(frozenset, chosen))) == 3
