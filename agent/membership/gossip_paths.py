@@ -103,7 +103,7 @@ class GossipPaths:
         if site in self.links:  # the end of its process would have closed that connection
             return False
         if is_hidden(member.record) or member.record.homes:
-            return address == path.source and now < path.source_at + MAPPING_S
+            return path.last == Hop(site, address) and now < path.last_at + MAPPING_S
         ip = ip_of(address.host)
         is_ambiguous = is_private(address.host) and not (ip is not None and ip.is_loopback)
         return not is_ambiguous or address in (path.source, path.connected)

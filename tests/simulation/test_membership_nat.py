@@ -270,10 +270,19 @@ class BelievesEveryRefusal(GossipPaths):
     ("paths", "scenario", "rule"),
     [
         (AcksToTheRecord, partial(idle, "kept ports", 1, 2), "every ping is answered"),
-        (RepeatsThroughOneHome, partial(lose_one_home, "freeze", 2, "random ports", 1), "no guest is suspected"),
+        (RepeatsThroughOneHome, partial(lose_one_home, "freeze", 2, "random ports"), "no guest is suspected"),
         (BelievesEveryRefusal, partial(idle, "kept ports", 1, 2), "nobody is suspected"),
     ],
 )  # fmt: skip
 def test_a_mutant_fails_a_scenario_that_passes_without_it(paths, scenario, rule):
-    with pytest.raises(AssertionError, match=rule):
-        scenario(world=type("Mutant", (NatWorld,), {"paths_class": paths}))
+    mutant = type("Mutant", (NatWorld,), {"paths_class": paths})
+    for seed in range(1, 30):
+        try:
+            scenario(seed=seed, world=mutant)
+        except AssertionError as error:
+            broken = str(error)
+            break
+    else:
+        pytest.fail("no seed shows the fault")
+    assert rule in broken
+    scenario(seed=seed)

@@ -137,6 +137,8 @@ def test_a_refused_port_counts_only_where_the_member_is_known_to_be():
     paths.heard(T, Hop(T, IN_LAN), Ping(1), 0.0)
     assert paths.is_its_port(T, IN_LAN, 1.0)
     assert not paths.is_its_port(T, IN_LAN, MAPPING_S)
+    paths.heard(T, Hop(A, None), Ping(2), 1.0)  # it has the same address in another shop now
+    assert not paths.is_its_port(T, IN_LAN, 1.0)
 
 
 def test_a_refused_port_does_not_count_while_the_member_is_connected():
