@@ -93,10 +93,6 @@ class DataFlows:
                     entry, (True, refusal.subject, refusal.who, refusal.why), refusal.count
                 )
             return
-        if is_carried(one):
-            if self._is_selected(entry, one.name, OTHERS):
-                self.relayed.add(one)
-            return
         if one.kind == "outcome":
             what = self._under_way.pop((one.subject, one.receiver), OTHERS)
         else:
@@ -108,6 +104,11 @@ class DataFlows:
         if not self._is_selected(entry, one.name, what):
             return
         self.relayed.add(one)
+        if not is_carried(one):
+            self._count(entry, what)
+
+    def _count(self, entry: AuditEntry, what: str) -> None:
+        one = entry.decision
         total = self._sum(one, what)
         if one.kind != "outcome":
             total.entries += 1
@@ -183,7 +184,7 @@ class DataFlows:
 
 def _what(one: Decision) -> str:
     """The model or job that the data belongs to, as far as the entry says so."""
-    return one.detail.partition(" trace ")[0]
+    return OTHERS if is_carried(one) else one.detail.partition(" trace ")[0]
 
 
 def _row(

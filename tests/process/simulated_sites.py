@@ -3,7 +3,6 @@
 import asyncio
 import hashlib
 import math
-import time
 from collections.abc import Sequence
 from pathlib import Path
 from random import Random
@@ -14,6 +13,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.admin_api import site_questions
 from agent.admin_api.json_bodies import answer
+from agent.drivers.clock import wall_s
 from agent.foundation.errors import Unreachable
 from agent.foundation.ids import SiteId
 from agent.identity.admin_challenges import CHALLENGE_BYTES, Challenges
@@ -69,7 +69,7 @@ class SimulatedSites:
             {
                 "connection": kind, "via": hub if kind == "relayed" else "", "hidden": is_hidden,
                 "homes": [hub, f"hub-{region}-7"] if is_hidden else [], "address": host if is_hidden else f"{host}:7411",
-                "last_heard_at": time.time() - (3 * 86_400 if state == "dead" else 0),
+                "last_heard_at": wall_s() - (3 * 86_400 if state == "dead" else 0),
                 "site": site, "name": name, "region": region, "tier": ("edge", "edge", "regional", "core")[number % 4],
                 "jurisdiction": country, "status": state if self.rows else "alive",
                 "rtt_ms": None if state == "dead" else self._random.uniform(0.8, 1.3) * far,

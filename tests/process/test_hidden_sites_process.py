@@ -107,10 +107,14 @@ def test_the_hub_and_a_shop_exchange_models_and_requests_without_a_relay(sites):
     assert "accepts no calls; reached through hub" in lyon.cli("status").stdout
 
 
-def test_a_german_hub_does_not_relay_between_french_shops_unasked(sites):
-    hub, lyon, paris = sites
+def test_a_request_that_no_relay_may_carry_is_refused_with_the_setting(sites):
+    paris = sites[2]
     wait_for(lambda: SETTING in infer(paris, "hub-to-lyon")[1], 20, "the setting is named", sites)
     assert infer(paris, "hub-to-lyon")[0] == 503
+
+
+def test_a_german_hub_does_not_relay_between_french_shops_unasked(sites):
+    hub, lyon, paris = sites
     doctor = paris.cli("doctor", "--problems", ok=False)
     assert doctor.returncode == 1
     assert f"{SETTING} at paris and lyon" in doctor.stdout

@@ -24,6 +24,7 @@ export function mount(root, site) {
   const since = element("p", { class: "hint", role: "status" }, "Reading …");
   const problem = element("p", { class: "problem", role: "alert" });
   const forbidden = element("p", {});
+  const detour = element("p", { class: "hint" });
   const again = element("button", { type: "button", hidden: true, onclick: () => follow() }, "Read again");
   const time = element("div", { class: "over-time" });
   const picture = sankey("Where data went");
@@ -57,7 +58,7 @@ export function mount(root, site) {
   const left = element(
     "section",
     { class: "panel" },
-    element("div", { class: "bar" }, forbidden, element("span", { class: "actions" }, choice("Thickness", MEASURES, measure, (one) => ((measure = one), draw())))),
+    element("div", { class: "bar" }, forbidden, detour, element("span", { class: "actions" }, choice("Thickness", MEASURES, measure, (one) => ((measure = one), draw())))),
     details,
     picture.element,
     time,
@@ -140,8 +141,8 @@ export function mount(root, site) {
     const wrong = told.flows.filter((one) => one.is_within === false).length;
     const passed = told.relayed.filter((one) => !isCarried(one));
     const places = [...new Set(passed.map((one) => one.relay_jurisdiction || "an unknown place"))].sort().join(", ");
-    const detour = passed.length ? `; ${bytes(passed.reduce((sum, one) => sum + one.bytes, 0))} passed relays in ${places}, encrypted` : "";
-    setText(forbidden, (wrong ? `${wrong} of these flows went where a label forbids it` : "No flow went where a label forbids it") + detour);
+    setText(detour, passed.length ? `${bytes(passed.reduce((sum, one) => sum + one.bytes, 0))} passed relays in ${places}, encrypted` : "");
+    setText(forbidden, wrong ? `${wrong} of these flows went where a label forbids it` : "No flow went where a label forbids it");
     forbidden.className = wrong ? "problem" : "hint";
     const sum = (rows, key) => rows.reduce((all, one) => all + one[key], 0).toLocaleString("en");
     [sum(told.flows, "entries"), sum(told.refused, "count"), sum(told.failed, "count"), sum(told.relayed, "entries")].forEach((all, index) => setText(tabs[index][1], all));

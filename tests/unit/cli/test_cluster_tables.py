@@ -2,11 +2,11 @@
 
 import json
 import re
-import time
 from typing import TYPE_CHECKING
 
 import pytest
 
+from agent.drivers.clock import wall_s
 from agent.foundation.ids import Digest
 from agent.wire.catalog_documents import ModelVersion
 
@@ -27,7 +27,7 @@ def test_members_are_shown_with_what_matters(atoll: "Atoll") -> None:
 @pytest.fixture
 def hidden(canned, monkeypatch):
     one = canned.members()[0] | {"hidden": True, "homes": ["hub"], "via": "", "self": False}
-    heard = {"last_heard_at": time.time() - 600, "rtt_ms": 21.0}
+    heard = {"last_heard_at": wall_s() - 600, "rtt_ms": 21.0}
     rows = [
         one | {"name": "lyon", "self": True, "connection": "", "address": "192.168.1.2"},
         one | heard | {"name": "hub", "connection": "direct", "address": "hub.example.org:443", "homes": []},
