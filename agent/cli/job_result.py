@@ -1,9 +1,7 @@
 """``atoll job result``: writes a job's rounds as tables and charts, its parameters and its ONNX model."""
 
 import argparse
-import csv
 import errno
-import io
 import json
 import shutil
 import sys
@@ -16,7 +14,8 @@ from typing import Any
 
 from agent.cli.client import AdminClient
 from agent.cli.config_lookup import admin_client
-from agent.cli.job_metrics_formatting import metrics_of, names_in, number
+from agent.cli.csv_tables import csv_text
+from agent.cli.job_metrics_formatting import MEAN, means_in, metrics_of, names_in, note_on, number
 from agent.cli.output import clean, print_json, size
 from agent.cli.svg_line_chart import Chart, svg
 from agent.foundation.errors import AtollError, NotFound, UsageError
@@ -105,16 +104,18 @@ def _tables(answer: dict[str, Any]) -> Iterator[tuple[str, str]]:
     names = names_in(rows)
     others = [name for name in names if name not in ("accuracy", "loss")]
     yield ABOUT, json.dumps(answer, indent=2, ensure_ascii=False) + "\n"
+    notes = [note] if (note := note_on(means_in(answer))) else []
+    columns = _distinct([*others, *["note"] * len(notes)], _ROUND)
     yield (
         "metrics.csv",
-        _csv((*_ROUND, *_distinct(others, _ROUND)), (_round(row, others) for row in rows)),
+        csv_text((*_ROUND, *columns), ((*_round(row, others), *notes) for row in rows)),
     )
     sites = [_site(row["round"], one, others) for row in rows for one in row["counted"]]
     sites += [  # no round starts from the last parameters; they have the number of the one that would
         _site(answer["round"] + 1, {**one["metrics"], "name": one["name"]}, others)
         for one in answer.get("final_sites", [])
     ]
-    yield "sites.csv", _csv((*_SITE, *(f"{name}_before" for name in others)), sites)
+    yield "sites.csv", csv_text((*_SITE, *(f"{name}_before" for name in others)), sites)
     for name, file in zip(names, _distinct(map(_file_name, names)), strict=True):
         yield f"{file}.svg", _chart(answer, name)
 
@@ -157,14 +158,6 @@ def _site(round_: int, one: dict[str, Any], others: list[str]) -> tuple[object, 
     )  # fmt: skip
 
 
-def _csv(header: tuple[str, ...], rows: Iterable[tuple[object, ...]]) -> str:
-    text = io.StringIO()
-    table = csv.writer(text, lineterminator="\n")
-    table.writerow(header)
-    table.writerows(rows)
-    return text.getvalue()
-
-
 def _chart(answer: dict[str, Any], name: str) -> str:
     """The chart of one metric by round; empty if no round has a number that can be drawn."""
     rows = ((float(row["round"]), metrics_of(row).get(name)) for row in answer["rounds_done"])
@@ -177,7 +170,7 @@ def _chart(answer: dict[str, Any], name: str) -> str:
     ]
     chance = final.get("chance") if name == "accuracy" else None
     level = None if chance is None else (float(chance), "guessing")
-    label = f"{name} on samples held out"
+    label = f"{name} on samples held out" + f", {MEAN}" * (name in means_in(answer))
     return svg(Chart(f"{answer['id']}: {name}", "round", label, known, marks, level))
 
 
@@ -242,7 +235,7 @@ def _print_result(done: WrittenFiles, answer: dict[str, Any], *, as_json: bool) 
                 "id": answer["id"], "state": answer["state"], "folder": str(done.folder.absolute()),
                 "files": [path.name for path in done.files],
                 "missing": {name: str(error) for name, error in done.missing.items()},
-                "final": answer.get("final"), "best": answer.get("best"),
+                "final": answer.get("final"), "best": answer.get("best"), "mean_over_sites": means_in(answer),
             }
         )  # fmt: skip
         return

@@ -11,6 +11,7 @@ starts a new process.
 
 import asyncio
 import contextlib
+import math
 import os
 import shutil
 import stat
@@ -31,15 +32,19 @@ from agent.drivers.training_worker_process import WorkerProcess
 from agent.drivers.unpacked_wheels import UnpackedWheels
 from agent.foundation.errors import Malformed
 from agent.foundation.valid_name_patterns import JOB_ID
+from agent.training import built_in_metrics
 from agent.training.trainer_messages import (
     SILENCE_S_MIN,
     AttemptFailed,
+    CheckReply,
+    CheckRequest,
     EvaluateReply,
     EvaluateRequest,
     ExportRequest,
     InitialiseRequest,
+    LoadCheckReply,
+    LoadCheckRequest,
     LocalData,
-    Metrics,
     OutOfMemory,
     Rank,
     TrainingTooLong,
@@ -49,6 +54,8 @@ from agent.training.trainer_messages import (
     Written,
 )
 from agent.wire.catalog_documents import Job
+from agent.wire.data_report import DataReport
+from agent.wire.mesh_calls import MetricCounts
 
 TRAINERS_MAX = 8
 """Warm trainers: some 100 MiB each, besides PyTorch's memory, which they share. The least recently used is
@@ -70,6 +77,7 @@ class TrainingResult:
     samples: int
     metrics: tuple[tuple[str, float], ...]
     """Metrics of the base parameters; then holdout (samples) and train_s."""
+    counts: MetricCounts | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +86,7 @@ class Exported:
 
     path: Path
     error_max: float
-    """Largest difference of a logit from PyTorch."""
+    """Largest difference from PyTorch, as a share of the output's largest value."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,16 +125,19 @@ class Trainers:
         code_limits: CodeLimits = LIMITS,
         gpu: int = -1,
         packages_dir: Path | None = None,
+        secret: bytes = b"",
     ) -> None:
         """``jobs_dir`` is created if missing; ``memory_bytes`` limits each process's private memory.
 
         ``kept_warm_s``: how long the fork server stays after the last job. ``code_limits``: for jobs' own code.
         ``gpu``: the one that trainers may use; -1: none. ``packages_dir``: for packages that jobs bring; None: in ``jobs_dir``.
+        ``secret``: the site's, for the jobs' random numbers.
         """
+        self._secret = secret
         self._jobs_dir = jobs_dir.absolute()
         self._packages = UnpackedWheels(packages_dir or self._jobs_dir / ".packages")
         self._threads, self._code_limits = threads, code_limits
-        self._memory_bytes = memory_bytes
+        self._memory_bytes, self._has_gpu = memory_bytes, gpu >= 0
         self.memory = TrainerMemoryLimits(memory_bytes)
         self.logs = JobLogs(self._jobs_dir)
         self._fork_server = ForkServerClient(
@@ -195,11 +206,11 @@ class Trainers:
             update = self._result(job, request.file)
             await trainer.check_update(update, base, has_controls=job.correction != "none")
             metrics = (*trainer.checked(reply.metrics), ("train_s", reply.train_s))
-        return TrainingResult(update, trainer.samples, metrics)
+        return TrainingResult(update, trainer.samples, metrics, reply.counts)
 
     async def evaluate(
         self, job: Job, data: LocalData, parameters: Path, code: JobFiles | None = None
-    ) -> Metrics:
+    ) -> EvaluateReply:
         """Evaluate parameters on this site's hold-out.
 
         Raises:
@@ -213,7 +224,53 @@ class Trainers:
                     expect=EvaluateReply,
                     timeout_s=job.round_timeout_s,
                 )
-            return trainer.checked(reply.metrics)
+            return replace(reply, metrics=trainer.checked(reply.metrics))
+
+    async def check(
+        self, job: Job, data: LocalData, parameters: Path, model: Path, code: JobFiles | None = None
+    ) -> str:
+        """Evaluate the exported ``model`` on this site's hold-out, as the job evaluates ``parameters``.
+
+        Returns:
+            How it differs, in words that other sites may see; empty if it agrees.
+
+        Raises:
+            AttemptFailed: it cannot be run, or the process failed.
+        """
+        async with self._warm_trainer(job, data, code) as trainer:
+            with opened(parameters) as first, opened(model) as second:
+                reply = await trainer.ask(
+                    CheckRequest(), [first, second], expect=CheckReply, timeout_s=EXPORT_S_MAX
+                )
+        if reply.agrees:
+            return ""
+        if not reply.figure:
+            return "other outputs than the model that was evaluated"
+        name, figure = reply.figure[0]
+        if name not in built_in_metrics.NAMES:
+            trainer.checked(reply.figure)
+        return f"{name} {dict(reply.of_file).get(name, math.nan):.4g} instead of {figure:.4g}"
+
+    async def report(self, job: Job) -> DataReport | None:
+        """Return how the job's code has used the data so far, also if it has failed; None if its trainer has ended."""
+        if (slot := self._slots.get(job.id)) is None:
+            return None
+        async with self._locked(slot):
+            if slot.trainer is None or not all(one.is_alive for one in slot.trainer.workers):
+                return None
+            with contextlib.suppress(AttemptFailed):
+                return await slot.trainer.report(has_gpu=self._has_gpu)
+        return None
+
+    async def check_load(self, job: Job, data: LocalData, code: JobFiles) -> LoadCheckReply:
+        """Find out in a separate process whether the code's ``load`` computes across rows.
+
+        Raises:
+            AttemptFailed: the code cannot be imported, or exceeds a limit.
+        """
+        async with self._single_use_trainer(job, data, code, is_loaded=False) as trainer:
+            request = LoadCheckRequest()
+            return await trainer.ask(request, expect=LoadCheckReply, timeout_s=PREPARE_S_MAX)
 
     async def initialise(
         self, job: Job, data: LocalData | None = None, code: JobFiles | None = None
@@ -327,7 +384,7 @@ class Trainers:
             slot.used = self._uses
             try:
                 trainer = await self._trainer(slot, job, data, await self._own_code(code))
-                await trainer.prepare(job)
+                await trainer.prepare(job, self._secret)
                 yield trainer
             except OutOfMemory as error:
                 self._check_open()  # a stopping site also kills its trainers, which looks like an out-of-memory kill
@@ -361,9 +418,9 @@ class Trainers:
 
     @contextlib.asynccontextmanager
     async def _single_use_trainer(
-        self, job: Job, data: LocalData | None, code: JobFiles | None
+        self, job: Job, data: LocalData | None, code: JobFiles | None, *, is_loaded: bool = True
     ) -> AsyncIterator[JobTrainer]:
-        """Start a trainer for one request."""
+        """Start a trainer for one request; ``is_loaded``: see ``JobTrainer.prepare``."""
         self._check_open()
         own = await self._own_code(code)
         if own is not None and own.files.base is not None:
@@ -374,7 +431,7 @@ class Trainers:
         self._single_use[worker] = job.id
         try:
             self._check_open()
-            await trainer.prepare(job)
+            await trainer.prepare(job, self._secret, is_loaded=is_loaded)
             yield trainer
         except OutOfMemory as error:
             self._check_open()

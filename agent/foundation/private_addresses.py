@@ -1,5 +1,6 @@
 """Tells addresses that mean something only within one network from those of the internet."""
 
+from functools import lru_cache
 from ipaddress import ip_address, ip_network
 
 _PRIVATE = tuple(
@@ -13,6 +14,7 @@ _PRIVATE = tuple(
 )  # fmt: skip
 
 
+@lru_cache(1 << 14)  # asked for each gossip packet; room for the largest cluster
 def is_private(host: str) -> bool:
     """Whether the same address may be another machine in another network; false for a name.
 

@@ -10,15 +10,10 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from agent.foundation.ids import SiteId
+from agent.foundation.private_addresses import is_private
 from agent.foundation.state_machine_interface import NEVER
 from agent.membership.member import Member
-from agent.membership.member_addresses import (
-    addresses_of,
-    has_one_port,
-    ip_of,
-    is_hidden,
-    is_private,
-)
+from agent.membership.member_addresses import addresses_of, has_one_port, ip_of, is_hidden
 from agent.wire.gossip import Ack, GossipMessage, Nack, Ping
 from agent.wire.membership_records import Address, Endpoint, SiteRecord
 

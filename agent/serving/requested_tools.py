@@ -6,7 +6,7 @@ form, but the arguments of a call as an object instead of a text.
 
 import hashlib
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -38,7 +38,7 @@ class Tools:
     """What a request says about functions."""
 
     described: tuple[Mapping[str, Any], ...] = ()
-    """All of them, as chat templates expect them."""
+    """All of them, as the client has written them."""
     functions: tuple[Function, ...] = ()
     """Those that may be called."""
     is_required: bool = False
@@ -76,8 +76,7 @@ def read_tools(given: Mapping[str, Any]) -> Tools:
             )
     if choice != "auto" and not chosen:
         raise UsageError("tool_choice asks for a function that is not in tools")
-    described = tuple(_described(tool["function"]) for tool in tools)
-    return Tools(described, tuple(chosen), choice != "auto", calls_max)
+    return Tools(tuple(tools), tuple(chosen), choice != "auto", calls_max)
 
 
 def _function(tool: Any, where: str) -> Function:
@@ -108,10 +107,24 @@ def _function(tool: Any, where: str) -> Function:
     return Function(name, schema, function.get("strict") is True)
 
 
-def _described(function: Mapping[str, Any]) -> Mapping[str, Any]:
+def completed(tool: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a function with a description and parameters, also if the client has left them out."""
+    function = tool["function"]
     parameters = function.get("parameters") or {"type": "object", "properties": {}}
     content = {"name": function["name"], "description": function.get("description") or ""}
     return {"type": "function", "function": {**content, "parameters": parameters}}
+
+
+def arguments_in(messages: Sequence[Any]) -> Iterator[bytes]:
+    """Yield the JSON texts that ``read_calls`` will parse."""
+    for message in messages:
+        calls = message.get("tool_calls") if isinstance(message, dict) else None
+        for call in calls if isinstance(calls, list) else ():
+            match call:
+                case {"function": {"arguments": str() as arguments}}:
+                    yield arguments.encode()
+                case _:  # it is refused there
+                    pass
 
 
 def read_calls(value: Any, where: str) -> list[Mapping[str, Any]]:

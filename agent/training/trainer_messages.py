@@ -5,15 +5,18 @@ fails, and a crash closes the channel. Input files are passed as read-only descr
 needs no paths; a trainer writes its results under the given name in its job's folder.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Annotated, Literal
 
 from agent.foundation.errors import UsageError
 from agent.training.code_bundle import PROCESSES_MAX
 from agent.training.code_failure_location import CodeFault
+from agent.training.column_kinds import GpuState
 from agent.training.error_summary import Cause
 from agent.wire.catalog_documents import RANGES_MAX, Job
+from agent.wire.data_report import ColumnInfo
 from agent.wire.membership_records import Counter
+from agent.wire.mesh_calls import MetricCounts
 from agent.wire.messagepack_codec import AtMost, Range, Tagged, omitted
 
 Text = Annotated[str, AtMost(1000)]
@@ -28,6 +31,9 @@ GPUS_MAX = 63
 UPDATES_MAX = 10_000
 """One for each member of the largest mesh."""
 Metrics = Annotated[tuple[tuple[Annotated[str, AtMost(32)], float], ...], AtMost(16)]
+COLUMNS_KNOWN_MAX = 65_536
+"""More than a human has genes; further columns are not compared between sites."""
+ColumnNumbers = Annotated[tuple[Counter, ...], AtMost(COLUMNS_KNOWN_MAX)]
 SILENCE_S_MIN = 60.0
 """Shortest time-out of a trainer: it loads and evaluates the parameters before its first progress report."""
 
@@ -98,6 +104,8 @@ class PrepareRequest:
 
     job: Job
     data: LocalData | None = None
+    secret: Annotated[bytes, AtMost(32)] = field(default=b"", repr=False)
+    """Seeds this job's random numbers at this site."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +148,24 @@ class ExportRequest:
     file: FileName
 
 
+@dataclass(frozen=True, slots=True)
+class CheckRequest:
+    """Evaluate an export on the hold-out; answered by ``CheckReply``. Descriptors: the parameters, the ONNX file."""
+
+
+@dataclass(frozen=True, slots=True)
+class UseRequest:
+    """Tell what the job's code has used so far, also if it has failed; answered by ``UseReply``."""
+
+    has_gpu: bool = False
+    """The site has given it a GPU."""
+
+
+@dataclass(frozen=True, slots=True)
+class LoadCheckRequest:
+    """Instead of ``LoadRequest``: find out if ``load`` computes across rows; answered by ``LoadCheckReply``."""
+
+
 # --- trainer -> control --------------------------------------------------------------------------
 @dataclass(frozen=True, slots=True)
 class TrainerReady:
@@ -157,6 +183,7 @@ class PrepareReply:
 
     samples: Counter
     holdout: Counter
+    columns: Annotated[tuple[ColumnInfo, ...], AtMost(COLUMNS_KNOWN_MAX)] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,8 +192,27 @@ class LoadReply:
 
 
 @dataclass(frozen=True, slots=True)
+class UseReply:
+    """The columns that the code has read, by their places in ``PrepareReply.columns``."""
+
+    read: ColumnNumbers
+    """In the order in which it first read them."""
+    by_name: ColumnNumbers
+    """Those that it has asked for with a name that is not from a loop over the table."""
+    gpu: GpuState = ""
+    """As in ``DataReport``."""
+
+
+@dataclass(frozen=True, slots=True)
+class LoadCheckReply:
+    """Whether what ``load`` makes of a row depends on other rows."""
+
+    verdict: Literal["independent", "dependent", "unknown"]
+
+
+@dataclass(frozen=True, slots=True)
 class Written:
-    """The file is complete. ``error_max``: largest difference of an export from PyTorch."""
+    """The file is complete. ``error_max``: largest difference of an export from PyTorch, relative to the outputs."""
 
     error_max: Annotated[float, Range(0.0, 1e9)] = 0.0
 
@@ -178,6 +224,7 @@ class TrainReply:
     metrics: Metrics
     """Results of the base parameters on the hold-out, as in ``EvaluateReply``."""
     train_s: Annotated[float, Range(0.0, 1e9)]
+    counts: MetricCounts | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,6 +232,21 @@ class EvaluateReply:
     """Results on the hold-out, such as accuracy, loss and chance."""
 
     metrics: Metrics
+    counts: MetricCounts | None = None
+    """For the built-in metrics; None if the job has only its own."""
+    is_personal: bool = False
+    """The results are different without the tensors that stay at this site."""
+
+
+@dataclass(frozen=True, slots=True)
+class CheckReply:
+    """How an export does on the hold-out."""
+
+    agrees: bool
+    figure: Metrics = ()
+    """If it does not: the first metric that differs, as the job has found it; empty if only outputs were compared."""
+    of_file: Metrics = ()
+    """The same metric of the file; empty if it has no value."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -356,12 +418,15 @@ TO_TRAINER = Tagged(
         4: ExportRequest,
         5: EvaluateRequest,
         6: LoadRequest,
+        7: CheckRequest,
+        10: UseRequest,
+        11: LoadCheckRequest,
     }
 )
 FROM_TRAINER = Tagged(
     {
         1: TrainerReady, 2: PrepareReply, 3: Written, 4: TrainReply, 5: RequestFailed, 6: EvaluateReply, 7: TrainProgress,
-        8: LoadReply,
+        8: LoadReply, 9: CheckReply, 10: UseReply, 11: LoadCheckReply,
     }
 )  # fmt: skip
 TO_AGGREGATION = Tagged(

@@ -281,7 +281,7 @@ function saveFlows(answer, name) {
 
 function saveCsv(file, titles, lines) {
   const quote = (value) => {
-    const text = String(value).replace(/^(?=[=+\-@\t\r])/, "'"); // a spreadsheet would run it as a formula
+    const text = String(value).replace(/(^|[;\t\r\n])(?=[\s"]*[=+\-@\uff1d\uff0b\uff0d\uff20])/g, "$1'"); // a spreadsheet would run it as a formula
     return /[",\r\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text;
   };
   const text = [titles, ...lines].map((line) => line.map(quote).join(",")).join("\r\n");
