@@ -29,6 +29,7 @@ NAMED_MAX = 5
 COMPARED_MAX = 50
 """Guests with different settings whose pairs are checked for residency: 1,225 pairs."""
 NO_CONNECTION: Json = {"connection": "", "via": "", "address": "", "last_heard_at": None}
+ABSENT = {"dead": "it is dead", "left": "it has been stopped"}
 ADD_A_HUB = "add a site that others can call, such as a cloud machine"
 
 
@@ -128,7 +129,11 @@ class AdminNetwork:
             if not any(one.state in REACHABLE for one in site.swim.members().values()):
                 return name, True, "not tested, because no other site is alive", ""
             return name, True, "other sites can call this one", ""
-        detour = "other sites reach it through its homes"
+        detour = (
+            "other sites reach it through its homes"
+            if self._network.homes.homes
+            else "it needs a home"
+        )
         if is_by_choice:
             return name, True, f"this site accepts none ([network] inbound = false); {detour}", ""
         reason = (
@@ -177,12 +182,12 @@ class AdminNetwork:
         others = [
             one
             for one in members.values()
-            if can_relay(one.record) and one.state != "left" and one.site not in network.homes.homes
+            if can_relay(one.record) and one.site not in network.homes.homes
         ]
         failures = [
             f"{name(one.site)}: {why}"
             for one in others
-            if (why := network.home_failures.get(one.site, "it is dead" * (one.state == "dead")))
+            if (why := ABSENT.get(one.state) or network.home_failures.get(one.site))
         ][:NAMED_MAX]
         repair = "check that those sites run, and that this network lets connections to them out"
         if homes:

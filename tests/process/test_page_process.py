@@ -418,7 +418,9 @@ async def test_the_way_to_each_site_is_listed_and_explained(
     await page.open(f"sites/{row['name']}", "network")
     await browser.until("document.querySelector('.site-details').innerText.includes('Last heard')")
     await browser.until("!!document.querySelector('.site-picture td')")
-    lines = (await browser.run("document.querySelector('.site-picture').innerText")).splitlines()
+    lines = await browser.run(
+        "[...document.querySelectorAll('.site-picture tr')].map((row) => [...row.cells].map((one) => one.textContent).join('\\t'))"
+    )
     (line,) = (one for one in lines if one.startswith(f"{row['name']}\t"))
     assert f"relayed by {row['via']}\t{row['address']}\t" in line
     assert line.endswith(f" min ago\tno\t{', '.join(row['homes'])}")

@@ -210,6 +210,14 @@ def test_missing_homes_are_named_with_the_cause():
     assert "see homes below" in view.finding("inbound calls")
 
 
+def test_a_hub_that_was_stopped_is_named():
+    view = View(record("lyon", ("hub",)), record("hub"))
+    view.homes.homes.clear()
+    view.change("hub", state="left")
+    assert view.finding("homes").startswith("PROBLEM: none is connected; hub: it has been stopped")
+    assert "it needs a home" in view.finding("inbound calls")
+
+
 def test_one_home_is_a_risk():
     view = at_shop("hub")
     assert view.finding("homes").endswith(
