@@ -167,6 +167,7 @@ class SitePool(aiohttp.BaseConnector):
         except OSError as error:
             if isinstance(error, TimeoutError) and error.errno is None:
                 raise
+            error.strerror = error.strerror or str(error)  # aiohttp shows only this text
             raise aiohttp.ClientConnectorError(req.connection_key, error) from error
         self._made = {one: made for one, made in self._made.items() if one.is_connected()}
         self._made[protocol] = PooledConnection(site, host, dialed.relay)
