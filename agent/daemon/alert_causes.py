@@ -33,6 +33,8 @@ from agent.wire.membership_records import Stage
 APART: Final = frozenset({"models", "alerts", "outbound calls", "rollout"})
 """Checks that are not causes: each model is one of its own, alerts cannot tell that they fail, a site that cannot be
 called says so itself, and a rollout is told where it failed."""
+NORMAL: Final = frozenset({"inbound calls", "gossip", "homes", "older sites"})
+"""Checks whose advice is no cause: a site behind NAT has it for good."""
 OF_ALL: Final = (
     "identity", "issuer ", "limit of catalog", "limit of groups", "limit of sites", "limit of tokens for",
     "limit of trust", "trust log fork",
@@ -158,7 +160,7 @@ def from_checks(rows: Sequence[Mapping[str, Any]]) -> list[Cause]:
     found = []
     for row in rows:
         check, evidence = row["check"], row["evidence"]
-        if check in APART or (row["ok"] and not row["mend"]):
+        if check in APART or (row["ok"] and (check in NORMAL or not row["mend"])):
             continue
         key = f"{check} {_HEAD.split(evidence)[0]}" if check in SEVERAL else check
         text = (

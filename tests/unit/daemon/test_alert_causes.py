@@ -40,6 +40,12 @@ def test_problems_and_advice_of_the_doctor_are_causes() -> None:
     assert from_checks([row("clock", "+50 s from the median")])[0].key == found[0].key
 
 
+def test_the_advice_for_a_site_behind_nat_is_no_cause_but_its_problems_are() -> None:
+    checks = ("inbound calls", "gossip", "homes", "older sites")
+    assert from_checks([row(check, "it works", ok=True) for check in checks]) == []
+    assert len(from_checks([row(check, "it fails") for check in checks])) == len(checks)
+
+
 def site(since: float = float("inf")) -> Any:
     states = {PARIS: "dead", ROME: "left", OSLO: "dead"}
     return SimpleNamespace(
