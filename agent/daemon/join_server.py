@@ -183,7 +183,7 @@ class JoinServer:
             site: identity.claims.name
             for site, record in self._records().items()
             if site != self._keys.site
-            and not record.closed
+            and not record.closed & ~Closed.DATA  # a join needs only the mesh port
             and (identity := self._identities.get(site))
         }
         if issuers := sorted(name for site, name in names.items() if site in holders):

@@ -131,5 +131,7 @@ async def test_an_issuer_that_cannot_be_called_says_where_to_create_tokens(issue
     records[keys.site] = replace(records[keys.site], closed=int(Closed.MESH))
     assert "only within its own network" in joining.warning()
     assert "atoll issuer add cloud" in joining.warning()
+    records[other.site] = replace(records[other.site], closed=int(Closed.DATA))
+    assert "atoll issuer add cloud" in joining.warning(), "it has only port 443"
     del records[other.site]
     assert "let this site be called" in joining.warning()
