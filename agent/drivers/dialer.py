@@ -23,7 +23,13 @@ from agent.drivers.keystore import SiteKeys
 from agent.drivers.tcp_connect import HEAD_START_S, Connected, first_success
 from agent.drivers.tls_detach import Declined, request_detach
 from agent.foundation.ids import SiteId
-from agent.membership.member_addresses import can_relay, has_one_port, ip_of, is_off_limits
+from agent.membership.member_addresses import (
+    can_relay,
+    has_one_port,
+    ip_of,
+    is_hidden,
+    is_off_limits,
+)
 from agent.site.connection_planning import DIRECT, ConnectionPlanner, Way
 from agent.wire.home_messages import CallBack
 from agent.wire.membership_records import Address
@@ -112,8 +118,8 @@ class Dialer:
         is_guest = site in self._homes.guests
         ways = planner.ways(site, monotonic_s(), is_guest=is_guest, may_detour=target.may_detour)
         dialed = await self._by_any(ways, target, self._me)
-        if dialed.relay is not None and planner.may_try_punching(site, monotonic_s()):
-            self._spawn(self._try_punching(site, dialed.relay))
+        if dialed.relay is not None and planner.may_try_unrelayed(site, monotonic_s()):
+            self._spawn(self._try_unrelayed(site, dialed.relay))
         return dialed
 
     async def dial_for(self, caller: SiteId, site: SiteId) -> socket.socket:
@@ -286,13 +292,17 @@ class Dialer:
         await self._detach(made, relay, TO_PATH.format(site=target.site.hex()))
         return made.socket
 
-    # --- hole punching ---------------------------------------------------------------------------
-    async def _try_punching(self, site: SiteId, home: SiteId) -> None:
-        way = Way("punched", home)
+    async def _try_unrelayed(self, site: SiteId, relay: SiteId) -> None:
+        """A relay also wins if the member had no homes yet, or was slow; its connection would then stay for good."""
+        if is_hidden(self._planner.own()):
+            way = Way("punched", relay)
+        else:
+            way = Way("reversed", self._me if site in self._homes.guests else relay)
         with contextlib.suppress(OSError):
             (await self._by(way, Target(site), self._me)).close()
             self._planner.worked(site, way, monotonic_s())
 
+    # --- hole punching ---------------------------------------------------------------------------
     async def _punched(self, site: SiteId, home: SiteId) -> socket.socket:
         made = await self.connect_directly(home, shares_port=True)
         with made.socket:

@@ -26,8 +26,8 @@ from agent.wire.residency_matching import Group, is_within
 
 RETRY_DIRECT_S, HIDDEN_RETRY_DIRECT_S = 30.0, 600.0
 """For so long a detour that worked is tried before the direct way; a hidden member rarely becomes callable."""
-RETRY_PUNCH_S: Final = 600.0
-"""Pause between trials of hole punching with one member; each costs two handshakes."""
+RETRY_UNRELAYED_S: Final = 600.0
+"""Pause between trials of a punched or reversed connection with one member; each costs two handshakes."""
 RTT_UNKNOWN_S: Final = 1.0
 """Assumed for a relay that has not answered a ping yet."""
 
@@ -54,8 +54,8 @@ class _Memory:
     direct_at: float = -NEVER
     """From when on the direct way comes first again."""
     can_punch: bool = False
-    punch_at: float = -NEVER
-    """When hole punching may be tried again."""
+    trial_at: float = -NEVER
+    """When a way without a relay may be tried again."""
 
 
 @dataclass(slots=True)
@@ -239,15 +239,15 @@ class ConnectionPlanner:
             memory = self._memory(site)
             memory.way, memory.can_punch = None, False
 
-    def may_try_punching(self, site: SiteId, now: float) -> bool:
-        """Whether a trial is due after a relayed connection; then the next one is not before ``RETRY_PUNCH_S``."""
+    def may_try_unrelayed(self, site: SiteId, now: float) -> bool:
+        """Whether a trial is due after a relayed connection; then the next one is not before ``RETRY_UNRELAYED_S``."""
         member = self.members.get(site)
-        if member is None or not (member.record.homes and is_hidden(self.own())):
+        if member is None or not member.record.homes:
             return False
         memory = self._memory(site)
-        if now < memory.punch_at:
+        if now < memory.trial_at:
             return False
-        memory.punch_at = now + RETRY_PUNCH_S
+        memory.trial_at = now + RETRY_UNRELAYED_S
         return True
 
     def forget(self) -> None:

@@ -1,11 +1,13 @@
 """Connections to sites that cannot be called, over real TLS on loopback."""
 
+import asyncio
 import socket
 from dataclasses import replace
 
 import pytest
 from sites_apart import HIDDEN, NOWHERE, Cluster, until
 
+from agent.drivers.clock import monotonic_s
 from agent.drivers.connection_pool import Target
 from agent.drivers.tls_detach import Declined
 from agent.foundation.errors import Unreachable
@@ -23,10 +25,10 @@ async def cluster(tmp_path):
 
 
 @pytest.fixture(autouse=True)
-def no_punching(request, monkeypatch):
-    if "punch" not in request.node.name:
+def no_trials(request, monkeypatch):
+    if "trial" not in request.node.name:
         monkeypatch.setattr(
-            connection_planning.ConnectionPlanner, "may_try_punching", lambda *_: False
+            connection_planning.ConnectionPlanner, "may_try_unrelayed", lambda *_: False
         )
 
 
@@ -171,6 +173,16 @@ async def test_after_a_trial_hole_punching_replaces_the_relay(cluster, monkeypat
     await one.call(other)
     assert len(aimed) == 4
     assert hub.relayed == [(one.me, other.me)]
+
+
+async def test_after_a_trial_a_reversed_connection_replaces_the_relay(cluster):
+    hub, shop, _ = await cluster.hub_and_shops()
+    office = await cluster.add("office")
+    office.planner.worked(shop.me, Way("relayed", hub.me), monotonic_s())
+    await office.call(shop)
+    assert hub.relayed == [(office.me, shop.me)]
+    async with asyncio.timeout(20):
+        await until(lambda: office.planner.way_in_use(shop.me) == Way("reversed", hub.me))
 
 
 def connection_pair():
