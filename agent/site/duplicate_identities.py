@@ -3,7 +3,8 @@
 A site that finds a record of its own key that it did not make never votes or aggregates again. The
 other process may have made promises that this one does not know. Once the two copies have met, the
 one started earlier (on equal start counts, the one with the smaller mark) leaves the mesh and only
-serves local applications. The other stays a member.
+serves local applications. The other stays a member. Hidden copies in different networks never meet,
+because a relay tells sites apart by their keys; both stay, and report it.
 
 Each start puts a new random *mark* into the site's records, so other sites can tell too: one start
 count (boot epoch) with two marks, or a caller whose start count is lower than one seen before.
@@ -29,6 +30,9 @@ FORGET_S = 600.0
 REPORTED_MAX = 16
 CALL_AGAIN_S = 10.0
 """Least time between two calls to the other copy, which must learn of this one once."""
+APART = (
+    "; copies behind different routers cannot call each other, so neither leaves the mesh by itself"
+)
 MEND = (
     "stop one of the two copies and empty its state folder, then join it again with a new"
     " token; join the other again too, or it never votes in training jobs again"
@@ -100,10 +104,11 @@ class DuplicateIdentities:
             )
         else:
             must_leave = False
+            apart = APART if record.homes else ""
             self.text = self.text or (
                 f"{DUPLICATE}: records newer than this process's are signed by this site's"
                 f" key (last at {where}): its state folder was copied, or restored from an"
-                " old copy; it votes in no training job any more"
+                f" old copy; it votes in no training job any more{apart}"
             )
         self.state = "left" if must_leave or self.state == "left" else "suspected"
         is_elsewhere = record.endpoint != here
