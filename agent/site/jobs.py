@@ -93,12 +93,12 @@ class SiteJobContext:
         return dict(sorted(found.items()))
 
     def is_callable(self, site: SiteId) -> bool:
-        """Whether the last call got an answer; before the first call, whether UDP works directly."""
+        """Whether the last call got an answer; before the first call, whether UDP works directly or is not needed."""
         if (member := self._swim.members().get(site)) is None:
             return False
         if (called := self._reachability.current_call(member)) is not None:
             return called.cause not in NO_ANSWER
-        return not member.is_relayed
+        return not member.is_relayed or is_hidden(member.record)
 
     def is_anyone_away(self) -> bool:
         """Whether a dead member may come back; those that left or were revoked do not count."""

@@ -26,6 +26,7 @@ from agent.site.site_events_and_effects import (
     WallClock,
 )
 from agent.site.transfer_hours import TransferHours
+from agent.wire.membership_records import Closed
 from agent.wire.mesh_calls import Buried, Read
 
 
@@ -229,3 +230,17 @@ def test_a_buried_job_answers_with_its_end_and_its_model_is_still_known() -> Non
     assert SendReply(5, Buried(wanted.id, "finished", 4, Digest(b"m" * 32), 77)) in effects
     ((version, _),) = one.site.versions.published()
     assert (version.manifest, version.bytes) == (Digest(b"m" * 32), 77)
+
+
+@pytest.mark.parametrize("closed", [Closed(0), Closed.MESH | Closed.DATA])
+def test_a_hub_is_not_cut_off_because_its_pings_miss_a_hidden_site(closed, monkeypatch):
+    """It would leave the first claim to a hidden site."""
+    world = World()
+    hub, shop = world.add(), world.add()
+    world.meet(hub, shop)
+    world.run(2)
+    known = hub.site.swim.members()[shop.site.me]
+    member = replace(known, is_relayed=True, record=replace(known.record, closed=int(closed)))
+    monkeypatch.setattr(hub.site.swim, "members", lambda: {member.site: member})
+    monkeypatch.setattr(hub.site.reachability, "current_call", lambda _: None)
+    assert hub.site._job_context.is_callable(member.site) == bool(closed)
