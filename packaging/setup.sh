@@ -46,6 +46,7 @@ system_packages() {
   need nftables "tests only: cutting links" sbin_has nft
   need tinyproxy-bin "tests only: an HTTP proxy; this package starts no service" has tinyproxy
   need tcpdump "tests only: what crosses the network cards" sbin_has tcpdump
+  need git "tests only: released code, from the history" has git
   need strace "tests only: a system call that blocks" has strace
   need libfaketime "tests only: clocks that jump" has_libfaketime
   need e2fsprogs "tests only: a disk whose power is cut" sbin_has mkfs.ext4

@@ -105,6 +105,12 @@ class Host(Machine):
         """The IPv4 address that others on the internet see."""
         return self._uplink.address if isinstance(self._uplink, Router) else self.address
 
+    def cable(self, state: str) -> None:
+        super().cable(state)
+        if state == "up" and self.address and not isinstance(self._uplink, Router):
+            # The backbone's route went with the link.
+            self._uplink.ip("route", "replace", self.address, "dev", self.port)
+
     def sysctl(self, **values: int) -> None:
         """Set values below ``/proc/sys/net``; two underscores stand for a slash."""
         lines = (
@@ -330,9 +336,11 @@ class Internet:
         ]
         self.hosts.write_text("".join(["127.0.0.1 localhost\n", *lines]))
 
-    def site(self, name: str, host: Host, extra: str = "", listen: str = "") -> NetworkSite:
+    def site(
+        self, name: str, host: Host, extra: str = "", listen: str = "", kind: type = NetworkSite
+    ) -> NetworkSite:
         """A site that has only its settings so far; it ends with the internet."""
-        site = NetworkSite(self.folder, name, host)
+        site = kind(self.folder, name, host)
         site.configure(extra, listen)
         self.stack.callback(site.clean_up)
         return site

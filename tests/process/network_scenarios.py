@@ -15,9 +15,9 @@ QUESTION = {"inputs": [{"name": "x", "datatype": "FP32", "shape": [1, 2], "data"
 _parts = count()
 
 
-def with_data(net, name, host, extra="", listen=""):
+def with_data(net, name, host, extra="", listen="", **more):
     data = write_digits(net.folder / f"data-{name}", part=next(_parts), samples=200)
-    return net.site(name, host, f'[datasets.digits]\npath = "{data}"\n{extra}', listen)
+    return net.site(name, host, f'[datasets.digits]\npath = "{data}"\n{extra}', listen, **more)
 
 
 def post(site, path, body):

@@ -7,19 +7,15 @@ import threading
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from pathlib import Path
 
 import numpy as np
 import pytest
 from daemon_cluster import ROOT, Daemon, that_met, wait_for
-from installed_agent import ServiceManager
+from installed_machine import InstalledMachine
 from serving_site import times_model
 from tritonclient import grpc
 
-from agent.config.read import load
-from agent.drivers.installer_files import ORDER, folder_of_orders
 from agent.installer import installer
-from agent.installer.installer import Installer
 
 sys.path.append(str(ROOT / "tests/unit/cli"))
 from debian_packages import package
@@ -30,50 +26,6 @@ NAMES = ("berlin", "munich", "bremen", "paris", "rome")
 REQUEST = json.dumps(
     {"inputs": [{"name": "x", "datatype": "FP32", "shape": [2], "data": [1.0, 2.0]}]}
 )
-
-
-class Machine:
-    """A machine with an installed site: in place of systemd, it runs the agent and the installer."""
-
-    def __init__(self, site: Daemon) -> None:
-        self.site, self.root = site, site.folder / "opt"
-        (self.root / "versions/0.1.0").mkdir(parents=True)
-        (self.root / "current").symlink_to("versions/0.1.0")
-        (self.root / "proven").symlink_to("current")
-        site.script = (str(Path(__file__).with_name("installed_agent.py")), str(self.root))
-        self._manager = ServiceManager(self.root)
-        self._crashes = 0
-        self._is_over = threading.Event()
-        self._thread = threading.Thread(target=self._watch)
-
-    def begin(self) -> None:
-        self._thread.start()
-
-    def end(self) -> None:
-        self._is_over.set()
-        self._thread.join()
-        self._manager.close()
-
-    def _watch(self) -> None:
-        settings = load(self.site.config)
-        order = folder_of_orders(settings.runtime_dir) / ORDER
-        while not self._is_over.wait(0.1):
-            if order.exists():
-                Installer(settings, self.root, settings.identity_dir / "root.pem", self).run()
-
-    def restart(self) -> None:
-        self._crashes = 0
-        if self.site.process is not None and self.site.process.poll() is None:
-            self.site.stop()
-        self.site.process = None
-        self.site.start()
-
-    def crashes(self) -> int:
-        if self.site.process is not None and self.site.process.poll() is not None:
-            self._crashes += 1
-            self.site.process = None
-            self.site.start()
-        return self._crashes
 
 
 @dataclass
@@ -115,9 +67,11 @@ class Load:
 
 
 @pytest.fixture(scope="module")
-def machines() -> Iterator[list[Machine]]:
-    found: list[Machine] = []
-    with that_met(dict.fromkeys(NAMES, "DE"), lambda site: found.append(Machine(site))) as sites:
+def machines() -> Iterator[list[InstalledMachine]]:
+    found: list[InstalledMachine] = []
+    with that_met(
+        dict.fromkeys(NAMES, "DE"), lambda site: found.append(InstalledMachine(site))
+    ) as sites:
         first = sites[0]
         first.cli("model", "push", str(times_model(first.folder, 2)), "--name", "m", "--everywhere")
         for machine in found:
@@ -132,12 +86,12 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(installer, "LOOK_S", 0.2)
 
 
-def versions(machines: list[Machine]) -> Counter[str]:
+def versions(machines: list[InstalledMachine]) -> Counter[str]:
     found = [machine.site.get("/1/upgrade")["version"] for machine in machines]
     return Counter(found)
 
 
-def test_five_sites_are_upgraded_and_no_request_is_lost(machines: list[Machine]) -> None:
+def test_five_sites_are_upgraded_and_no_request_is_lost(machines: list[InstalledMachine]) -> None:
     sites = [machine.site for machine in machines]
     first = sites[0]
     load = Load()

@@ -1,0 +1,53 @@
+"""Sites that run a released commit, taken from the git history, until they are upgraded to this checkout."""
+
+import io
+import subprocess
+import sys
+import tarfile
+from pathlib import Path
+from typing import Self
+
+from daemon_cluster import CLI_S_MAX, PASSPHRASE, ROOT
+from nat_networks import NetworkSite
+
+RELEASED = "3a624c4e"
+"""The last release in which every site had to be able to call every other."""
+
+
+def released_program(folder: Path) -> tuple[str, ...]:
+    """Unpack the release into ``folder``, and return its ``atoll`` command."""
+    words = ["git", "archive", RELEASED, "agent", "firmware_profiles"]
+    done = subprocess.run(words, cwd=ROOT, capture_output=True, check=False)
+    assert done.returncode == 0, f"this test needs the git history: {done.stderr.decode()}"
+    with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
+        archive.extractall(folder)
+    variables = (f"PYTHONPATH={folder}", "PYTHONDONTWRITEBYTECODE=")
+    return "env", *variables, sys.executable, "-P", "-m", "agent"
+
+
+class ReleasedSite(NetworkSite):
+    """Its agent and its commands are those of ``program``, while that is set."""
+
+    def cli(self, *arguments, ok=True, text=""):
+        if not self.program:
+            return super().cli(*arguments, ok=ok, text=text)
+        done = subprocess.run(
+            [*self.within, *self.program, *arguments, "--config", str(self.config)],
+            capture_output=True, text=True, timeout=CLI_S_MAX, input=text, check=False,
+        )  # fmt: skip
+        assert done.returncode == 0 or not ok, f"{arguments}: {done.stdout}{done.stderr}"
+        return done
+
+    def found(self, jurisdiction: str = "DE") -> Self:
+        (passphrase := self.folder / "passphrase").write_text(PASSPHRASE)
+        self.cli(
+            "init", "--name", self.name, "--region", f"region-{self.name}", "--tier", "core",
+            "--jurisdiction", jurisdiction, "--passphrase-file", str(passphrase),
+        )  # fmt: skip
+        return self.start().wait_ready()
+
+    def upgrade(self) -> Self:
+        """Restart with the code of this checkout."""
+        self.stop()
+        del self.program
+        return self.start().wait_ready()

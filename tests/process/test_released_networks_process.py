@@ -1,0 +1,56 @@
+"""Sites of a released commit and of this checkout in one cluster, with shops behind routers.
+
+The released sites call only public ones and their neighbours, and may suspect a shop at any time.
+"""
+
+import pytest
+from nat_networks import NEEDS_ROUTERS, internet
+from network_scenarios import all_train, answers, push_doubling, with_data
+from released_sites import ReleasedSite, released_program
+
+from tests.effort import PROVES
+
+pytestmark = [*NEEDS_ROUTERS, pytest.mark.timeout(600)]
+
+
+@pytest.fixture(scope="module")
+def sites():
+    with internet() as net:
+        program, router = released_program(net.folder / "released"), net.router("new")
+        new = with_data(net, "new", router.machine("new"))
+        hosts = {"hub": net.server("hub"), "old": net.shop("old")}
+        if PROVES:
+            hosts |= {"depot": net.server("depot"), "neighbour": router.machine("neighbour")}
+        released = [with_data(net, name, host, kind=ReleasedSite) for name, host in hosts.items()]
+        for site in released:
+            site.program = program
+        hub, *others = released
+        every = [hub.found(), *(site.join(hub) for site in (*others, new))]
+        for site in every:
+            push_doubling(hub, site)
+        yield {site.name: site for site in every}
+
+
+def serve_as_released_sites_do(sites):
+    for caller in sites.values():
+        for name in {"hub", "depot"} & sites.keys():
+            answers(caller, sites[name])
+        answers(caller, caller)  # it has got its model
+    if "neighbour" in sites:
+        answers(sites["neighbour"], sites["new"])
+        answers(sites["new"], sites["neighbour"])
+
+
+def test_a_new_shop_serves_and_trains_under_a_released_hub(sites):
+    serve_as_released_sites_do(sites)
+    answers(sites["new"], sites["old"])
+    all_train(list(sites.values()))
+
+
+def test_an_upgraded_hub_reaches_a_released_shop_and_a_new_one(sites):
+    hub = sites["hub"].upgrade()
+    serve_as_released_sites_do(sites)
+    for name in ("old", "new"):
+        answers(hub, sites[name])
+    answers(sites["new"], sites["old"])
+    all_train(list(sites.values()))
