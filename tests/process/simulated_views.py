@@ -174,7 +174,7 @@ class SimulatedViews:
             "id": f"digits-{number:08x}", "recipe": "mnist-cnn", "dataset": "digits", "round": 60 if number else 42,
             "state": "finished" if number else "running", "rounds": 60, "reason": "" if number else f"waiting for {MARKUP}",
             "aggregator": self._sites[number % len(self._sites)]["name"], "metrics": {"accuracy": 0.93, "loss": 0.21},
-            "trained": None, "left_s": None if number else 900.0,
+            "mean_over_sites": ["loss"], "trained": None, "left_s": None if number else 900.0,
         }  # fmt: skip
 
     async def _jobs(self, _: web.Request) -> web.Response:
@@ -187,7 +187,7 @@ class SimulatedViews:
         done = []
         for round_ in range(1, brief["round"] + 1):
             counted = [
-                {"site": "", "name": name, "samples": 600, "update": "",
+                {"site": "", "name": name, "samples": 600, "update": "", "loss": part,
                  "accuracy": 1 - part - 0.7 / (round_ + 1) + made.uniform(-0.01, 0.01)}
                 for name, part in skill.items() if made.random() < 0.9
             ]  # fmt: skip

@@ -379,6 +379,8 @@ async def test_a_rollout_that_begins_moves_nothing(browser: Chromium, page: Simu
 async def test_a_job_is_followed_and_cancelled(browser: Chromium, page: SimulatedPage) -> None:
     await page.open("training")
     await browser.until("document.querySelectorAll('tbody tr').length === 30")
+    listed = await browser.run("document.querySelector('tbody tr').textContent")
+    assert "accuracy 93 %, loss 0.21 (mean over sites)" in listed.replace(".0 %", " %")
     await browser.click("tbody button")
     await browser.until("document.querySelectorAll('.plot path.series').length === 8")
     facts = await browser.run("document.querySelector('.facts').innerText")
@@ -389,6 +391,8 @@ async def test_a_job_is_followed_and_cancelled(browser: Chromium, page: Simulate
         await browser.run("document.querySelector('.legend').textContent")
         == "all sitesshop-berlin-5"
     )
+    await select(browser, "#metric", "loss")
+    assert "mean over sites" in await browser.run("document.querySelector('.legend').textContent")
     small = 'import("/static/elements.js").then(({ number, percent }) => [number(0.00213), percent(0.9924)])'
     assert await browser.run(small) == ["0.00213", "99.2 %"]
     await browser.click(".actions .danger")
