@@ -14,7 +14,7 @@ TEXTS = (
 """Tokenizers differ in blanks, digits, case, accents and scripts."""
 SAFELY = {"local_files_only": True, "trust_remote_code": False}
 """Arguments for loading anything from the folder."""
-SPARE_BYTES = 512 << 20
+SPARE_BYTES = 768 << 20
 """Memory for computing, beside the weights."""
 
 

@@ -7,6 +7,7 @@ rounded to 4 bits, and the conversion is judged by that run.
 import json
 import mmap
 from collections.abc import Mapping, Sequence
+from math import prod
 from pathlib import Path
 from typing import Any, Final
 
@@ -45,8 +46,8 @@ TEXT: Final = (
 TOKENS: Final = 128
 """The converted model reads them one by one, so they take as long as an answer of this length."""
 PIECE: Final = 8
-EXACT_MAX: Final = 0.02
-"""Allowed distance from the original with the same rounding. Sums in another order cause less than 0.001."""
+EXACT_MAX: Final = 0.005
+"""Allowed distance from the original with the same rounding. SmolLM2-135M has 0.000002, and 0.02 if its ``rope_theta`` is wrong by 30 %."""
 LOSS_FACTOR_MAX, LOSS_ADDED_MAX = 1.5, 0.05
 """The model builder rounds in its own way, so its models may be this much farther from the original than the rounded one is."""
 _TYPES: Final = {"BF16": torch.bfloat16, "F16": torch.float16}
@@ -148,16 +149,19 @@ def original_scores(folder: Path, tokens: Sequence[int]) -> tuple[Array, Array]:
     """
     if json.loads((folder / "config.json").read_bytes()).get("quantization_config"):
         raise NotCompared("it is quantized, and transformers needs further packages to run it")
-    files, kinds, largest = weight_files(folder), set(), 0
-    for file in files:
+    kinds, sizes = set[str](), list[int]()
+    for file in weight_files(folder):
         with safe_open(file, "pt") as stored:
-            for one in map(stored.get_slice, stored.keys()):
-                kinds |= {one.get_dtype()} if len(one.get_shape()) > 1 else set()
-                largest = max(largest, int(np.prod(one.get_shape())))
-    require_memory(sum(file.stat().st_size for file in files) + 4 * largest)
+            names = [one for one in stored.keys() if not one.endswith(".inv_freq")]  # noqa: SIM118 - no mapping
+            for one in map(stored.get_slice, names):
+                kinds.add(one.get_dtype())
+                sizes.append(prod(one.get_shape()))
+    # Not the type that config.json names, which may round the weights.
+    dtype = _TYPES.get("".join(kinds), torch.float32)
+    require_memory(dtype.itemsize * sum(sizes) + 4 * max(sizes))
     model, loaded = AutoModelForCausalLM.from_pretrained(
         folder, **SAFELY, use_safetensors=True, output_loading_info=True,
-        dtype=_TYPES.get("".join(kinds), torch.float32),
+        dtype=dtype,
         attn_implementation="eager",  # the others ignore Gemma 2's bound
     )  # fmt: skip
     if loaded["missing_keys"]:
@@ -165,6 +169,8 @@ def original_scores(folder: Path, tokens: Sequence[int]) -> tuple[Array, Array]:
     widened = _Widened()
     with torch.no_grad():
         for module in [*model.modules()]:
+            if hasattr(module, "scalar_embed_scale"):  # Gemma has rounded it to the weights' type
+                module.embed_scale = torch.tensor(module.scalar_embed_scale)
             for name, weight in [*module.named_parameters(recurse=False)]:
                 if weight.dim() == 2:  # noqa: PLR2004 - a matrix
                     parametrize.register_parametrization(module, name, widened, unsafe=True)

@@ -37,7 +37,7 @@ def order_of(folder: Path, **notes: str) -> Order:
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
 @pytest.mark.parametrize("kind", ["llama", "gemma3_text"])
 def test_a_model_that_loses_much_by_rounding_is_right(tmp_path: Path, kind: str, dtype) -> None:
-    model = tiny_generator(tmp_path, kind, is_rounded=False, head_dim=16, sliding_window=20, tie_word_embeddings=False)  # fmt: skip
+    model = tiny_generator(tmp_path, kind, is_rounded=False, hidden_size=160, head_dim=16, sliding_window=20, tie_word_embeddings=False)  # fmt: skip
     model.to(dtype).save_pretrained(tmp_path)
     change_config(tmp_path, dtype="float16")  # which must not round the original
     order = order_of(tmp_path)
@@ -79,7 +79,7 @@ def test_the_original_is_not_loaded_if_memory_is_short(
 ) -> None:
     tiny_generator(tmp_path)
     monkeypatch.setattr(psutil, "virtual_memory", lambda: SimpleNamespace(available=200 << 20))
-    assert verdict(order_of(tmp_path)) == ("unknown", "that takes 0.5 GiB of memory, and 0.2 GiB are free")  # fmt: skip
+    assert verdict(order_of(tmp_path)) == ("unknown", "that takes 0.8 GiB of memory, and 0.2 GiB are free")  # fmt: skip
 
 
 def test_a_push_compares_in_a_process_that_runs_no_code_of_the_folder(tmp_path: Path) -> None:
