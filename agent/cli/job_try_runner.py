@@ -21,7 +21,7 @@ from agent.federation.evaluation import PERSONAL, not_reached
 from agent.federation.job_register_transitions import Evaluation, better
 from agent.federation.metric_averaging import combine_metrics, measured, pooled_counts
 from agent.foundation.ids import Digest, JobId
-from agent.training.built_in_metrics import metrics_from
+from agent.training.built_in_metrics import CountsPool, metrics_from
 from agent.training.code_bundle import PROCESSES_MAX, CodeBundle
 from agent.training.trainer_messages import AttemptFailed, LocalData, Metrics
 from agent.wire.catalog_documents import Job
@@ -140,7 +140,7 @@ class JobTrial:
         found = await self._everywhere(
             lambda job, data: trainers.evaluate(job, data, made.parameters, code)
         )
-        pooled = metrics_from(pooled_counts((one.metrics, one.counts) for one in found))
+        pooled = metrics_from(pooled_counts(CountsPool(), dict(enumerate(found))))
         metrics = combine_metrics(((0, dict(one.metrics), False) for one in found), pooled).metrics
         self.means |= {name: None for name in measured(metrics) if name not in dict(pooled)}
         self._is_personal = any(one.is_personal for one in found)

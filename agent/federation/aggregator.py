@@ -629,13 +629,15 @@ class Aggregator:
             self._blob_pins.made(carried)
             self._outbox.emit(Label(carried, self._job.residency))
         kept = carried if round_ < self._job.rounds else None  # no round follows the last
+        pool = self._cohort.pool
+        own = [(one, pool.put(one.site, one.offer.counts)) for one in self._counted]
         counts = pooled_counts(
-            (one.offer.metrics, one.offer.counts) for one in self._counted if not one.late_by
+            pool, {one.site: one.offer for one in self._counted if not one.late_by}
         )
         pooled = metrics_from(counts)
         content = Contributions(
             self._job.id, round_, self.epoch, self._me, value.parameters, parameters,
-            tuple(one.contribution(is_pooled=bool(pooled)) for one in self._counted),
+            tuple(one.contribution(found if pooled else ()) for one, found in own),
             value.contributions, kept,
             value.above.round + 1 if value.above is not None and not value.alone else 0,
             self.left_out, pooled, counts if self._whole_job else None,

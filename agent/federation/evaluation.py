@@ -27,7 +27,7 @@ from agent.federation.job_register_transitions import Findings
 from agent.federation.metric_averaging import combine_metrics, finite, pooled_counts
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.training.built_in_metrics import metrics_from
+from agent.training.built_in_metrics import CountsPool, metrics_from
 from agent.wire.catalog_documents import Job
 from agent.wire.membership_records import Site
 from agent.wire.mesh_calls import JobName, Notice, NoticeReply, Reply
@@ -158,6 +158,7 @@ class EvaluationRequests:
         self._silent: dict[SiteId, int] = {}
         self.replies: dict[SiteId, NoticeReply] = {}
         """The last reply of each site that takes part."""
+        self._pool = CountsPool()
         self.is_done = False
 
     @property
@@ -175,7 +176,9 @@ class EvaluationRequests:
     def by_site(self) -> dict[SiteId, Metrics]:
         """The metrics of each site that has reported some."""
         return {
-            site: tuple((dict(metrics_from(one.counts)) | dict(one.metrics)).items())[:SENT_MAX]
+            site: tuple((dict(self._pool.put(site, one.counts)) | dict(one.metrics)).items())[
+                :SENT_MAX
+            ]
             for site, one in self.replies.items()
             if one.metrics
         }
@@ -183,7 +186,7 @@ class EvaluationRequests:
     def combined(self) -> tuple[Metrics, Findings]:
         """The metrics of all sites together."""
         replies = [one for one in self.replies.values() if one.metrics]
-        pooled = metrics_from(pooled_counts((one.metrics, one.counts) for one in replies))
+        pooled = metrics_from(pooled_counts(self._pool, self.replies))
         found = combine_metrics(((0, dict(one.metrics), False) for one in replies), pooled).metrics
         findings = Findings(bool(pooled), any(one.is_personal for one in replies))
         return (*found, ("sites", float(len(replies)))) if found else (), findings
@@ -201,6 +204,7 @@ class EvaluationRequests:
         """Drop all requests."""
         self.is_done, self._notice, self._until = False, None, NEVER
         self._open, self._pauses_s, self._silent, self.replies = {}, {}, {}, {}
+        self._pool = CountsPool()
 
     def woke(self, now: float) -> None:
         """Ask the sites that are due; end when none is left or the time is up."""
@@ -238,6 +242,7 @@ class EvaluationRequests:
         is_hopeless = self._silent[site] >= SILENT_MAX or site not in self._context.alive()
         if isinstance(reply, NoticeReply) and reply.participates:
             self.replies[site] = reply
+            self._pool.put(site, reply.counts)
             if reply.verdict in ("agrees", "differs"):
                 self._until = min(self._until, now + self._job.round_timeout_s)
         if isinstance(reply, NoticeReply) and not reply.is_evaluating:

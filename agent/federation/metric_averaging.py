@@ -9,11 +9,13 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from math import isfinite, nan
+from typing import Any
 
 from agent.federation.job_register_transitions import Contributions, Metrics
-from agent.training.built_in_metrics import added
+from agent.training.built_in_metrics import CountsPool
 from agent.training.code_report_filter import METRICS_MAX
-from agent.wire.mesh_calls import MetricCounts
+from agent.training.trainer_messages import EvaluateReply
+from agent.wire.mesh_calls import MetricCounts, NoticeReply, Offer
 
 NOT_MEASURED = ("holdout", "chance", "train_s", "sites")
 """Reported values that are not metrics: samples held out, accuracy of guesses, training time, and sites in a mean."""
@@ -56,9 +58,11 @@ def metrics_of_round(content: Contributions) -> RoundMetrics:
     )
 
 
-def pooled_counts(reports: Iterable[tuple[Metrics, MetricCounts | None]]) -> MetricCounts | None:
+def pooled_counts(
+    pool: CountsPool, reports: Mapping[Any, Offer | NoticeReply | EvaluateReply]
+) -> MetricCounts | None:
     """Add the counts of the sites that report metrics; None if one has none, because its version is older."""
-    return added([counts for metrics, counts in reports if measured(metrics)])
+    return pool.total({site: one.counts for site, one in reports.items() if measured(one.metrics)})
 
 
 def combine_metrics(

@@ -27,6 +27,7 @@ from agent.federation.round_deadline import SitePaces, TrainingProgress, patienc
 from agent.federation.update_weighting import CountedUpdate, late_by
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
+from agent.training.built_in_metrics import CountsPool
 from agent.training.update_ranges import parts_of
 from agent.wire.data_report import DataCheck, DataReport
 from agent.wire.mesh_calls import NoticeReply, Offer, OfferReply, Reply, UpdateParts
@@ -102,6 +103,8 @@ class Cohort:
         self.entries: dict[SiteId, CohortMember] = {}
         """By site; by ``region.region_id`` for a region."""
         self._comparison = DataComparison()
+        self.pool = CountsPool()
+        """The counts that came with the updates, by site."""
         self._paces = SitePaces()
         self.training_progress = TrainingProgress(env.job.round_timeout_s)
         self.opened_at = 0.0
@@ -114,7 +117,7 @@ class Cohort:
     def open(self, now: float) -> None:
         """A round begins."""
         self.entries, self._arrived_s, self.opened_at = {}, [], now
-        self._comparison = DataComparison()
+        self._comparison, self.pool = DataComparison(), CountsPool()
         self._refetch.clear()
         self.training_progress.open()
         self._has_doubted = False
@@ -307,6 +310,7 @@ class Cohort:
         entry.state, entry.offer, entry.late_by, entry.fetches = "offered", offer, late, 0
         entry.reason = entry.objection = ""
         self._comparison.add(place, offer.data, offer.samples, entry.region)
+        self.pool.put(entry.site, offer.counts)
         # Also for this site's own update, as it may make a newer one meanwhile.
         for blob in entry.blobs:
             self._blob_pins.borrow(blob)

@@ -16,8 +16,7 @@ from math import isqrt
 
 from agent.federation.job_register_transitions import Contribution, Contributions
 from agent.foundation.ids import Digest, SiteId
-from agent.training.built_in_metrics import metrics_from
-from agent.wire.mesh_calls import Offer, Summand
+from agent.wire.mesh_calls import Metrics, Offer, Summand
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,13 +41,13 @@ class CountedUpdate:
             offer.base if self.late_by else None,
         )
 
-    def contribution(self, *, is_pooled: bool = False) -> Contribution:
-        """What the committed round says about the update; ``is_pooled``: the round has built-in metrics."""
+    def contribution(self, built_in: Metrics = ()) -> Contribution:
+        """What the committed round says about the update; ``built_in``: the metrics of its counts."""
         offer = self.offer
         return Contribution(
             self.site, offer.update, offer.samples, offer.metrics,
             offer.round if self.late_by else 0, offer.base if self.late_by else None,
-            self.region, offer.after, offer.until, metrics_from(offer.counts) if is_pooled else (),
+            self.region, offer.after, offer.until, built_in,
         )  # fmt: skip
 
 

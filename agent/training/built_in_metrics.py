@@ -11,11 +11,11 @@ are occupied.
 
 import struct
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Hashable, Mapping
 from dataclasses import replace
 from math import fsum, isfinite, sqrt
 from statistics import fmean
-from typing import Final
+from typing import Any, Final
 
 from agent.training.trainer_messages import EvaluateReply, Metrics
 from agent.wire.mesh_calls import BINS_PER_CLASS, MetricCounts
@@ -35,34 +35,70 @@ _SUM_MAX: Final = 2**62
 
 def with_histogram(counts: MetricCounts, histogram: Mapping[int, int]) -> MetricCounts:
     """Return ``counts`` with the rows by key, in bins that are as narrow as the limit allows."""
-    most, shift = max(BINS_LEAST, BINS_PER_CLASS * len(counts.actual)), counts.shift
-    while shift < BIN_BITS and len({key >> shift for key in histogram}) > most:
-        shift += 1
-    merged: Counter[int] = Counter()
-    for key, rows in histogram.items():
-        merged[key >> shift << shift] += rows
+    merged, shift = _merged(histogram, counts.shift, len(counts.actual))
     entries = (_ENTRY.pack(key, min(rows, _COUNT_MAX)) for key, rows in sorted(merged.items()))
     return replace(counts, shift=shift, histogram=b"".join(entries))
 
 
-def added(parts: Sequence[MetricCounts | None]) -> MetricCounts | None:
-    """Return the counts of all parts together; None if one has none, or they are of different models."""
-    known = [one for one in parts if one is not None and one.rows]
-    if None in parts or len({len(one.actual) for one in known}) != 1:
-        return None
-    rows, loss = sum(one.rows for one in known), sum(one.loss for one in known)
-    absolute = sum(one.absolute_error for one in known)
-    if rows > _SUM_MAX or not isfinite(loss + absolute):  # a site may report any numbers
-        return None
-    histogram: Counter[int] = Counter()
-    for one in known:
-        for key, count in _ENTRY.iter_unpack(one.histogram):
-            histogram[key] += count
-    by_class = zip(*((one.actual, one.predicted, one.correct) for one in known), strict=True)
-    actual, predicted, correct = (tuple(map(sum, zip(*kind, strict=True))) for kind in by_class)
-    shift = max(one.shift for one in known)
-    total = MetricCounts(rows, loss, absolute, actual, predicted, correct, shift)
-    return with_histogram(total, histogram)
+def _merged(histogram: Mapping[int, int], shift: int, classes: int) -> tuple[Counter[int], int]:
+    """Drop ``shift`` low bits of the keys, or as many more as the limit needs; also return how many."""
+    most = max(BINS_LEAST, BINS_PER_CLASS * classes)
+    while shift < BIN_BITS and len({key >> shift for key in histogram}) > most:
+        shift += 1
+    merged: Counter[int] = Counter()
+    for key, rows in histogram.items():
+        if rows:
+            merged[key >> shift << shift] += rows
+    return merged, shift
+
+
+class CountsPool:
+    """Adds the counts of sites as they arrive: a thousand at once would block the control process for seconds."""
+
+    def __init__(self) -> None:
+        self._parts: dict[Hashable, tuple[MetricCounts, Metrics]] = {}
+        self._by_class: tuple[Counter[int], ...] = (Counter(), Counter(), Counter())
+        self._histogram: Counter[int] = Counter()
+        self._shift = 0
+
+    def put(self, site: Hashable, counts: MetricCounts | None) -> Metrics:
+        """Replace the counts of a site, and return its own metrics. Takes no time if it has these already."""
+        if site in self._parts and self._parts[site][0] is not counts:
+            self._add(self._parts.pop(site)[0], -1)
+        if counts is None:
+            return ()
+        if site not in self._parts:
+            self._parts[site] = counts, metrics_from(counts)
+            self._add(counts, 1)
+        return self._parts[site][1]
+
+    def total(self, parts: Mapping[Any, MetricCounts | None]) -> MetricCounts | None:
+        """Return the counts of exactly these sites together; None if one has none, or they are of different models."""
+        for site in [*self._parts, *parts]:
+            self.put(site, parts.get(site))
+        known = [one for one in parts.values() if one is not None and one.rows]
+        if None in parts.values() or len({len(one.actual) for one in known}) != 1:
+            return None
+        rows, loss = sum(one.rows for one in known), sum(one.loss for one in known)
+        absolute = sum(one.absolute_error for one in known)
+        if rows > _SUM_MAX or not isfinite(loss + absolute):  # a site may report any numbers
+            return None
+        classes = range(len(known[0].actual))
+        actual, predicted, correct = (tuple(kind[at] for at in classes) for kind in self._by_class)
+        total = MetricCounts(rows, loss, absolute, actual, predicted, correct, self._shift)
+        return with_histogram(total, self._histogram)
+
+    def _add(self, counts: MetricCounts, sign: int) -> None:
+        if not counts.rows:
+            return
+        kinds = (counts.actual, counts.predicted, counts.correct)
+        for total, kind in zip(self._by_class, kinds, strict=True):
+            total.update({at: sign * rows for at, rows in enumerate(kind)})
+        for key, rows in _ENTRY.iter_unpack(counts.histogram):
+            self._histogram[key >> self._shift << self._shift] += sign * rows
+        self._histogram, self._shift = _merged(
+            self._histogram, max(self._shift, counts.shift), len(counts.actual)
+        )
 
 
 def metrics_from(counts: MetricCounts | None) -> Metrics:

@@ -9,13 +9,17 @@ from scipy.special import expit, softmax
 from sklearn import metrics as reference
 
 from agent.foundation.errors import Malformed
-from agent.training.built_in_metrics import BINS_LEAST, added, metrics_from
+from agent.training.built_in_metrics import BINS_LEAST, CountsPool, metrics_from
 from agent.training.trainer_messages import AttemptFailed
 from agent.wire.mesh_calls import MetricCounts
 from agent.wire.messagepack_codec import pack, unpack
 from agent.workers.metrics_validation import results
 
 AUC_ERROR = 1e-3
+
+
+def added(parts):
+    return CountsPool().total(dict(enumerate(parts)))
 
 
 def counted(kind, outputs, targets) -> MetricCounts:
@@ -144,3 +148,16 @@ def test_counts_that_do_not_fit_give_no_metrics() -> None:
 def test_outputs_that_do_not_fit_the_targets_are_refused(found, told) -> None:
     with pytest.raises(AttemptFailed, match=told):
         results({"targets": [0, 1], **found})
+
+
+def test_a_pool_adds_counts_when_they_arrive_and_takes_out_those_that_do_not_count() -> None:
+    random, pool = np.random.default_rng(6), CountsPool()
+    ill = random.integers(0, 2, (4, 3000))
+    logits = random.normal(ill * np.arange(4)[:, None])
+    first, *others = map(counted, ["logits"] * 4, logits, ill)
+    for site, counts in (("a", first), ("a", others[0]), ("b", others[1]), ("late", others[2])):
+        assert pool.put(site, counts) == metrics_from(counts)
+    found = dict(metrics_from(pool.total({"a": others[0], "b": others[1]})))
+    ill, logits = ill[1:3].ravel(), logits[1:3].ravel()
+    assert found["auc"] == pytest.approx(reference.roc_auc_score(ill, logits), abs=AUC_ERROR)
+    assert found["f1"] == pytest.approx(reference.f1_score(ill, logits > 0))
