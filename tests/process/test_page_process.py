@@ -391,6 +391,8 @@ async def test_a_job_is_followed_and_cancelled(browser: Chromium, page: Simulate
         await browser.run("document.querySelector('.legend').textContent")
         == "all sitesshop-berlin-5"
     )
+    warned = await browser.run("document.querySelector('.data-warnings ul').innerText")
+    assert warned == f"a, b: reads column {MARKUP}"
     await select(browser, "#metric", "loss")
     assert "mean over sites" in await browser.run("document.querySelector('.legend').textContent")
     small = 'import("/static/elements.js").then(({ number, percent }) => [number(0.00213), percent(0.9924)])'

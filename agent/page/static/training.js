@@ -69,6 +69,7 @@ function showJob(place, site, id) {
   const state = element("span");
   const facts = element("p", { class: "hint" });
   const problem = element("p", { class: "problem", role: "alert" });
+  const warnings = element("section", { class: "panel data-warnings", hidden: true });
   const now = element("dl", { class: "facts" });
   const progress = element("div", { class: "progress" });
   const cancel = element("button", { type: "button", class: "danger", hidden: true, onclick: () => cancelJob(site, id) }, "Cancel");
@@ -93,6 +94,7 @@ function showJob(place, site, id) {
     element("p", {}, element("a", { href: "#/training" }, "All jobs")),
     element("div", { class: "bar" }, element("h2", { class: "item" }, id), state, facts, element("span", { class: "actions" }, cancel)),
     problem,
+    warnings,
     element(
       "div",
       { class: "columns" },
@@ -143,6 +145,7 @@ function showJob(place, site, id) {
     few.hidden = rows.length <= LINES;
     drawCurve();
     sites.update(rows);
+    drawWarnings(warnings, job.warnings ?? []);
     drawResult(result, job);
   });
 }
@@ -226,6 +229,17 @@ function roundsOf(row, job) {
   );
 }
 
+/** Each warning about data or GPUs once, with the sites that it is about. */
+function drawWarnings(place, warnings) {
+  const key = JSON.stringify(warnings);
+  if (place.dataset.key === key) return;
+  place.dataset.key = key;
+  place.hidden = !warnings.length;
+  const names = (text) => warnings.filter((one) => one.text === text).map((one) => one.name).join(", ");
+  const texts = [...new Set(warnings.map((one) => one.text))];
+  place.replaceChildren(element("h3", {}, "Warnings"), element("ul", {}, texts.map((text) => element("li", {}, `${names(text)}: ${text}`))));
+}
+
 function drawResult(place, job) {
   const key = JSON.stringify([job.state, job.final, job.best, job.published]);
   if (place.dataset.key === key) return;
@@ -241,7 +255,7 @@ function drawResult(place, job) {
       {},
       job.final?.is_personal && element("li", {}, "These metrics need tensors that stay at each site; the result's files lack them."),
       job.published && element("li", {}, "Published as ", element("a", { href: `#/models/${encodeURIComponent(job.published.split(":")[0])}` }, job.published)),
-      link("model", "Save the model (ONNX)"),
+      !job.final?.is_personal && link("model", "Save the model (ONNX)"),
       link("final", "Save the last parameters (safetensors)"),
       job.best && link("best", `Save the best parameters, of round ${job.best.round}`),
     ),
