@@ -28,7 +28,7 @@ class Fingerprints:
     """Makes the fingerprints of one ``load``'s results."""
 
     def __init__(self) -> None:
-        self._paddings: dict[int, tuple[int, bool]] = {}
+        self._paddings: dict[int, tuple[int, bool] | None] = {}
         """By part, as in the first result; see ``_padding``."""
 
     def of(self, result: object) -> list[Prints]:
@@ -45,15 +45,19 @@ class Fingerprints:
 
     def _part(self, at: int, part: Sequence[Any] | NDArray[Any]) -> Prints:
         rows = [_numbers(row) for row in part]
-        if all(one.dtype.kind == "i" and len(one) > 1 for one in rows):
+        if at not in self._paddings:
+            self._paddings[at] = _padding(rows)
+        if (padding := self._paddings[at]) is not None:
             # Padding to the longest text changes no row, and zeros at the end change no fingerprint.
-            value, is_left = self._paddings.setdefault(at, _padding(rows))
+            value, is_left = padding
             rows = [np.trim_zeros(one - value, "f") if is_left else one - value for one in rows]
         return np.stack([_folded(one) for one in rows])
 
 
-def _padding(rows: Sequence[NDArray[Any]]) -> tuple[int, bool]:
+def _padding(rows: Sequence[NDArray[Any]]) -> tuple[int, bool] | None:
     """Return the value that rows of integers may be padded with, and whether it stands before their tokens."""
+    if not all(one.dtype.kind == "i" and len(one) > 1 for one in rows):
+        return None
     first, last = (int(mode(int(one[end]) for one in rows)) for end in (0, -1))
     is_left = any(one[1] == first for one in rows) and all(
         np.trim_zeros(one - first, "f").all() for one in rows

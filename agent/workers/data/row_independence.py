@@ -37,8 +37,8 @@ TOLERANCE = 2e-5
 RANDOM_SHARE_MIN = 0.6
 """Share of changed rows that shifted random numbers do not explain: those reach only the last third."""
 GAP_EVERY = 7
-NEW_TEXTS = ("!", "0", "a", "~")
-"""They sort before and after most others, and are no longer than any."""
+NEW_LETTERS, WORD_CHARS = "!0a~", 3
+"""New texts repeat one of these, which sort before and after most others. Vocabularies often skip shorter words."""
 
 
 def check_rows(
@@ -201,7 +201,8 @@ def _repeated(column: Column, part: range) -> Column:
 def _outside(column: Column, part: range) -> Column:
     """Replace the rows with values that the sample lacks: that moves minimum, maximum and lists of values."""
     if not isinstance(column, Tensor):
-        new = [NEW_TEXTS[at % len(NEW_TEXTS)] for at in range(len(column))]
+        length = min(WORD_CHARS, max(map(len, column)))  # the longest text stays the longest
+        new = [NEW_LETTERS[at % len(NEW_LETTERS)] * length for at in range(len(column))]
         return [new[at] if at in part else one for at, one in enumerate(column)]  # type: ignore[return-value]
     changed, low, high = column.clone(), 0.0, 255.0
     if column.is_floating_point():

@@ -6,7 +6,7 @@ import zlib
 import numpy as np
 import pytest
 import torch
-from sklearn.feature_extraction.text import HashingVectorizer, TfidfVectorizer
+from sklearn.feature_extraction.text import CountVectorizer, HashingVectorizer, TfidfVectorizer
 from sklearn.impute import SimpleImputer
 from sklearn.preprocessing import LabelEncoder, MinMaxScaler, OneHotEncoder, StandardScaler
 from torch.nn.utils.rnn import pad_sequence
@@ -106,6 +106,7 @@ ACROSS = {
     "codes as they occur": lambda t: (x(t), [[*dict.fromkeys(t["city"])].index(one) for one in t["city"]]),
     "range beside a lookup": lambda t: (t["age"] / t["age"].max(), torch.eye(4)[t["grade"].long()]),
     "vocabulary": vocabulary,
+    "counts of few words": lambda t: CountVectorizer().fit_transform([one[:2] for one in t["text"]]),
     "tf-idf": lambda t: TfidfVectorizer().fit_transform(t["text"]),
     "mean of pixels": lambda t: TensorDataset(t["image"] - t["image"].float().mean(), t["label"]),
     "scaled with noise": lambda t: scaled(x(t)) + torch.randn(ROWS, 2),
@@ -133,6 +134,7 @@ BY_ROW = {
     "augmented": lambda t: Augmented(t["image"] / 255, t["label"]),
     "each image by its mean": lambda t: t["image"] - t["image"].float().mean((1, 2, 3), keepdim=True),
     "fixed codes": lambda t: [{"Berlin": 0, "Oslo": 1, "Rome": 2}[one] for one in t["city"]],
+    "letters, not padded": lambda t: [{"ids": torch.tensor([*one.encode()])} for one in t["text"]],
     "padded": lambda t: {"ids": padded(map(hashed, t["text"])), "label": t["label"]},
     "padded in a data set": lambda t: TensorDataset(padded(map(hashed, longest_last(t))), t["label"]),
     "padded in front": lambda t: (padded(map(hashed, longest_last(t))).flip(1), t["label"]),
