@@ -151,10 +151,15 @@ def format_of_files(files: Sequence[Path], *, wants_paths: bool = False) -> Form
         return Format.IMAGES
     if wants_paths:
         return Format.TEXTS if kinds == {Format.TEXTS} else Format.FILES
-    counts = Counter(map(_kind, files))
+    # A file beside each image holds its label, unless the subfolders are the labels.
+    stems = {file.with_suffix("") for file in labelled if _kind(file) == Format.IMAGES}
+    counts = Counter(
+        _kind(file)
+        for file in files
+        if _kind(file) == Format.IMAGES or file.with_suffix("") not in stems
+    )
     for found in _SUFFIXES:
         others = max((count for kind, count in counts.items() if kind != found), default=0)
-        # A file beside each image holds its label, unless the subfolders are the labels.
         if counts[found] > others or (labelled and counts[found] == others and found in kinds):
             return found
     return Format.FILES

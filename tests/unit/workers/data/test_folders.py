@@ -143,6 +143,17 @@ def test_other_files_among_images_are_left_out(tmp_path: Path) -> None:
     assert sum(len(one["path"]) for one in as_paths) == 7
 
 
+@pytest.mark.parametrize("suffix", ["txt", "json"])
+def test_a_file_beside_each_image_of_a_class_does_not_outvote_them(
+    suffix: str, tmp_path: Path
+) -> None:
+    for at in range(2):
+        save(tmp_path / "cat" / f"{at}.png", at)
+    for name in ("cat/0", "cat/1", "README"):
+        (tmp_path / f"{name}.{suffix}").write_text("about them")
+    assert values(tmp_path) == [(0, 0), (0, 1)]
+
+
 @pytest.mark.parametrize(
     ("suffix", "why"), [("txt", "not named like a text"), ("wav", "nothing outside")]
 )
