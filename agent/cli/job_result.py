@@ -26,6 +26,10 @@ DRAWN_MAX = 1e100
 """A site may report any number; the chart's axes are computed from their differences."""
 PARTS = {"final.safetensors": "final", "best.safetensors": "best", "model.onnx": "model"}
 OPEN = ("waiting", "running", "paused")
+PERSONAL = (
+    "each site has tensors of its own, which share leaves out, so no single model reaches the job's metrics;"
+    " final.safetensors has the shared ones"
+)
 
 
 @dataclass(slots=True)
@@ -35,6 +39,8 @@ class WrittenFiles:
     folder: Path
     files: list[Path] = field(default_factory=list)
     missing: dict[str, AtollError] = field(default_factory=dict)
+    left_out: dict[str, str] = field(default_factory=dict)
+    """Files that such a job does not have, and why; that is no error."""
 
 
 def result(args: argparse.Namespace) -> int:
@@ -181,6 +187,10 @@ def _fetch(
     """Download one part of the result, or note why it is missing."""
     if part == "best" and answer.get("best") is None:
         return  # no round was evaluated
+    is_personal = (answer.get("final") or {}).get("is_personal")
+    if part == "model" and is_personal and answer["state"] == "finished":  # else it has ``publish``
+        done.left_out[name] = PERSONAL
+        return
     if part == "model" and sys.stderr.isatty() and not answer.get("published"):
         print("exporting the model to ONNX ...", file=sys.stderr)
     try:
@@ -235,11 +245,12 @@ def _print_result(done: WrittenFiles, answer: dict[str, Any], *, as_json: bool) 
                 "id": answer["id"], "state": answer["state"], "folder": str(done.folder.absolute()),
                 "files": [path.name for path in done.files],
                 "missing": {name: str(error) for name, error in done.missing.items()},
+                "left_out": done.left_out,
                 "final": answer.get("final"), "best": answer.get("best"), "mean_over_sites": means_in(answer),
             }
         )  # fmt: skip
         return
     for path in done.files:
         print(f"{path}  {size(path.stat().st_size)}")
-    for name, error in done.missing.items():
-        print(f"atoll: no {name}: {error}", file=sys.stderr)
+    for name, why in (done.missing | done.left_out).items():
+        print(f"atoll: no {name}: {why}", file=sys.stderr)

@@ -6,6 +6,7 @@ the code has evidently coped with, because it has trained parameters of the same
 - a column more, or one fewer: code that loops over the table reads columns that it then drops,
 - other columns, if the code asks for each by name and no common column has moved: it knows both names,
 - columns of text that it has only come across in a loop,
+- columns that it has copied with the whole table before it picks its features by name,
 - images with other channels.
 """
 
@@ -35,7 +36,11 @@ class Difference:
 
 def difference(own: Sequence[ColumnInfo], usual: Sequence[ColumnInfo]) -> Difference | None:
     """Compare the columns of a site that has trained with those of the others; None if they are the same."""
-    passed = {one.name for one in (*own, *usual) if one.kind == TEXT and not one.is_named}
+    passed = {
+        one.name
+        for one in (*own, *usual)
+        if one.seems_unused or (one.kind == TEXT and not one.is_named)
+    }
     found = _compared(*([one for one in side if one.name not in passed] for side in (own, usual)))
     if found is None and (minor := _compared(own, usual)) is not None:
         return Difference(minor.text.partition("; ")[0], is_harmful=False)

@@ -13,6 +13,9 @@ from agent.training.column_kinds import TEXT
 from agent.training.trainer_messages import UseReply
 from agent.wire.data_report import COLUMNS_MAX, ColumnInfo, DataReport
 
+DROPPED_MAX = 4
+"""Code that copies the table and names more columns than this lists its features, and not what it leaves out."""
+
 
 def data_report(columns: Sequence[ColumnInfo], use: UseReply, words: Words | None) -> DataReport:
     """Return what may leave the site.
@@ -26,12 +29,18 @@ def data_report(columns: Sequence[ColumnInfo], use: UseReply, words: Words | Non
     # The first line of a table of texts cannot be told from a row, so its cells may have been taken for names.
     may_be_cells = all(one.kind == TEXT for one in columns)
     read: list[ColumnInfo] = []
+    unnamed: list[int] = []
     for at in dict.fromkeys(at for at in use.read if at < len(columns)):
         one = columns[at]
-        is_looked_up = len(read) < COLUMNS_MAX and (at in by_name or may_be_cells)
+        is_looked_up = len(read) < COLUMNS_MAX and (at in by_name or may_be_cells or use.is_copied)
         is_in_source = source is None or (is_looked_up and source.has_string(one.name))
         name = f"number {at + 1}" if may_be_cells and not is_in_source else one.name
+        if not is_in_source and at not in by_name:
+            unnamed.append(len(read))
         read.append(replace(one, name=name, is_named=is_in_source and at in by_name))
+    if use.is_copied and len(read) - len(unnamed) > min(DROPPED_MAX, len(unnamed)):
+        for at in unnamed:
+            read[at] = replace(read[at], seems_unused=True)
     if rest := read[COLUMNS_MAX:]:
         digest = sha256(repr([(one.name, one.kind) for one in rest]).encode()).hexdigest()[:16]
         caveat = next((one.caveat for one in rest if one.caveat), "")

@@ -201,6 +201,8 @@ class UseReply:
     """Those that it has asked for with a name that is not from a loop over the table."""
     gpu: GpuState = ""
     """As in ``DataReport``."""
+    is_copied: bool = False
+    """It has taken all columns at once, as ``dict(table)`` does."""
 
 
 @dataclass(frozen=True, slots=True)

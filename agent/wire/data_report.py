@@ -30,6 +30,8 @@ class ColumnInfo:
     """What may have gone wrong when it was read; empty: nothing."""
     is_named: bool = omitted(False)
     """The code asks for it by a name in its source, and does not just come across it in a loop over the table."""
+    seems_unused: bool = omitted(False)
+    """The code has copied it with all columns, and then seems to pick others by name."""
 
 
 Columns = Annotated[tuple[ColumnInfo, ...], AtMost(COLUMNS_MAX + 1)]

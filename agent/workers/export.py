@@ -26,6 +26,8 @@ from agent.workers.out_of_memory import is_out_of_memory
 ERROR_MAX = 1e-4
 """Largest allowed difference, as a share of an output's largest value; float32 sums in another order differ by about
 1e-6."""
+SIGMOID_ERROR = 2.4e-7
+"""ONNX Runtime's sigmoid has an absolute error of up to half of this, which is a large share of a small probability."""
 TRIALS = (1, 7, 64)
 """Batch sizes for the comparison; none is the traced one."""
 
@@ -48,6 +50,7 @@ class OnnxModel:
         )
         self._inputs = {one.name: one for one in self._session.get_inputs()}
         self.input_names = tuple(self._inputs)
+        self._has_sigmoid = b"Sigmoid" in content  # the operator's name
 
     def takes(self, inputs: Inputs) -> bool:
         """Whether ``inputs`` has each input of the file, in its shape and type."""
@@ -64,6 +67,22 @@ class OnnxModel:
         given = {name: as_float32(inputs[name]).numpy(force=True) for name in self._inputs}
         pairs = zip(self._session.get_outputs(), self._session.run(None, given), strict=True)
         return {output.name: torch.as_tensor(values) for output, values in pairs}
+
+    def error(self, given: Sequence[Tensor], wanted: Sequence[Tensor]) -> float:
+        """Largest difference between the file's and PyTorch's batches of one output, as a share of its largest finite value."""
+        if [one.shape for one in given] != [one.shape for one in wanted]:
+            return math.inf
+        found, right = (
+            torch.cat([one.detach().cpu().flatten() for one in some]).double()
+            for some in (given, wanted)
+        )
+        is_other = (found != right) & ~(found.isnan() & right.isnan())
+        if self._has_sigmoid and (right >= 0).all():
+            is_other &= ~((found - right).abs() <= SIGMOID_ERROR)
+        if not is_other.any():
+            return 0.0
+        error = (found - right)[is_other].abs().max() / right.nan_to_num(0, 0, 0).abs().max()
+        return math.inf if error.isnan() else float(error)
 
 
 def to_onnx(model: nn.Module, inputs: Inputs, output: str) -> tuple[bytes, float]:
@@ -119,21 +138,6 @@ def call(model: nn.Module, inputs: Inputs) -> object:
     names = list(inspect.signature(model.forward).parameters)
     is_by_name = list(inputs) != names[: len(inputs)] and set(inputs) <= set(names)
     return model(**inputs) if is_by_name else model(*inputs.values())
-
-
-def relative_error(given: Sequence[Tensor], wanted: Sequence[Tensor]) -> float:
-    """Largest difference between batches of one output, as a share of its largest finite value."""
-    if [one.shape for one in given] != [one.shape for one in wanted]:
-        return math.inf
-    found, right = (
-        torch.cat([one.detach().cpu().flatten() for one in some]).double()
-        for some in (given, wanted)
-    )
-    is_other = (found != right) & ~(found.isnan() & right.isnan())
-    if not is_other.any():
-        return 0.0
-    error = (found - right)[is_other].abs().max() / right.nan_to_num(0, 0, 0).abs().max()
-    return math.inf if error.isnan() else float(error)
 
 
 class _Flat(nn.Module):
@@ -211,7 +215,7 @@ def _difference(model: nn.Module, inputs: Inputs, content: bytes) -> float:
         with torch.inference_mode():
             wanted.append([one for _, one in named_tensors(call(model, batch))])
     outputs = zip(zip(*given, strict=True), zip(*wanted, strict=True), strict=True)
-    return max(itertools.starmap(relative_error, outputs))
+    return max(itertools.starmap(exported.error, outputs))
 
 
 def _batch(example: Tensor, count: int, generator: torch.Generator) -> Tensor:

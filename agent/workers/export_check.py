@@ -15,7 +15,7 @@ from torch import Tensor, nn
 
 from agent.training.code_report_filter import NOT_RUN
 from agent.training.trainer_messages import AttemptFailed
-from agent.workers.export import ERROR_MAX, Inputs, OnnxModel, as_float32, call, relative_error
+from agent.workers.export import ERROR_MAX, Inputs, OnnxModel, as_float32, call
 from agent.workers.model_outputs import named_tensors
 from agent.workers.out_of_memory import is_out_of_memory
 
@@ -98,4 +98,4 @@ class ExportCheck:
 
     def _compare(self, wanted: Tensor, given: Tensor) -> None:
         limit = HALF_ERROR_MAX if wanted.dtype in (torch.float16, torch.bfloat16) else ERROR_MAX
-        self.is_equal &= relative_error([given], [wanted]) <= limit
+        self.is_equal &= self._file.error([given], [wanted]) <= limit

@@ -87,9 +87,10 @@ def count_classes(blocks: Blocks) -> Counted:
 def _rows(logits: Tensor, targets: Tensor) -> tuple[Tensor, Tensor]:
     """Return logits of shape (rows, classes) and targets of shape (rows,), without ignored ones."""
     if logits.dim() <= 1 or targets.shape != logits.shape[:1] + logits.shape[2:]:
-        raise _unfit(
-            logits, targets, "scores of shape (rows, classes) and targets of shape (rows,)"
-        )
+        needed = "scores of shape (rows, classes) and targets of shape (rows,)"
+        if logits.numel() == targets.numel():
+            needed += "; for several labels a row or for masks, return both flattened from evaluate"
+        raise _unfit(logits, targets, needed)
     classes, wanted = logits.shape[1], targets.flatten().long()
     if classes == 1:
         raise _unfit(

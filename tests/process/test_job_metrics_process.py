@@ -113,6 +113,17 @@ def test_a_model_without_its_personal_layer_is_not_handed_out(sites: list[Daemon
     assert (hub.folder / "personal/final.safetensors").exists()
 
 
+def test_the_shared_part_of_a_personal_model_is_fetched_without_an_error(
+    sites: list[Daemon],
+) -> None:
+    hub = sites[0]
+    job = submit(hub, share=["0.*"], rounds=1, learning_rate=0.2)
+    assert ended(sites, job)["state"] == "finished"
+    found = hub.json("job", "result", job, "--out", str(hub.folder / "shared"))
+    assert {"final.safetensors", "metrics.csv"} <= set(found["files"])
+    assert (found["missing"], list(found["left_out"])) == ({}, ["model.onnx"])
+
+
 def test_every_site_names_the_one_that_was_stopped(sites: list[Daemon]) -> None:
     *left, stopped = sites
     stopped.stop()

@@ -1,6 +1,6 @@
 """The table that a job's code gets: a site's samples by column."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import ItemsView, Iterable, Iterator, KeysView, Mapping
 
 import torch
 
@@ -38,6 +38,13 @@ class ColumnName(str):
     __hash__ = str.__hash__
 
 
+class Reads(dict[str, bool]):
+    """Columns in the order in which they were first asked for; True if by a name that is not from a loop over the table."""
+
+    is_copied = False
+    """All were asked for at once, as by ``dict(table)``, which says nothing about their use."""
+
+
 class ColumnTable(Mapping[str, Column]):
     """Columns of one length, by name; the letter case of names does not matter.
 
@@ -59,8 +66,7 @@ class ColumnTable(Mapping[str, Column]):
         self.infos = tuple(infos)
         self.texts_used: set[str] = set()
         """Columns of text that were asked for."""
-        self.reads: dict[str, bool] = {}
-        """Columns in the order in which they were first asked for; True if by a name that is not from a loop over the table."""
+        self.reads = Reads()
 
     def __getitem__(self, name: str) -> Column:
         """Return a column.
@@ -89,6 +95,16 @@ class ColumnTable(Mapping[str, Column]):
     def __iter__(self) -> Iterator[str]:
         """Iterate over the names."""
         return map(ColumnName, self._columns)
+
+    def keys(self) -> KeysView[str]:
+        """Return the names; ``dict(table)`` calls this."""
+        self.reads.is_copied = True
+        return super().keys()
+
+    def items(self) -> ItemsView[str, Column]:
+        """Return the names with their columns."""
+        self.reads.is_copied = True
+        return super().items()
 
     def __len__(self) -> int:
         """Return the number of columns."""

@@ -55,7 +55,7 @@ class DataUse:
                 self._logged.add(warning)
                 print(f"warning: {warning}")  # noqa: T201 - into the job's log
         by_name = sorted({numbers[name] for name, is_by_name in reads if is_by_name})
-        return UseReply(read, tuple(by_name), gpu)
+        return UseReply(read, tuple(by_name), gpu, any(one.is_copied for one in self._reads))
 
 
 def _idle_gpu() -> GpuState:

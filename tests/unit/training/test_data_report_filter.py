@@ -1,11 +1,17 @@
 """What a report about columns tells other sites, whatever the trainer answers."""
 
+import pytest
+import torch
+
 from agent.training.code_bundle import Words
+from agent.training.column_differences import difference
 from agent.training.column_kinds import NUMBERS, TEXT
 from agent.training.data_report_filter import data_report
 from agent.training.trainer_messages import UseReply
 from agent.wire.data_report import COLUMNS_MAX, ColumnInfo, DataReport
 from agent.wire.messagepack_codec import pack, unpack
+from agent.workers.data.column_table import ColumnTable
+from agent.workers.data.data_use import DataUse
 
 
 def test_only_columns_that_exist_and_were_read_are_named() -> None:
@@ -29,3 +35,28 @@ def test_a_wide_table_fits_into_a_message_and_all_its_columns_count() -> None:
         return data_report(columns, UseReply(tuple(range(len(columns))), ()), Words(""))
 
     assert unpack(DataReport, pack(report("age"))) == report("age") != report("years")
+
+
+@pytest.mark.parametrize(
+    ("source", "is_harmful"),
+    [
+        ('[one for name, one in table.items() if name in ("bmi", "sex", "ill")]', False),
+        ('[dict(table)[name] for name in ("bmi", "sex", "ill")]', False),
+        ('[one for name, one in table.items() if name != "ill"]', True),
+        ('[one for name, one in table.items() if name not in ("sex", "ill")]', True),
+        ('[table[name] / {"bmi": 9, "sex": 2, "ill": 1}.get(name, 1) for name in table]', True),
+    ],
+)
+def test_a_renamed_column_of_a_copied_table_counts_unless_the_code_lists_other_features(
+    source: str, *, is_harmful: bool
+) -> None:
+    def read(other: str) -> tuple[ColumnInfo, ...]:
+        names = sorted(("bmi", "sex", "ill", other))
+        infos = [ColumnInfo(name, NUMBERS) for name in names]
+        table = ColumnTable(dict.fromkeys(names, torch.ones(1)), 1, infos)
+        eval(source, {"table": table})
+        return data_report(infos, DataUse([table]).reply(has_gpu=False), Words(source)).columns
+
+    found = difference(read("years"), read("age"))
+    assert "'years' where other sites read column 'age'" in found.text
+    assert found.is_harmful == is_harmful

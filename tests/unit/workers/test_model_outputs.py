@@ -116,3 +116,10 @@ def test_a_model_of_transformers_is_exported_as_it_is() -> None:
     example = named_inputs(model, {name: one[:1] for name, one in batch.items()})
     found = answers(to_onnx(model, example, "output")[0], **batch)
     torch.testing.assert_close(found, dict(model(**batch)), rtol=1e-4, atol=1e-5)
+
+
+@pytest.mark.slow
+def test_small_probabilities_of_a_sigmoid_are_exported() -> None:
+    model, x = Model(lambda y, _: (y - 14).sigmoid()), torch.randn(5, 2)
+    found = answers(to_onnx(model, {"x": x}, "output")[0], x=x)
+    torch.testing.assert_close(found["output"], model(x), rtol=0, atol=2e-7)
