@@ -8,7 +8,7 @@ Members with public addresses are asked if there are any: neighbours in the same
 about the rest of the cluster. A site that has only private addresses presumes their answer.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final
 
 from agent.foundation.ids import SiteId
@@ -51,8 +51,13 @@ class InboundReachability:
         ask: AskSite,
         changed: Callable[[Closed, float], None],
         is_public: Callable[[SiteId], bool] = lambda _: False,
+        links: Collection[SiteId] = (),
     ) -> None:
-        """``changed`` is called with each new result; ``is_public``: see ``ConnectionPlanner``."""
+        """``changed`` is called with each new result.
+
+        ``is_public``: see ``ConnectionPlanner``; ``links``: see ``GossipPaths``.
+        """
+        self._links = links
         self._is_public, self._is_public_asked = is_public, False
         self._is_decided = bool(swim.record.closed)
         """The result holds for public members. That of neighbours holds only while none of those lives."""
@@ -137,6 +142,12 @@ class InboundReachability:
         if not self._waiting:
             self._count_votes(now)
 
+    def _has_guests(self) -> bool:
+        """Guests at a public address outvote members whose own network is at fault, who would cost them their home."""
+        record = self._swim.record
+        is_public = not all(is_private(one.host) for one in addresses_of(record))
+        return is_public and any(one not in record.homes for one in self._links)
+
     def _count_votes(self, now: float) -> None:
         count = len(self._votes)
         if not count:
@@ -145,6 +156,8 @@ class InboundReachability:
         for port in _PORTS:
             if 2 * sum(port in vote for vote in self._votes) > count:
                 found |= port
+        if self._has_guests():
+            found &= ~Closed.MESH
         if found != self._ports and self._equal_results >= SETTLED_CHECKS:
             self._equal_results, self._next_at = 0, now
             return

@@ -150,7 +150,12 @@ class SiteMembership:
             self.discovery.found_at,
         )  # fmt: skip
         self.inbound = InboundReachability(
-            self.swim, rng, host.ask, self._inbound_changed, self.planner.is_public
+            self.swim,
+            rng,
+            host.ask,
+            self._inbound_changed,
+            self.planner.is_public,
+            self.gossip_paths.links,
         )
         self.state_sync.recertified(passport, identity)
         identities.learn_retired(identity)

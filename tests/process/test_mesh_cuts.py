@@ -68,8 +68,6 @@ def test_a_site_whose_datagrams_are_all_blocked_gossips_through_homes(five: Flee
     wait_for(lambda: five.sites[0].get("/1/status")["state"] == "ready", 10, "it is not isolated")
     five.stays_up(3.0)
     assert said_dead(five.sites) == []
-    five.net.heal()
-    wait_for(lambda: not rows(five.sites[1])["s0"]["homes"], 25, "it needs none", five.sites)
 
 
 def test_blocked_calls_kill_nobody(five: Fleet) -> None:

@@ -28,6 +28,7 @@ class World:
     asked: list[Then] = field(default_factory=list)
     is_metered: bool = False
     own: SiteRecord = field(default_factory=lambda: hub("me"))
+    links: set[SiteId] = field(default_factory=set)
     public: tuple[str, ...] = ()
     """Names of the members at public addresses; members are named 0, 1 and so on."""
 
@@ -39,7 +40,7 @@ class World:
         )
         self.inbound = InboundReachability(
             swim, Random(1), self.ask, lambda closed, _: self.told.append(closed),
-            lambda one: one in map(site, self.public),
+            lambda one: one in map(site, self.public), self.links,
         )  # fmt: skip
         self.inbound.ports_opened(0.0)
 
@@ -221,3 +222,12 @@ def test_a_hidden_member_at_a_public_address_does_not_overrule_the_neighbours():
     world.round(1.0, Closed(0), Closed(0), Closed(0))
     world.inbound.members_changed(2.0)
     assert world.told == []
+
+
+def test_a_hub_with_guests_stays_callable_if_its_only_witness_lacks_its_ip_version() -> None:
+    world = World(members=1, links={site("shop")})
+    world.round(1.0, BOTH)
+    assert world.told == [Closed.DATA]
+    world.links.clear()
+    world.round(100.0, BOTH)
+    assert world.told[-1] == BOTH
