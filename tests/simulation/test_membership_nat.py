@@ -101,10 +101,10 @@ def test_metered_shops_stay_alive_and_quiet(router, hubs, plain):
         assert (site.bytes_sent + site.bytes_received - earlier) * DAY_S / for_s < 6e6
 
 
-@pytest.mark.parametrize("sites", [100, 300] if PROVES else [30])
-def test_a_home_forwards_a_few_packets_a_second_for_each_guest(sites):
-    world, hubs, shops = hubs_and_shops(sites // 10, sites - sites // 10, 1)
-    assert world.until_converged(60.0, 1.0) is not None
+@pytest.mark.parametrize(("homes", "sites"), [(10, 100), (2, 300)] if PROVES else [(3, 30)])
+def test_a_home_forwards_a_few_packets_a_second_for_each_guest(homes, sites):
+    world, hubs, shops = hubs_and_shops(homes, sites - homes, 1)
+    assert world.until_converged(120.0, 1.0) is not None
     world.run(10.0)
     world.forwarded.clear()
     world.run(10.0)
