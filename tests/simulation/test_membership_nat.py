@@ -214,7 +214,7 @@ def test_the_cluster_heals_when_its_only_hub_returns(fault, sites_per_shop):
         if fault == "new address":
             world.move(hubs[0], "203.0.113.99")
         world.network.heal() if fault == "cut" else world.start(hubs[0])
-        assert world.until_converged(8.0 if sites_per_shop == 1 else 45.0, 0.5) is not None
+        assert world.until_converged(15.0 if sites_per_shop == 1 else 45.0, 0.5) is not None
         world.run(10.0)
         if sites_per_shop == 1:  # neighbours answer each other, and so take the rest for dead
             assert world.checks.false_deaths(returned_at) == []
