@@ -47,7 +47,7 @@ MEGABITS_PER_S = 200
 CLIENTS = 4
 """For large requests, so that the link is busy while a model computes."""
 FAULT_S = 4.0
-SETTLE_S, IDLE_S, PROVOKED_S = 120.0, 240.0, 20.0
+SETTLE_S, IDLE_S, PROVOKED_S = 120.0, 210.0, 20.0
 """Metered sites are left alone, then measured for at least so long; a provoked cost is counted for ``PROVOKED_S``."""
 DAY_S = 86_400
 Path = tuple[NetworkSite, NetworkSite]
@@ -176,9 +176,10 @@ class Cluster:
         """Small requests, one at a time."""
         medians: dict[str, list[float]] = {kind: [] for kind in self._paths}
         for _ in range(3 * runs):
-            for kind, path in self._paths.items():
-                client = Client(path, SMALL_BYTES)
-                medians[kind].append(1000 * statistics.median(client.took_s() for _ in range(200)))
+            clients = [Client(path, SMALL_BYTES) for path in self._paths.values()]
+            turns = [[client.took_s() for client in clients] for _ in range(200)]
+            for found, times in zip(medians.values(), zip(*turns, strict=True), strict=True):
+                found.append(1000 * statistics.median(times))
 
         def added(kind: str) -> list[float]:
             return [one - base for one, base in zip(medians[kind], medians["direct"], strict=True)]

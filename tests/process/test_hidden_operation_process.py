@@ -269,4 +269,4 @@ def test_a_revoked_shop_is_shut_out_and_learns_why(sites):
     other.cli("site", "revoke", "proxied", "--reason", "stolen")
     for site in (hub, other):
         wait_for(lambda site=site: "proxied" not in site.alive(), 30, "it is no member", [site])
-    wait_for(lambda: "stolen" in shop.log(), 60, "it learns why", [shop])
+    wait_for(lambda: "stolen" in str(shop.get("/1/peers")), 60, "it learns why", [shop])
