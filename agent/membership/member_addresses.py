@@ -65,7 +65,8 @@ def is_hidden(record: SiteRecord) -> bool:
 
 def can_relay(record: SiteRecord) -> bool:
     """Whether the site can be a home, and relay for sites that are not older."""
-    return bool(record.features & _RELAY) and not is_hidden(record) and not record.is_metered
+    is_callable = record.closed in (0, Closed.DATA)
+    return bool(record.features & _RELAY) and is_callable and not record.is_metered
 
 
 def is_reachable(record: SiteRecord) -> bool:
