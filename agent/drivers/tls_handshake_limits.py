@@ -90,7 +90,7 @@ class _ConnectionClass:
     waiting: "OrderedDict[_Pending, None]" = field(default_factory=OrderedDict)
     turns: "OrderedDict[str, deque[_Pending]]" = field(default_factory=OrderedDict)
     """Connections ready for a handshake, one queue per network; the first network is next."""
-    handshakes: "OrderedDict[asyncio.Task[None], str]" = field(default_factory=OrderedDict)
+    handshakes: "OrderedDict[asyncio.Task[None], _Pending]" = field(default_factory=OrderedDict)
 
 
 class HandshakeGate:
@@ -304,14 +304,15 @@ class HandshakeGate:
         """Whether one more handshake may start; a network with several is interrupted for one with fewer."""
         if len(group.handshakes) < group.handshakes_max:
             return True
-        held = list(group.handshakes.values())
+        held = [one.network for one in group.handshakes.values()]
         next_network = next(iter(group.turns))
         busiest = max(held, key=held.count)
         if held.count(busiest) <= held.count(next_network) + 1:
             return False
-        slowest = next(task for task, network in group.handshakes.items() if network == busiest)
-        del group.handshakes[slowest]
-        slowest.cancel()
+        slowest = next(task for task, one in group.handshakes.items() if one.network == busiest)
+        # Cancelling would close a transport that its peer may have closed just now, and asyncio then breaks it.
+        with contextlib.suppress(OSError):
+            group.handshakes.pop(slowest).connection.shutdown(socket.SHUT_RDWR)
         return True
 
     def _begin(self, group: _ConnectionClass) -> None:
@@ -326,7 +327,7 @@ class HandshakeGate:
             self.divert(pending.connection, pending.relay, is_member=group is self._members)
             return
         task = asyncio.get_running_loop().create_task(self._handshake(pending))
-        group.handshakes[task] = network
+        group.handshakes[task] = pending
 
         def ended(task: asyncio.Task[None]) -> None:
             group.handshakes.pop(task, None)

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import socket
 import ssl
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -167,6 +168,51 @@ async def test_a_crowded_network_gives_way_to_another_one(
         writer.write(b"\x16")
     await until(lambda: len(opened._strangers.handshakes) == 3)
     assert await is_greeted(opened, THIRD)
+
+
+async def test_a_handshake_that_gives_way_as_it_ends_leaves_a_usable_transport(
+    context: ssl.SSLContext, reach: Reach
+) -> None:
+    """A caller that has given up sends its last handshake message, its request and its goodbye at once."""
+    usable: list[bool] = []
+
+    class Server(asyncio.Protocol):
+        def connection_made(self, transport) -> None:
+            self.transport = transport
+            gate._strangers.turns[THIRD] = deque()
+            assert gate._has_place(gate._strangers)
+            del gate._strangers.turns[THIRD]
+
+        def data_received(self, _: bytes) -> None:
+            asyncio.get_running_loop().call_soon(self.answer)
+
+        def answer(self) -> None:
+            usable.append(False)
+            usable[0] = self.transport.get_extra_info("sslcontext") is context
+
+    gate = HandshakeGate(Server, context)
+    gate._strangers.handshakes_max = 2
+    gate.open("127.0.0.1", 0)
+    own = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    own.check_hostname, own.verify_mode = False, ssl.CERT_NONE
+    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = own.wrap_bio(incoming, outgoing)
+    reader, writer = await reach(gate, STRANGER)
+    while True:
+        with contextlib.suppress(ssl.SSLWantReadError):
+            client.do_handshake()
+            break
+        writer.write(outgoing.read())
+        incoming.write(await reader.read(65_536))
+    (await reach(gate, STRANGER))[1].write(b"\x16")
+    await until(lambda: len(gate._strangers.handshakes) == 2)
+    client.write(b"request")
+    with contextlib.suppress(ssl.SSLWantReadError):
+        client.unwrap()
+    writer.write(outgoing.read())
+    await until(lambda: bool(usable))
+    await gate.close()
+    assert usable == [True]
 
 
 async def test_strangers_shake_hands_only_so_often_and_members_always(
