@@ -12,7 +12,8 @@ ports; it has worked if a large request then passes no hub.
 
 Idle traffic is counted at the network interface, in both directions and with all headers, in a cluster of its own with two hubs.
 The run is too short for the rare costs, so they are provoked afterwards and added: a state sync for each half hour, and for the
-checks that are due every six hours a whole restart of the site, which includes them.
+checks that are due every six hours a whole restart of the site, which includes them. The sum is an upper bound, because a
+cluster that is minutes old gossips more than a settled one.
 """
 
 import contextlib

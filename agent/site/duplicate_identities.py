@@ -30,9 +30,6 @@ FORGET_S = 600.0
 REPORTED_MAX = 16
 CALL_AGAIN_S = 10.0
 """Least time between two calls to the other copy, which must learn of this one once."""
-APART = (
-    "; copies behind different routers cannot call each other, so neither leaves the mesh by itself"
-)
 MEND = (
     "stop one of the two copies and empty its state folder, then join it again with a new"
     " token; join the other again too, or it never votes in training jobs again"
@@ -104,11 +101,11 @@ class DuplicateIdentities:
             )
         else:
             must_leave = False
-            apart = APART if record.homes else ""
             self.text = self.text or (
                 f"{DUPLICATE}: records newer than this process's are signed by this site's"
                 f" key (last at {where}): its state folder was copied, or restored from an"
-                f" old copy; it votes in no training job any more{apart}"
+                " old copy; it votes in no training job any more; copies behind different routers"
+                " cannot call each other, so neither leaves the mesh by itself"
             )
         self.state = "left" if must_leave or self.state == "left" else "suspected"
         is_elsewhere = record.endpoint != here

@@ -136,7 +136,11 @@ def test_a_detour_that_worked_comes_first_for_a_while():
 
 def test_hole_punching_is_tried_rarely_and_used_once_it_has_worked():
     planner = planner_of(shop("s", "a"), HUBS[0], shop("t", "a"))
-    assert [planner.may_try_punching(T, now) for now in (0, 1, module.RETRY_PUNCH_S)] == [1, 0, 1]
+    assert [planner.may_try_unrelayed(T, now) for now in (0, 1, module.RETRY_UNRELAYED_S)] == [
+        1,
+        0,
+        1,
+    ]
     planner.worked(T, Way("punched", A), 0.0)
     assert ways(planner, T) == [Way("punched", A), Way("relayed", A)]
     planner.forget()

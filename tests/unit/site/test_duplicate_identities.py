@@ -35,10 +35,9 @@ def test_a_record_of_this_process_proves_nothing() -> None:
 
 
 def test_the_operator_is_told_that_hidden_copies_do_not_settle_it() -> None:
-    for homes in ((), (OTHER,)):
-        newer = replace(record(boot_epoch=6, where=HERE), homes=homes)
-        found = DuplicateIdentities(ME, 5, b"a" * 8).check_own(newer, 0.0, HERE, is_live=False)
-        assert ("neither leaves the mesh" in judged(found).text) == bool(homes)
+    newer = record(boot_epoch=6, where=HERE)
+    found = DuplicateIdentities(ME, 5, b"a" * 8).check_own(newer, 0.0, HERE, is_live=False)
+    assert "neither leaves the mesh" in judged(found).text
 
 
 def test_of_two_copies_that_meet_exactly_one_leaves_and_both_say_so() -> None:
