@@ -12,7 +12,8 @@ ports; it has worked if a large request then passes no hub.
 
 Idle traffic is counted at the network interface, in both directions and with all headers, in a cluster of its own with two hubs.
 The run is too short for the rare costs, so they are provoked afterwards and added: a state sync for each half hour, and for the
-checks that are due every six hours a whole restart of the site, which includes them.
+checks that are due every six hours a whole restart of the site, which includes them. The sum is an upper bound, because a
+cluster that is minutes old gossips more than a settled one.
 """
 
 import contextlib
@@ -47,7 +48,7 @@ MEGABITS_PER_S = 200
 CLIENTS = 4
 """For large requests, so that the link is busy while a model computes."""
 FAULT_S = 4.0
-SETTLE_S, IDLE_S, PROVOKED_S = 120.0, 240.0, 20.0
+SETTLE_S, IDLE_S, PROVOKED_S = 120.0, 210.0, 20.0
 """Metered sites are left alone, then measured for at least so long; a provoked cost is counted for ``PROVOKED_S``."""
 DAY_S = 86_400
 Path = tuple[NetworkSite, NetworkSite]
@@ -176,9 +177,10 @@ class Cluster:
         """Small requests, one at a time."""
         medians: dict[str, list[float]] = {kind: [] for kind in self._paths}
         for _ in range(3 * runs):
-            for kind, path in self._paths.items():
-                client = Client(path, SMALL_BYTES)
-                medians[kind].append(1000 * statistics.median(client.took_s() for _ in range(200)))
+            clients = [Client(path, SMALL_BYTES) for path in self._paths.values()]
+            turns = [[client.took_s() for client in clients] for _ in range(200)]
+            for found, times in zip(medians.values(), zip(*turns, strict=True), strict=True):
+                found.append(1000 * statistics.median(times))
 
         def added(kind: str) -> list[float]:
             return [one - base for one, base in zip(medians[kind], medians["direct"], strict=True)]
