@@ -45,10 +45,15 @@ COLUMN = 10
 LOGS = "; see `atoll job logs`"
 """End of a trainer's message; here the log is shown."""
 ACROSS_ROWS = (
-    "load computes across rows: what it makes of a row depends on other rows, as with a fitted scaler, a mean for empty"
+    "computes across rows: what it makes of a row depends on other rows, as with a fitted scaler, a mean for empty"
     " cells, or codes for the values that occur. That differs at each site and on the held-out rows, and it is missing in"
     " the model, which will do worse than reported. Instead, scale inside the model (nn.BatchNorm1d as its first layer),"
     " write constants into the code, list categories under classes in the job file, and give texts a fixed tokenizer."
+)
+MIXES_ROWS = (
+    "the model's answer for a row depends on the other rows of its batch, so single requests may get worse answers than"
+    " reported. Look for a mean over dimension 0 in forward, BatchNorm with track_running_stats=False, and an RNN or"
+    " transformer layer without batch_first=True."
 )
 LOAD_UNCHECKED = (
     "could not find out whether load computes across rows; make sure that it converts each row by itself"
@@ -149,7 +154,8 @@ async def _warnings(trial: JobTrial) -> list[str]:
     found = [*caveat_warnings(report.columns)] if report is not None else []
     if verdict == "unknown":
         print(f"atoll: {LOAD_UNCHECKED}", file=sys.stderr)
-    return [ACROSS_ROWS, *found] if verdict == "dependent" else found
+    function = {"dependent": "load", "in evaluate": "evaluate"}.get(verdict)
+    return [f"{function} {ACROSS_ROWS}", *found] if function else found
 
 
 async def _export(trial: JobTrial, results: _Results, *, publish: str, as_json: bool) -> None:
@@ -163,6 +169,8 @@ async def _export(trial: JobTrial, results: _Results, *, publish: str, as_json: 
         else:
             print(f"atoll: no model.onnx: {failed.error}", file=sys.stderr)
         return
+    if made.mixes_rows:
+        results.warnings.append(MIXES_ROWS)
     if not as_json:
         model_size = size(trial.files["model.onnx"].stat().st_size)
         print(

@@ -87,6 +87,8 @@ class Exported:
     path: Path
     error_max: float
     """Largest difference from PyTorch, as a share of the output's largest value."""
+    mixes_rows: bool = False
+    """As in ``Written``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -319,7 +321,7 @@ class Trainers:
                 except OutOfMemory as error:
                     what = "there is too little memory to export the model to ONNX"
                     raise OutOfMemory(what, why=error.what, summary=what) from None
-        return Exported(self._result(job, request.file), reply.error_max)
+        return Exported(self._result(job, request.file), reply.error_max, reply.mixes_rows)
 
     async def release(self, job_id: str, *, is_paused: bool = False) -> None:
         """End the job's trainers; delete its folder unless the job is paused."""

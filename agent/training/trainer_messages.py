@@ -207,9 +207,9 @@ class UseReply:
 
 @dataclass(frozen=True, slots=True)
 class LoadCheckReply:
-    """Whether what ``load`` makes of a row depends on other rows."""
+    """Whether what ``load`` makes of a row depends on other rows, or else what ``evaluate`` gives the model."""
 
-    verdict: Literal["independent", "dependent", "unknown"]
+    verdict: Literal["independent", "dependent", "in evaluate", "unknown"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -217,6 +217,8 @@ class Written:
     """The file is complete. ``error_max``: largest difference of an export from PyTorch, relative to the outputs."""
 
     error_max: Annotated[float, Range(0.0, 1e9)] = 0.0
+    mixes_rows: bool = False
+    """The exported model's answer for a row depends on the others in its batch."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -113,6 +113,23 @@ def to_onnx(model: nn.Module, inputs: Inputs, output: str) -> tuple[bytes, float
     return content, error_max
 
 
+def mixes_rows(model: nn.Module, inputs: Inputs) -> bool:
+    """Whether a model that ``to_onnx`` has exported gives the first row of a batch another answer if the rest changes."""
+    count, generator = TRIALS[1], torch.Generator().manual_seed(1)
+    batch = {name: _batch(one, count, generator) for name, one in inputs.items()}
+    other = {name: torch.cat([one[:1], one[1:2].expand_as(one[1:])]) for name, one in batch.items()}
+    with torch.inference_mode():
+        first, second = (named_tensors(call(model, some)) for some in (other, batch))
+    return any(
+        (one[0] - again[0]).abs().max() > ERROR_MAX * one.abs().max()
+        for (_, one), (_, again) in zip(first, second, strict=True)
+        if one.is_floating_point()
+        and one.numel()
+        and one.shape == again.shape
+        and one.shape[:1] == (count,)
+    )
+
+
 def named_inputs(model: nn.Module, example: Any) -> Inputs:
     """Name the tensors of an example by the arguments of ``forward``.
 

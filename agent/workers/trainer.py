@@ -70,7 +70,7 @@ from agent.workers.data.data_use import DataUse, read_for_job
 from agent.workers.data_parallel import Processes
 from agent.workers.dataloader_patch import load_without_workers
 from agent.workers.default_training_loop import check_complete, evaluate, scaled, train_locally
-from agent.workers.export import Inputs, call, named_inputs, to_onnx
+from agent.workers.export import Inputs, call, mixes_rows, named_inputs, to_onnx
 from agent.workers.export_check import ExportCheck
 from agent.workers.fedprox import proximal_term
 from agent.workers.freed_memory_wiping import overwritten
@@ -442,15 +442,15 @@ class Trainer:
         parameters = read(descriptor)
         model = self._model(parameters, before=0)  # others may get it: without what stays here
         if self._prepared_job().code:
-            content, error_max = to_onnx(model, self._example(model), "output")
+            inputs, output = self._example(model), "output"
         else:
             table = recipes.table_for(parameters.label, self._prepared_job().recipe, None)
             load = self._loaded_code().function("load")
             assert load is not None, "every recipe has one"
-            images, _ = load(table)
-            content, error_max = to_onnx(model, {"image": images.float()}, "logits")
+            inputs, output = {"image": load(table)[0].float()}, "logits"
+        content, error_max = to_onnx(model, inputs, output)
         self._place(file).write_bytes(content)
-        return Written(error_max)
+        return Written(error_max, mixes_rows(model, inputs))
 
     def _example(self, model: nn.Module, missing: str = NO_EXAMPLE, rows: int = 1) -> Inputs:
         """Return an input for the model: from the code's ``example``, or else the first held-out ``rows``.

@@ -68,6 +68,26 @@ def check_rows(
     return "independent"
 
 
+def are_inputs_dependent(
+    table: ColumnTable,
+    inputs: Callable[[ColumnTable, int], Sequence[Tensor]],
+    *,
+    has_generator: bool,
+) -> bool:
+    """As ``check_rows``, for the tensors of a model's first call; False if their first dimension is not the rows."""
+    shapes, sample = [], _sample(table)
+    count = len(next(iter(sample.values()), ()))
+    try:
+        for size in (count, count // 2):
+            some = {name: _rows(one, range(size)) for name, one in sample.items()}
+            shapes.append([one.shape[1:] for one in inputs(ColumnTable(deepcopy(some), size), 0)])
+    except (Exception, SystemExit):  # noqa: BLE001 - the code need not cope with a sample
+        return False
+    return shapes[0] == shapes[1] and (
+        check_rows(table, inputs, has_generator=has_generator) == "dependent"
+    )
+
+
 def _has_range_or_vocabulary(trial: "_Trial", sample: Columns) -> bool:
     texts = [name for name in trial.read if isinstance(sample[name][0], str)]
     for names in filter(None, (trial.numbers, texts)):

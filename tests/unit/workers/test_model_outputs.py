@@ -11,7 +11,7 @@ from torch import Tensor, nn
 
 from agent.training.trainer_messages import AttemptFailed
 from agent.workers.default_training_loop import evaluate, train_locally
-from agent.workers.export import named_inputs, to_onnx
+from agent.workers.export import mixes_rows, named_inputs, to_onnx
 from agent.workers.model_outputs import named_tensors
 
 
@@ -123,3 +123,11 @@ def test_small_probabilities_of_a_sigmoid_are_exported() -> None:
     model, x = Model(lambda y, _: (y - 14).sigmoid()), torch.randn(5, 2)
     found = answers(to_onnx(model, {"x": x}, "output")[0], x=x)
     torch.testing.assert_close(found["output"], model(x), rtol=0, atol=2e-7)
+
+
+def test_a_model_that_computes_across_its_batch_is_found() -> None:
+    x = {"x": torch.ones(1, 2)}
+    assert mixes_rows(Model(lambda y, _: y - y.mean(0)), x)
+    assert mixes_rows(nn.BatchNorm1d(2, track_running_stats=False).eval(), x)
+    assert not mixes_rows(nn.BatchNorm1d(2).eval(), x)
+    assert not mixes_rows(Model(lambda y, _: (y.softmax(1), y.sum(), y.T)), x)
