@@ -70,11 +70,11 @@ class LabelEncoder:
 def _key(text: str) -> str | Decimal:
     """Return what equal classes have in common, whatever program wrote them: 1, 1.0 and true.
 
-    No program adds zeros in front of a number, so ``038.9`` is a code, and another one than ``38.9``.
+    Programs write months and folders as ``01``, but pad no fraction. So ``038.9`` is a code, and another one than ``38.9``.
     """
     found = plain(text).strip()
     try:
         number = Decimal(TRUTH.get(found, found))
     except InvalidOperation:
         return found
-    return number if number.is_finite() and not re.match(r"0\d", found) else found
+    return number if number.is_finite() and not re.match(r"0\d+\.", found) else found

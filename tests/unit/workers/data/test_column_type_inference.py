@@ -166,5 +166,15 @@ def test_classes_are_told_apart_by_their_exact_values(tmp_path: Path) -> None:
     assert read(data, classes={"value": ["250.1", "250.10"]}) == ([0, 1], "")
 
 
+def test_whole_numbers_with_leading_zeros_are_their_class_unless_both_are_listed(
+    tmp_path: Path,
+) -> None:
+    assert read(save(tmp_path, ["01", "02"]), classes={"value": ["1", "2", "*"]}) == ([0, 1], "")
+    assert read(save(tmp_path, ["1", "2"]), classes={"value": ["01", "02"]}) == ([0, 1], "")
+    data = save(tmp_path, ["038", "38"])
+    assert read(data, classes={"value": ["38"]}) == ([0, 0], "spellings")
+    assert read(data, classes={"value": ["038", "38"]}) == ([0, 1], "")
+
+
 def test_blobs_of_a_database_are_no_numbers(tmp_path: Path) -> None:
     assert read(save(tmp_path, [b"\x10", b"\x1e\x10"], "sqlite"))[0] == ["10", "1e10"]
