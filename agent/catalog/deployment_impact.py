@@ -21,7 +21,7 @@ class Holder:
     serves: bool
     """Whether any version of the model is ready there."""
     refuses: bool
-    """Whether it cannot serve the deployed version."""
+    """Whether it cannot serve the deployed version, or has unloaded it."""
 
 
 def lose(

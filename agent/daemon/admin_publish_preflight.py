@@ -126,7 +126,7 @@ class AdminPublishing:
             Holder(
                 site.me, place_of(site.identity.claims), site.swim.record.capacity, True,
                 any(k in keys and item.stage == "ready" for k, item in items.items()),
-                key in items and items[key].stage == "refused",
+                (key in items and items[key].stage == "refused") or site.site_blobs.overrides.is_unloaded(model, version),
             )
         ]  # fmt: skip
         for member in site.swim.members().values():

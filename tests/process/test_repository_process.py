@@ -179,6 +179,18 @@ def test_an_unload_outlives_a_restart(pair: Pair) -> None:
     assert infer(pair.berlin) == (3.0, "berlin")
 
 
+def test_a_site_that_has_unloaded_a_model_can_push_it_for_other_sites(pair: Pair) -> None:
+    push(pair.berlin, times_model(pair.files, 2), "moved", "1", "--sites", "berlin")
+    pair.berlin.cli("model", "unload", "moved")
+    for factor, where in (4, ("--sites", "paris")), (5, ("--everywhere",)):
+        words = ("model", "push", str(times_model(pair.files, factor)), "--name", "moved")
+        assert pair.berlin.json(*words, "--version", str(factor), *where)["ready"]
+        assert infer(pair.paris, str(factor), "moved") == (factor, "paris")
+    done = pair.berlin.cli(*words, "--version", "6", "--sites", "berlin,paris", ok=False)
+    assert done.returncode == 1
+    assert "unloaded by the operator" in done.stderr
+
+
 def test_a_load_never_brings_a_model_where_its_label_does_not_let_it(pair: Pair) -> None:
     done = pair.paris.cli("model", "load", "german", ok=False)
     assert done.returncode == 1
