@@ -14,11 +14,11 @@ JSON_VALUES_MAX: Final = 2_500_000
 """All values in such a request: 2,048 texts to be embedded may be given as more than 1,000 tokens each."""
 TENSOR_ITEMS_MAX: Final = 1_000_000
 """Objects, lists, keys and strings in a request with tensors, whose rows may be lists. Its numbers have no limit."""
-BYTES_PER_TENSOR_ITEM: Final = 16
-"""A body beyond the default size may have one more for so many bytes."""
+BYTES_PER_TENSOR_ITEM: Final = 7
+"""A large body may have one for so many bytes. The shortest pixel of a picture, ``[0,0,0],``, has 8."""
 CHUNK_BYTES: Final = 1 << 16
 """Counted at a time, so that counting takes no memory to speak of."""
-_MARKS: Final = b'"{[,NI'
+_MARKS: Final = b'"{[,'
 _OTHERS: Final = bytes(set(range(256)) - set(_MARKS))
 
 
@@ -26,8 +26,6 @@ class _Counts(NamedTuple):
     items: int
     """Objects, lists, keys and strings."""
     commas: int
-    not_finite: int
-    """NaN and infinity, which take as long to read as 50 other numbers."""
 
 
 def check_json_size(*texts: bytes) -> None:
@@ -39,7 +37,7 @@ def check_json_size(*texts: bytes) -> None:
     if sum(map(len, texts)) <= JSON_ITEMS_MAX:
         return
     counts = [_count(text) for text in texts]
-    if sum(one.items + one.not_finite for one in counts) > JSON_ITEMS_MAX:
+    if sum(one.items for one in counts) > JSON_ITEMS_MAX:
         raise _too_many("objects, lists and strings", JSON_ITEMS_MAX, "send less at once")
     if sum(one.commas for one in counts) > JSON_VALUES_MAX:
         raise _too_many("values", JSON_VALUES_MAX, "send less at once")
@@ -64,7 +62,7 @@ def _count(text: bytes | memoryview, wanted: bytes = _MARKS) -> _Counts:
 
     Invalid JSON may be miscounted, but orjson makes no objects of it.
     """
-    quotes = items = commas = not_finite = 0
+    quotes = items = commas = 0
     backslash = b""
     for at in range(0, len(text), CHUNK_BYTES):
         chunk = backslash + text[at : at + CHUNK_BYTES]
@@ -78,8 +76,7 @@ def _count(text: bytes | memoryview, wanted: bytes = _MARKS) -> _Counts:
         quotes += len(parts) - 1
         items += marks.count(b"{") + marks.count(b"[")
         commas += marks.count(b",")
-        not_finite += marks.count(b"N") + marks.count(b"I")
-    return _Counts(items + quotes // 2, commas, not_finite)
+    return _Counts(items + quotes // 2, commas)
 
 
 def _too_many(what: str, most: int, mend: str) -> UsageError:

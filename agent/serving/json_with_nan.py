@@ -14,9 +14,8 @@ from typing import Any
 
 import orjson
 
-_NOT_FINITE = re.compile(rb'("(?:[^"\\]|\\.)*+"?)|(-?)(?:(NaN)|Inf(?:inity)?)', re.DOTALL)
-"""Matches a string, to skip it, or a number that is not finite. An unterminated string matches to the end of
-the text, so the search stays linear."""
+_STRING = re.compile(rb'("(?:[^"\\]|\\.)*+"?)', re.DOTALL)
+"""An unterminated string matches to the end of the text, so the search stays linear."""
 
 
 def read_json(text: bytes | memoryview) -> Any:
@@ -32,9 +31,10 @@ def read_json(text: bytes | memoryview) -> Any:
         if b"NaN" not in content and b"Inf" not in content:
             raise
     # All else is parsed strictly: invalid Unicode and numbers beyond a float are errors.
-    orjson.loads(_NOT_FINITE.sub(lambda found: found[1] or b"0", content))
+    content = _spelled(content)
+    orjson.loads(content.replace(b"NaN", b"0").replace(b"Infinity", b"0"))
     try:
-        return json.loads(_NOT_FINITE.sub(_spelled, content))
+        return json.loads(content)
     except RecursionError:
         raise ValueError("it is nested too deep") from None
 
@@ -46,7 +46,7 @@ def read_exactly(text: bytes | memoryview) -> Any:
         ValueError: the text is not JSON, or a number has thousands of digits.
     """
     try:
-        return json.loads(_NOT_FINITE.sub(_spelled, bytes(text)), parse_float=Decimal)
+        return json.loads(_spelled(bytes(text)), parse_float=Decimal)
     except RecursionError:
         raise ValueError("it is nested too deep") from None
 
@@ -59,8 +59,14 @@ def write_json(content: Any, *, like: bytes | memoryview) -> bytes:
     return orjson.dumps(content)
 
 
-def _spelled(found: re.Match[bytes]) -> bytes:
-    """Return the only spelling that Python's parser accepts."""
-    if found[1]:
-        return found[1]
-    return b"NaN" if found[3] else found[2] + b"Infinity"
+def _spelled(text: bytes) -> bytes:
+    """Return the text with the only spellings that Python's parser accepts.
+
+    A regular expression that matched each number would take 200 bytes for it.
+    """
+    parts = _STRING.split(text)
+    parts[::2] = (
+        one.replace(b"Infinity", b"Inf").replace(b"Inf", b"Infinity").replace(b"-NaN", b"NaN")
+        for one in parts[::2]
+    )
+    return b"".join(parts)

@@ -19,7 +19,7 @@ from agent.serving.request import parse_request
 from agent.serving.text_request import read_text_request
 from agent.workers.language_request_json import read_content
 
-TEXTS = st.text('\\"{[,NI a', max_size=6)
+TEXTS = st.text('\\"{[, a', max_size=6)
 VALUES = st.recursive(
     TEXTS | st.integers(), lambda inner: st.lists(inner) | st.dictionaries(TEXTS, inner)
 )
@@ -85,6 +85,10 @@ def test_numbers_have_a_limit_only_outside_of_tensors_and_text_has_none() -> Non
     with pytest.raises(UsageError, match="too many values"):
         check_json_size(numbers)
     check_json_size(json.dumps({"prompt": body(b'{"a":[]}', 300_000).decode()}).encode())
+
+
+def test_a_picture_may_be_sent_as_a_list_for_each_pixel() -> None:
+    check_tensor_json_size(json.dumps([[[0, 0, 0]] * 1920] * 1080, separators=",:").encode())
 
 
 def test_a_grpc_message_of_empty_tensors_is_recognized_before_it_is_decoded() -> None:

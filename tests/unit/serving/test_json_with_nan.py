@@ -1,6 +1,7 @@
 """JSON with NaN and infinities, otherwise as strict as JSON."""
 
 import math
+import tracemalloc
 from decimal import Decimal
 
 import pytest
@@ -34,6 +35,20 @@ def test_numbers_without_end_are_read_beside_strings_that_look_like_them() -> No
 def test_everything_else_is_as_strict_as_json(text: str) -> None:
     with pytest.raises(ValueError):  # noqa: PT011 - the texts are the parser's
         read_json(text.encode())
+
+
+@pytest.mark.parametrize("number", [b"NaN", b"-NaN", b"-Inf"])
+def test_they_take_no_more_memory_than_other_numbers(number: bytes) -> None:
+    def peak_bytes(value: bytes) -> int:
+        text = b"[%b]" % b",".join([value] * 100_000)
+        tracemalloc.start()
+        try:
+            assert len(read_json(text)) == 100_000
+            return tracemalloc.get_traced_memory()[1]
+        finally:
+            tracemalloc.stop()
+
+    assert peak_bytes(number) < 1.5 * peak_bytes(b"1.5")
 
 
 def test_depth_is_bounded() -> None:
