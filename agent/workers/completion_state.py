@@ -127,9 +127,17 @@ class Completion:
             self._write_rest()
 
     def _draw(self, scores: Scores) -> int:
-        """Return a token without regard to the grammar. Within thoughts, ``logit_bias`` can only concern their end."""
-        ends = (*self._language.thinking.end_tokens[:1], *self._language.limits.eos)
-        return self._sampler.draw(scores, ends if self._thinking.part == "thoughts" else None)
+        """Return a token without regard to the grammar. Of thoughts, ``logit_bias`` can only concern the tags."""
+        language, part = self._language, self._thinking.part
+        biased = None
+        if part == "thoughts":
+            biased = [*language.thinking.end_tokens[:1], *language.limits.eos]
+        elif part == "beginning" and self._request.sampling.logit_bias:
+            best = int(scores.argmax())
+            is_tag = self._written(best) == language.thinking.begin
+            if is_tag and best not in dict(self._request.sampling.logit_bias):
+                biased = []
+        return self._sampler.draw(scores, biased)
 
     def _before_answer(self, scores: Scores) -> int | None:
         """Return a token of the thoughts, their tags or the blanks beside them; None if the answer begins."""

@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 from small_decoder import END, TOKENS, language_notes
 from test_tool_call_format import LLAMA, MISTRAL, QWEN, TOOLS
+from tokenizers import Tokenizer
 
 from agent.serving.text_request import read_text_request
 from agent.workers.completion_state import Completion
@@ -256,3 +257,19 @@ def test_a_client_may_begin_the_thoughts() -> None:
 def test_a_bias_concerns_the_answer_only() -> None:
     found = pieces("So?</think>No", logit_bias={str(ord("Y")): 100}, max_tokens=13, **OPENED)
     assert (thoughts_of(found), text_of(found)) == ("So?", "YY")
+
+
+@pytest.mark.parametrize("thinks", [True, False])
+def test_only_a_bias_of_the_tag_keeps_a_model_from_thinking(*, thinks: bool) -> None:
+    notes = language_notes()
+    tokenizer = Tokenizer.from_str(notes["atoll.language.tokenizer"])
+    tokenizer.add_tokens(["<think>"])
+    tag = tokenizer.token_to_id("<think>")
+    language = Language(notes | {"atoll.language.tokenizer": tokenizer.to_str()})
+    bias = {str(ord("Y")): 100} | ({} if thinks else {str(tag): -100})
+    content = {"messages": [{"role": "user", "content": "?"}], "temperature": 0, "logit_bias": bias}
+    completion = Completion(language, read_text_request(content), 4096)
+    sequence, scores = TokenSequence(list(completion.prompt)), np.zeros(tag + 1, np.float32)
+    scores[tag] = 9
+    completion.take(sequence, scores)
+    assert sequence.tokens[-1] == (tag if thinks else ord("Y"))
