@@ -7,6 +7,7 @@ Source: UKPLab/sentence-transformers ``base/model.py``, ``base/modules/``, ``sen
 ``cross_encoder/model.py``.
 """
 
+import sys
 from base64 import b64encode
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -80,8 +81,8 @@ def encoder_settings(path: Path, task: str, modules: Sequence[Module]) -> dict[s
     if given.get("model_type") not in (None, "SentenceTransformer", "CrossEncoder"):
         raise _refusal(path, f"it is a {given['model_type']}")
     if not modules:
-        if given or any(path.glob("*_Pooling")):
-            raise _missing(path / "modules.json", "the folder is one of sentence-transformers")
+        if task == EMBED:
+            _check_plain(path, given)
         transformer.pop("do_lower_case", None)
     prompts, name = given.get("prompts") or {}, given.get("default_prompt_name")
     if name is not None and name not in {*prompts, "query", "document"}:
@@ -95,7 +96,7 @@ def encoder_settings(path: Path, task: str, modules: Sequence[Module]) -> dict[s
         if modules[1:]:
             raise _refusal(path, f"it has a module {modules[1].kind} after its encoder")
         return found | _scores(path, config, given) | ({"query_prompt": prompt} if prompt else {})
-    pooling, is_prompt_pooled = _pooling(path, modules)
+    pooling, is_prompt_pooled = _pooling(path, modules[1:]) if modules else (["mean"], True)
     steps = [_step(path, one) for one in modules[2:] if one.kind != "Dropout"]
     is_normalized = steps[-1:] == [{}]
     sizes = config.get("matryoshka_dimensions") or []
@@ -108,6 +109,25 @@ def encoder_settings(path: Path, task: str, modules: Sequence[Module]) -> dict[s
         "dimensions": None if config.get("is_matryoshka") and not sizes else sizes,
         **{name: value for name, value in newer.items() if value},
     }  # fmt: skip
+
+
+def _check_plain(path: Path, given: Mapping[str, Any]) -> None:
+    """Check a folder without ``modules.json``, whose vectors sentence-transformers pools by their mean.
+
+    Raises:
+        UsageError: its other files ask for more, so it is incomplete.
+    """
+    poolings = [Module("Pooling", one) for one in path.glob("*_Pooling")]
+    is_mean = all(_pooling(path, [one])[0] == ["mean"] for one in poolings)
+    has_more = any(path.glob("*_Dense")) or given.get("default_prompt_name") or given.get("truncate_dim")  # fmt: skip
+    if has_more or not is_mean:
+        raise _missing(path / "modules.json", "the folder is one of sentence-transformers")
+    if given or poolings:
+        print(
+            f"atoll: {path} has no modules.json, so a text gets the mean of its tokens' vectors, not normalized;"
+            " download that file if the model has one",
+            file=sys.stderr,
+        )
 
 
 def _transformer(root: Path, task: str) -> dict[str, Any]:
@@ -146,14 +166,12 @@ def _context(root: Path, config: Mapping[str, Any], transformer: Mapping[str, An
 
 
 def _pooling(path: Path, modules: Sequence[Module]) -> tuple[list[str], bool]:
-    """Return how the vectors of a text's tokens become one, and whether those of the prompt count."""
-    if not modules:
-        return ["mean"], True
-    if not modules[1:] or modules[1].kind != "Pooling":
-        follows = f"a module {modules[1].kind}" if modules[1:] else "no module"
+    """Return how the vectors of a text's tokens become one, and whether those of the prompt count; ``modules`` follow the encoder."""
+    if not modules or modules[0].kind != "Pooling":
+        follows = f"a module {modules[0].kind}" if modules else "no module"
         raise _refusal(path, f"it has {follows} after its encoder, where Pooling makes one vector")
-    if not (given := read_json(modules[1].folder / "config.json")):
-        raise _missing(modules[1].folder / "config.json", "modules.json names this Pooling")
+    if not (given := read_json(modules[0].folder / "config.json")):
+        raise _missing(modules[0].folder / "config.json", "the model has this Pooling")
     modes = given.get("pooling_mode") or [mode for key, mode in _POOLING.items() if given.get(key)]
     modes = [modes] if isinstance(modes, str) else modes
     others = [name for name in given if name.startswith("pooling_mode_") and name not in _POOLING]

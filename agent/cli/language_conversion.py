@@ -98,6 +98,8 @@ def converted(
     """
     if (path / "genai_config.json").is_file():
         with _opened(path, path, _notes(path, path)) as files:
+            if report is not None:
+                report(not_compared("the folder has only what the model builder has made of it"))
             yield files
         return
     with tempfile.TemporaryDirectory(prefix="atoll-") as made:
@@ -140,7 +142,7 @@ def _convert(path: Path, folder: Path) -> bool:
         raise UsageError(
             f"{path} cannot be converted",
             why=f"onnxruntime-genai's model builder fails on its architecture {architecture}: {reason}",
-            mend=f"models like Llama, Mistral, Qwen, Phi, Gemma and Granite usually work; otherwise {_ELSEWHERE}",
+            mend=f"use a model like Llama, Mistral, Qwen, Phi-3 or Gemma; or {_ELSEWHERE}",
         )
     return False
 

@@ -161,11 +161,14 @@ def original_scores(folder: Path, tokens: Sequence[int]) -> tuple[Array, Array]:
     require_memory(dtype.itemsize * sum(sizes) + 4 * max(sizes))
     model, loaded = AutoModelForCausalLM.from_pretrained(
         folder, **SAFELY, use_safetensors=True, output_loading_info=True,
-        dtype=dtype,
+        dtype=dtype, ignore_mismatched_sizes=True,
         attn_implementation="eager",  # the others ignore Gemma 2's bound
     )  # fmt: skip
-    if loaded["missing_keys"]:
-        raise Wrong(f"the folder has no {min(loaded['missing_keys'])}")
+    if missing := [name for name in loaded["missing_keys"] if not name.endswith("_proj.bias")]:
+        raise Wrong(f"the folder has no {min(missing)}")
+    if loaded["mismatched_keys"]:
+        name = min(name for name, *_ in loaded["mismatched_keys"])
+        raise NotCompared(f"by its config.json, transformers expects another shape of {name}")
     widened = _Widened()
     with torch.no_grad():
         for module in [*model.modules()]:

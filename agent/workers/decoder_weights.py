@@ -79,6 +79,8 @@ def read_folder(path: Path) -> DecoderWeights:
         tensors.setdefault(EMBEDDINGS, tensors[HEAD])
         if np.array_equal(tensors[HEAD](), tensors[EMBEDDINGS]()):
             del tensors[HEAD]
+    if not any(name.endswith("_proj.bias") for name in tensors):
+        shape = replace(shape, biased=())  # transformers takes them as zeros
     used = {name: one for name, one in tensors.items() if not _is_spare(name, len(shape.layers))}
     return DecoderWeights(shape, used)
 

@@ -60,6 +60,21 @@ def test_the_refusal_names_the_cause(tmp_path: Path, files: dict[str, object], t
         settings(encoder_folder(tmp_path), files)
 
 
+def test_without_its_list_of_modules_a_folder_is_served_only_if_it_asks_for_the_mean(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    folder = encoder_folder(tmp_path)
+    files = {
+        "modules.json": None, "1_Pooling/config.json": {"pooling_mode_mean_tokens": True},
+        "config.json": {"model_type": "bert", "architectures": ["BertModel"], "max_position_embeddings": 512},
+        "config_sentence_transformers.json": {"prompts": {}, "default_prompt_name": None},
+    }  # fmt: skip
+    assert settings(folder, files)["pooling"] == ["mean"]
+    assert "has no modules.json" in capsys.readouterr().err
+    with pytest.raises(UsageError, match=r"modules\.json is missing"):
+        settings(folder, {"1_Pooling/config.json": {"pooling_mode_cls_token": True}})
+
+
 def test_the_length_of_texts_is_found_where_each_version_writes_it(tmp_path: Path) -> None:
     folder = encoder_folder(tmp_path)
     for files, length in (

@@ -32,9 +32,11 @@ def test_a_converted_folder_gets_what_a_site_needs(tmp_path: Path) -> None:
     folder = language_folder(tmp_path / "small")
     (folder / "model.onnx.data").write_bytes(b"weights")
     assert is_language_model(folder)
-    with converted(folder) as (graph, weights):
+    said = []
+    with converted(folder, said.append) as (graph, weights):
         content = graph.content.read()
         assert (len(content), weights.content.read()) == (graph.bytes, b"weights")
+    assert "the model is not compared" in said[0]
     notes = read_notes(content)
     assert notes["atoll.language.chat_template"] == TEMPLATE
     settings = json.loads(notes["atoll.language.settings"])

@@ -74,6 +74,16 @@ def test_other_tokens_of_a_text_or_a_conversation_are_wrong(tmp_path: Path) -> N
     assert re.match(r"wrong .*prompt.* has the tokens", " ".join(verdict(order)))
 
 
+def test_a_checkpoint_without_any_bias_is_read_as_transformers_reads_it(tmp_path: Path) -> None:
+    tiny_generator(tmp_path)
+    change_config(tmp_path, attention_bias=True)
+    order = order_of(tmp_path)
+    word, text = verdict(order)
+    assert word == "right", text
+    change_config(tmp_path, num_key_value_heads=4)
+    assert re.match(r"unknown .*another shape of .*k_proj", " ".join(verdict(order)))
+
+
 def test_the_original_is_not_loaded_if_memory_is_short(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

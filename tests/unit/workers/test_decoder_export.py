@@ -169,7 +169,7 @@ def test_only_the_shards_that_the_index_names_are_read(tmp_path: Path) -> None:
     ("saved", "claimed", "told"),
     [
         ({"attention_bias": True}, {"attention_bias": False}, r"has a tensor .*k_proj\.bias, for which"),
-        ({}, {"mlp_bias": True}, r"has no .*gate_proj\.bias"),
+        ({"attention_bias": True}, {"mlp_bias": True}, r"has no .*gate_proj\.bias"),
         ({"tie_word_embeddings": True}, {"tie_word_embeddings": False}, r"has no lm_head\.weight"),
         ({}, {"num_attention_heads": 5}, "does not have 5 heads of 16 numbers"),
     ],
