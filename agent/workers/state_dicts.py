@@ -65,6 +65,14 @@ def fill(model: nn.Module, parameters: Parameters) -> None:
             place.copy_(value if place.is_floating_point() else value.round())
 
 
+def holds(model: nn.Module, parameters: Parameters) -> bool:
+    """Whether ``fill`` would change nothing."""
+    state = model.state_dict()
+    return all(
+        (_as_float32(name, state[name]) == one).all() for name, one in parameters.tensors.items()
+    )
+
+
 def freeze_statistics(model: nn.Module, share: Sequence[str]) -> None:
     """Keep frozen BatchNorm layers whose statistics do not travel in evaluation mode, also after ``model.train()``.
 

@@ -93,6 +93,7 @@ from agent.workers.seeding import seed_everything, seed_secretly
 from agent.workers.state_dicts import (
     fill,
     freeze_statistics,
+    holds,
     parameters_of,
     personal_of,
     set_parameters,
@@ -395,14 +396,16 @@ class Trainer:
 
     def _evaluate_result(self, parameters: Parameters) -> EvaluateReply:
         """Evaluate parameters, and find out whether others would get the same without what stays here."""
-        bare = None
-        if self._personal.newest(ROUNDS_MAX + 1) is not None:
-            try:
-                bare = self._evaluate(self._model(parameters, before=0)).metrics
-            except AttemptFailed:
-                bare = ()
+        model, personal = self._model(parameters, before=0), self._personal.newest(ROUNDS_MAX + 1)
+        if personal is None or holds(model, personal):  # buffers that training has not changed
+            return self._evaluate(model)
+        try:
+            bare = self._evaluate(model).metrics
+        except AttemptFailed:
+            bare = ()
+        del model
         found = self._evaluate(self._model(parameters))
-        return replace(found, is_personal=bare is not None and bool(differing(found.metrics, bare)))
+        return replace(found, is_personal=differing(found.metrics, bare) is not None)
 
     def _check(self, parameters: Parameters, exported: int) -> CheckReply:
         """Evaluate the exported file; unless it gives the outputs of this site's model, compare their metrics."""

@@ -452,6 +452,16 @@ def test_a_frozen_backbone_keeps_its_statistics(train, data, tmp_path) -> None:
     assert not found.is_personal
 
 
+def test_a_metric_that_varies_by_itself_does_not_make_frozen_statistics_personal(
+    data, tmp_path
+) -> None:
+    save_file(torch.nn.BatchNorm1d(2).state_dict(), tmp_path / "base")
+    main = f"{BACKBONE}calls = []\ndef evaluate(model, data):\n    calls.append(1)\n    return {{'calls': len(calls)}}"
+    job = {"main": main, "share": ("1.*",), "base": tmp_path / "base"}
+    trained(tmp_path, data, **job)
+    assert not asked(prepared(tmp_path, data, **job), EvaluateRequest(), tmp_path / "1").is_personal
+
+
 EVALUATIONS = {
     "default": "",
     "own": "return {'error': (model(data[0]).softmax(1)[:, 1] - data[1]).abs().mean()}",
