@@ -70,7 +70,7 @@ from agent.workers.data.data_use import DataUse, read_for_job
 from agent.workers.data_parallel import Processes
 from agent.workers.dataloader_patch import load_without_workers
 from agent.workers.default_training_loop import check_complete, evaluate, scaled, train_locally
-from agent.workers.export import Inputs, call, named_inputs, to_onnx
+from agent.workers.export import Inputs, call, mixes_rows, named_inputs, to_onnx
 from agent.workers.export_check import ExportCheck
 from agent.workers.fedprox import proximal_term
 from agent.workers.freed_memory_wiping import overwritten
@@ -93,6 +93,7 @@ from agent.workers.seeding import seed_everything, seed_secretly
 from agent.workers.state_dicts import (
     fill,
     freeze_statistics,
+    holds,
     parameters_of,
     personal_of,
     set_parameters,
@@ -395,14 +396,16 @@ class Trainer:
 
     def _evaluate_result(self, parameters: Parameters) -> EvaluateReply:
         """Evaluate parameters, and find out whether others would get the same without what stays here."""
-        bare = None
-        if self._personal.newest(ROUNDS_MAX + 1) is not None:
-            try:
-                bare = self._evaluate(self._model(parameters, before=0)).metrics
-            except AttemptFailed:
-                bare = ()
+        model, personal = self._model(parameters, before=0), self._personal.newest(ROUNDS_MAX + 1)
+        if personal is None or holds(model, personal):  # buffers that training has not changed
+            return self._evaluate(model)
+        try:
+            bare = self._evaluate(model).metrics
+        except AttemptFailed:
+            bare = ()
+        del model
         found = self._evaluate(self._model(parameters))
-        return replace(found, is_personal=bare is not None and bool(differing(found.metrics, bare)))
+        return replace(found, is_personal=differing(found.metrics, bare) is not None)
 
     def _check(self, parameters: Parameters, exported: int) -> CheckReply:
         """Evaluate the exported file; unless it gives the outputs of this site's model, compare their metrics."""
@@ -442,15 +445,15 @@ class Trainer:
         parameters = read(descriptor)
         model = self._model(parameters, before=0)  # others may get it: without what stays here
         if self._prepared_job().code:
-            content, error_max = to_onnx(model, self._example(model), "output")
+            inputs, output = self._example(model), "output"
         else:
             table = recipes.table_for(parameters.label, self._prepared_job().recipe, None)
             load = self._loaded_code().function("load")
             assert load is not None, "every recipe has one"
-            images, _ = load(table)
-            content, error_max = to_onnx(model, {"image": images.float()}, "logits")
+            inputs, output = {"image": load(table)[0].float()}, "logits"
+        content, error_max = to_onnx(model, inputs, output)
         self._place(file).write_bytes(content)
-        return Written(error_max)
+        return Written(error_max, mixes_rows(model, inputs))
 
     def _example(self, model: nn.Module, missing: str = NO_EXAMPLE, rows: int = 1) -> Inputs:
         """Return an input for the model: from the code's ``example``, or else the first held-out ``rows``.
