@@ -70,6 +70,13 @@ class GossipPaths:
         is_silent = self._unanswered >= BLOCKED_AFTER_PINGS
         return not self.versions or (is_silent and now >= self._unanswered_at + BLOCKED_AFTER_S)
 
+    def lacks_ipv4(self) -> bool:
+        """Whether this site has IPv6 only and a member IPv4 only, so that only a home can pass their packets."""
+        return _versions(self._own()) == {6} and any(
+            one.state in REACHABLE and _versions(one.record) == {4}
+            for one in self._members.values()
+        )
+
     def last_hop(self, site: SiteId) -> Hop | None:
         """The way by which the member's last packet came."""
         path = self._paths.get(site)
@@ -234,3 +241,9 @@ class GossipPaths:
     def _is_alive(self, site: SiteId) -> bool:
         member = self._members.get(site)
         return member is not None and member.state == "alive"
+
+
+def _versions(record: SiteRecord) -> set[int]:
+    """The IP versions of a site's own addresses."""
+    hosts = (record.endpoint.host, *(one.host for one in record.addresses))
+    return {ip.version for host in hosts if (ip := ip_of(host)) is not None}

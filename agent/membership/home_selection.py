@@ -25,6 +25,8 @@ METERED_PAUSE_FACTOR: Final = 15.0
 """The longest pauses of a site on a metered link are so much longer, because each attempt costs money."""
 KEEP_S: Final = 60.0
 """Homes are kept for so long after UDP seemed blocked, or a lossy link would change the record every few seconds."""
+SILENT_S: Final = 6.0
+"""The connection to a home that stays suspect for so long is made anew: a proxy keeps a dead one open."""
 STABLE_S: Final = 10.0
 """A connection that ends sooner counts as a failed attempt."""
 
@@ -66,6 +68,7 @@ class HomeSelection:
         self._chosen: dict[SiteId, float] = {}
         """The homes, and when each was chosen."""
         self._retries: dict[SiteId, _Failure] = {}
+        self._silent_since: dict[SiteId, float] = {}
         self._better_since, self._blocked_at = NEVER, -NEVER
         self.wake_at = NEVER
         """When ``choose`` may give another result for the same candidates."""
@@ -92,7 +95,7 @@ class HomeSelection:
         """The relays to be connected to now, and the homes for this site's ``record``."""
         if paths.is_udp_blocked(now):
             self._blocked_at = now
-        needs_homes = is_hidden(record) or now < self._blocked_at + KEEP_S
+        needs_homes = is_hidden(record) or now < self._blocked_at + KEEP_S or paths.lacks_ipv4()
         chosen = self.choose(candidates() if needs_homes else (), connected, now)
         homes = tuple(sorted(one for one in chosen if one in connected))
         # While no home answers, the record keeps the last ones: the site probably returns to them.
@@ -104,6 +107,9 @@ class HomeSelection:
         """The relays to be connected to now: the homes, and perhaps a better one that is being tried."""
         known = {one.site: one for one in candidates}
         self._retries = {site: one for site, one in self._retries.items() if site in known}
+        self._leave_silent(
+            [site for site in connected if site in known and not known[site].is_alive], now
+        )
         homes = [known[site] for site in self._chosen if site in known]
         has_home = any(one.is_alive and one.is_public and one.site in connected for one in homes)
         is_lan = not any(one.is_public for one in candidates)
@@ -129,6 +135,12 @@ class HomeSelection:
         self._chosen = {one.site: self._chosen.get(one.site, now) for one in homes}
         self.wake_at = min([self._better_since + MOVE_AFTER_S, *retries.values()])
         return tuple(self._chosen)
+
+    def _leave_silent(self, silent: Sequence[SiteId], now: float) -> None:
+        self._silent_since = {site: self._silent_since.get(site, now) for site in silent}
+        for site, since in self._silent_since.items():
+            if site in self._chosen and now >= max(since, self._chosen[site]) + SILENT_S:
+                self.failed(site, now)
 
     def _better(
         self, homes: Sequence[HomeCandidate], ready: Sequence[HomeCandidate], now: float

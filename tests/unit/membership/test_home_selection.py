@@ -4,8 +4,10 @@ from types import SimpleNamespace
 import pytest
 
 from agent.membership import home_selection as module
+from agent.membership.gossip_paths import GossipPaths
 from agent.membership.home_selection import MOVE_AFTER_S, HomeCandidate, HomeSelection
-from tests.unit.membership.hubs_and_shops import hub, shop
+from agent.wire.membership_records import Address, Endpoint
+from tests.unit.membership.hubs_and_shops import hub, members, shop
 from tests.unit.membership.mesh_of_statements import site
 
 A, B, C = map(site, "abc")
@@ -94,7 +96,7 @@ def test_pauses_between_attempts_grow_and_stay_short_without_a_home(connected, i
 
 
 def update(selection, record, connected, now, *, is_blocked=False):
-    paths = SimpleNamespace(is_udp_blocked=lambda _: is_blocked)
+    paths = SimpleNamespace(is_udp_blocked=lambda _: is_blocked, lacks_ipv4=lambda: False)
     return selection.update(record, paths, lambda: [relay("a", 10), relay("b", 20)], connected, now)
 
 
@@ -118,3 +120,22 @@ def test_sites_spread_over_relays_at_equal_distances():
     equal = [relay(name, 1000) for name in "abc"]
     chosen = [HomeSelection(Random(n), is_metered=False).choose(equal, (), 0.0) for n in range(20)]
     assert len(set(map(frozenset, chosen))) == 3
+
+
+def test_the_connection_to_a_home_that_stays_suspect_is_made_anew():
+    selection, homes = at_home(relay("a", 10))
+    silent = [relay("a", 10, is_alive=False)]
+    assert selection.choose(silent, homes, 100.0) == (A,)
+    assert selection.choose([relay("a", 10)], homes, 104.0) == (A,)
+    assert selection.choose(silent, homes, 107.0) == (A,)
+    assert selection.choose(silent, homes, 107.0 + module.SILENT_S) == ()
+    assert selection.choose(silent, (), selection.wake_at) == (A,)
+
+
+@pytest.mark.parametrize(("has_both", "expected"), [(False, (A,)), (True, ())])
+def test_a_site_with_ipv6_only_takes_homes_if_a_member_has_ipv4_only(has_both, expected):
+    tower = hub("tower", endpoint=Endpoint("2001:db8::7", 7411, 7412))
+    other = hub("other", addresses=(Address("2001:db8::8", 7411),) * has_both)
+    paths = GossipPaths(lambda: tower, members(other))
+    paths.versions = frozenset((4, 6))
+    assert at_home()[0].update(tower, paths, lambda: [relay("a", 10)], (), 0.0)[0] == expected
