@@ -178,10 +178,17 @@ class SitePool(aiohttp.BaseConnector):
         self, dialed: Dialed, context: ssl.SSLContext, target: Target
     ) -> "tuple[SiteId, ResponseHandler]":
         name = dialed.name or ("" if target.site is None else server_name(target.site))
-        # From here on only the transport may close the socket, also after a failure.
-        transport, protocol = await asyncio.get_running_loop().create_connection(
-            self._factory, sock=dialed.socket, ssl=context, server_hostname=name or "atoll"
-        )
+        loop = asyncio.get_running_loop()
+        try:
+            transport, protocol = await loop.create_connection(
+                self._factory, sock=dialed.socket, ssl=context, server_hostname=name or "atoll"
+            )
+        except BaseException:
+            # Only the transport may close the descriptor. uvloop leaves it in the socket object if the peer is
+            # gone at once, and the garbage collector would then close whatever has that number next.
+            if not isinstance(loop, asyncio.BaseEventLoop):
+                dialed.socket.detach()
+            raise
         try:
             identity = require_site(
                 transport.get_extra_info("ssl_object"), self._verify, target.site

@@ -2,15 +2,17 @@
 
 import asyncio
 import socket
+import struct
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
+import uvloop
 from cluster_of_site_keys import Listener, founded, joined
 
 from agent.drivers import tls
-from agent.drivers.connection_pool import close_refused
+from agent.drivers.connection_pool import Dialed, SitePool, Target, close_refused
 from agent.drivers.keystore import SiteKeys
 from agent.drivers.mesh_client import MeshClient
 from agent.foundation.errors import Unreachable
@@ -163,3 +165,26 @@ async def test_a_call_that_is_cancelled_at_any_moment_leaves_no_stale_transport(
         assert stale == []
         await client.close()
     await asyncio.sleep(0.1)  # the listener ends its side
+
+
+def test_a_peer_that_is_gone_at_once_leaves_no_descriptor_to_be_closed_twice(
+    tmp_path: Path,
+) -> None:
+    keys = founded(tmp_path / "hub")
+    context, verify = tls.client_context(keys), tls.verifier(keys, set, lambda: datetime.now(UTC))
+
+    async def handshakes() -> None:
+        pool = SitePool(verify)
+        with socket.create_server(("127.0.0.1", 0)) as listening:
+            for _ in range(20):
+                near = socket.create_connection(listening.getsockname())
+                far, _ = listening.accept()
+                far.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                far.close()
+                with pytest.raises((OSError, RuntimeError)):
+                    await pool._handshake(Dialed(near), context, Target(None))
+                await asyncio.sleep(0.001)
+                assert near.detach() == -1
+        await pool.close()
+
+    uvloop.run(handshakes())
