@@ -7,6 +7,7 @@ says.
 from agent.catalog.hybrid_clock import DIFFERS_MS
 from agent.daemon.site_names import name_of
 from agent.foundation.ids import SiteId
+from agent.site.connection_planning import DIRECT
 from agent.site.inbound_reachability import unreachable_reason
 from agent.site.site import Site
 from agent.site.unreachable_reason_codes import UnreachableReason
@@ -28,7 +29,7 @@ def obstacles(site: Site, traffic: Traffic | None, now: float) -> dict[SiteId, s
         reason = reported.get(member.site, "")
         reason = site.planner.obstacle(member.site) or reason
         if not reason and fault is UnreachableReason.TLS_BLOCKED:
-            is_detoured = member.record.homes or site.planner.way_in_use(member.site)
+            is_detoured = site.planner.way_in_use(member.site) not in (None, DIRECT)
             reason = "" if is_detoured else f"TCP port {where.mesh_port} does not answer"
         elif not reason and fault not in (None, UnreachableReason.UDP_BLOCKED):
             reason = str(fault)

@@ -23,6 +23,8 @@ TRY_UDP_S: Final = 10.0
 """Pause between tries of UDP to one member that is reached through a home."""
 BLOCKED_AFTER_PINGS, BLOCKED_AFTER_S = 3, 1.0
 """UDP counts as blocked after so many pings in a row without an ack from anybody, and so long after the first."""
+BROKEN_AFTER_S: Final = 4.0
+"""The same once UDP has worked: a few pings in a row may all go to members that have just died."""
 
 
 class Hop(NamedTuple):
@@ -64,11 +66,12 @@ class GossipPaths:
         self.versions: frozenset[int] = frozenset()
         """IP versions for which this site has a UDP socket."""
         self._unanswered, self._unanswered_at = 0, NEVER
+        self._patience_s = BLOCKED_AFTER_S
 
     def is_udp_blocked(self, now: float) -> bool:
         """Whether nobody answers this site's datagrams."""
         is_silent = self._unanswered >= BLOCKED_AFTER_PINGS
-        return not self.versions or (is_silent and now >= self._unanswered_at + BLOCKED_AFTER_S)
+        return not self.versions or (is_silent and now >= self._unanswered_at + self._patience_s)
 
     def lacks_ipv4(self) -> bool:
         """Whether this site has IPv6 only and a member IPv4 only, so that only a home can pass their packets."""
@@ -96,6 +99,7 @@ class GossipPaths:
             path.source, path.source_at = hop.address, now
             if isinstance(message, Ack):
                 self._unanswered, self._unanswered_at = 0, NEVER
+                self._patience_s = BROKEN_AFTER_S
 
     def connected(self, site: SiteId, address: Address) -> None:
         """Note where a member was called: it may announce only a name, or an address behind NAT."""

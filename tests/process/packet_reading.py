@@ -26,6 +26,9 @@ CHANGE, HANDSHAKE, PROTECTED = 20, 22, 23
 CLIENT_HELLO, SERVER_HELLO = 1, 2
 RETRY = bytes.fromhex("cf21ad74e59a6111be1d8c021e65b891c2a211167abb8c5e079e09e2c8a8339c")
 """The random of a ServerHello that asks for another ClientHello (RFC 8446, 4.1.3)."""
+DETACHED = bytes.fromhex("170303000100")
+"""After this record of the client, the connection carries another TLS session (docs/protocol.md)."""
+FORWARDED, FORWARD_BYTES = 0x80, 29
 EPOCHS = range(16)
 """Boots of a site in one test, 0: its sender knew none yet."""
 
@@ -226,6 +229,24 @@ def read_connection(one: Connection, known: Secrets, into: Clear) -> None:
     name = f"{one.client} to {one.server}"
     if not (is_sent_whole and is_received_whole):
         into.closed.append(f"{name}: the capture has a gap")
+    (sent, later_sent), (received, later_received) = _sessions(sent), _sessions(received)
+    _read_session(name, sent, received, known, into)
+    if _hello(later_received, CLIENT_HELLO):  # the site that was called back is the client now
+        later_sent, later_received = later_received, later_sent
+    _read_session(name, later_sent, later_received, known, into)
+
+
+def _sessions(data: bytes) -> tuple[bytes, bytes]:
+    """One direction of the first TLS session, and of the one that follows it."""
+    place, is_protected = 0, False
+    for record in _records(data):
+        if record == DETACHED or (is_protected and record[0] == HANDSHAKE):
+            return data[:place], data[place:].removeprefix(DETACHED)
+        place, is_protected = place + len(record), is_protected or record[0] == PROTECTED
+    return data, b""
+
+
+def _read_session(name: str, sent: bytes, received: bytes, known: Secrets, into: Clear) -> None:
     client, server = _hello(sent, CLIENT_HELLO), _hello(received, SERVER_HELLO)
     if client is None or server is None or server[:32] == RETRY:
         if any(record[0] == PROTECTED for data in (sent, received) for record in _records(data)):
@@ -258,10 +279,15 @@ class GossipKey:
 def read_datagram(one: Packet, sites: Mapping[str, GossipKey], into: Clear) -> None:
     """Open a gossip packet (docs/protocol.md) between two sites, by their addresses."""
     sender, receiver = sites[one.source[0]], sites[one.target[0]]
+    packet = one.payload
+    if packet[:1] >= bytes((FORWARDED,)):
+        by_short_id = {key.site[:8]: key for key in sites.values()}
+        receiver, packet = by_short_id[packet[9:17]], packet[FORWARD_BYTES:]
+        sender = by_short_id[packet[1:9]]
     shared = sender.private.exchange(receiver.private.public_key())
     info = b"atoll gossip 1" + sender.site + receiver.site
     cipher = AESGCM(HKDF(SHA256(), 32, None, info).derive(shared))
-    header, sealed = one.payload[:21], one.payload[21:]
+    header, sealed = packet[:21], packet[21:]
     for epoch in EPOCHS:
         try:
             body = cipher.decrypt(header[9:], sealed, header + receiver.site + epoch.to_bytes(4))

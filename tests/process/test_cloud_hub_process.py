@@ -98,7 +98,9 @@ def test_being_hidden_is_no_problem_for_status_and_doctor(sites):
                 json.dumps(findings(site)[check]),
                 [site],
             )
-    assert "no UDP" in findings(sites["strict"])["gossip"]["evidence"]
+    wait_for(
+        lambda: "no UDP" in findings(sites["strict"])["gossip"]["evidence"], 60, "it is noticed"
+    )
     assert "no UDP" not in findings(sites["mobile"])["gossip"]["evidence"]
 
 

@@ -243,7 +243,14 @@ def check_metrics(site: Daemon, job: str) -> None:
     held_out = sum(one["holdout"] for one in counted)
     mean = sum(one["accuracy"] * one["holdout"] for one in counted) / held_out
     assert first["metrics"]["accuracy"] == pytest.approx(mean)
-    assert told["final"]["metrics"].keys() == {"accuracy", "loss"}
+    assert told["final"]["metrics"].keys() == {
+        "accuracy",
+        "loss",
+        "precision",
+        "recall",
+        "f1",
+        "auc",
+    }
     assert (told["final"]["held_out"], told["left_s"]) == (held_out, None)
     assert {one["name"] for one in told["final_sites"]} == ALL
     last = [one["metrics"]["accuracy"] for one in told["final_sites"]]

@@ -97,6 +97,7 @@ class Bench:
 def operations_of(node: Node, listen: ListenPart) -> AdminDoctor:
     """The agent's operations, with its processes as they should be."""
     site, driver = node.site, SimpleNamespace(site=node.site, fault="")
+    site.gossip_paths.versions = frozenset((4,))
     inference: Any = SimpleNamespace(
         traffic=None,
         workers=SimpleNamespace(all=(), sandbox="landlock 7, seccomp", fallbacks=[]),
@@ -158,7 +159,9 @@ def taken_port(bench: Bench, kind: socket.SocketKind, key: str) -> None:
 
 
 def closed_for_tcp(bench: Bench) -> None:
-    bench.start().site.inbound._ports = Closed.MESH | Closed.DATA
+    world = World()
+    inbound = bench.start(world).site.inbound
+    inbound._changed(Closed.MESH | Closed.DATA, world.now)
 
 
 def closed_for_udp(bench: Bench) -> None:
@@ -300,7 +303,7 @@ FAULTS: dict[str, tuple[Callable[[Bench], object], str, str]] = {
     "full disk": (full_disk, "1.0 MiB of 64.0 GiB free", "free at least 1 GiB"),
     "port of applications taken": (partial(taken_port, kind=socket.SOCK_STREAM, key="http_port"), "applications 127.0.0.1", "ss -lntup"),
     "port of gossip taken": (partial(taken_port, kind=socket.SOCK_DGRAM, key="mesh_port"), "gossip 127.0.0.1", "ss -lntup"),
-    "firewall closes TCP": (closed_for_tcp, "cannot connect", "open TCP 7411 and 7412"),
+    "firewall closes TCP": (closed_for_tcp, "cannot connect", "let TCP and UDP port 7411 in"),
     "firewall closes UDP": (closed_for_udp, "UDP", "open UDP port 7411"),
     "certificate ended": (partial(clock, now=datetime.now(UTC) + timedelta(days=15)), "valid", "start the agent: it renews"),
     "applications' certificate ended": (ended_served_certificate, "expired", "renew"),

@@ -45,7 +45,7 @@ class End:
         self.refused: asyncio.Queue[SiteId] = asyncio.Queue()
         self.socket = GossipSocket(
             Seal(me),
-            GossipPaths(lambda: SimpleNamespace(site=me), {}),
+            GossipPaths(lambda: SimpleNamespace(site=me, endpoint=None), {}),
             lambda sender, message: self.heard.put_nowait((sender, message)),
             self.failed.append,
             self.refused.put_nowait,

@@ -16,7 +16,7 @@ from agent.foundation.errors import Malformed
 from agent.site.site_events_and_effects import Ask, CallEnded, CallReceived, SendReply, SiteEffect
 from agent.wire.catalog_documents import Document
 from agent.wire.membership_records import STATEMENTS, Accusation, Passport, Signed, SiteRecord
-from agent.wire.mesh_calls import CALLS, REPLIES, Introduction, Reply
+from agent.wire.mesh_calls import CALLS, REPLIES, Introduction, MetricCounts, Reply
 from agent.wire.messagepack_codec import AtMost, Length, Range
 
 CALLS_MADE = 400
@@ -82,6 +82,18 @@ class Liar:
             return Introduction(self._me.passport, self._signed())
         if kind is Document and random.random() < 0.7:
             return random.choice(self._documents)
+        if kind is MetricCounts:  # the decoder refuses counts that do not add up
+            rows = random.choice((1, 2, 2**30))
+            classes = random.choice(((), (rows,), (rows, 0), (0, 0, rows)))
+            histogram = random.randbytes(8 * random.randint(0, 3))
+            return kind(
+                rows,
+                1.0,
+                actual=classes,
+                predicted=classes[::-1],
+                correct=classes,
+                histogram=histogram,
+            )
         hints = get_type_hints(kind, include_extras=True)
         return kind(*(self._make(hints[column.name]) for column in fields(kind)))
 
