@@ -39,7 +39,7 @@ from onnx import TensorProto, helper
 from report import Row, publish, row, show
 from serving_site import save_model
 
-from agent.membership.settings import METERED_SYNC_S
+from agent.membership.settings import METERED_SYNC_S, Settings
 from agent.site.inbound_reachability import METERED_PAUSE_S
 
 PARTS = ("requests", "failover", "deaths", "punching", "idle")
@@ -273,6 +273,7 @@ class Cluster:
 
     def _dead_after_s(self, lost: NetworkSite) -> float:
         others = [site for site in self._sites if site is not lost]
+        time.sleep(Settings.lan().settle_s)  # a site that has just started is not accused
         lost.machine.cable("down")
         began = time.monotonic()
         lost.crash()

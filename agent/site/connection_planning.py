@@ -47,9 +47,9 @@ DIRECT: Final = Way("direct")
 
 @dataclass(slots=True)
 class _Memory:
-    """What has worked with one member, while its record has one endpoint."""
+    """What has worked with one member, until it moves, restarts, or gets or drops its homes."""
 
-    endpoint: Endpoint
+    of: tuple[Endpoint, int, bool]
     way: Way | None = None
     direct_at: float = -NEVER
     """From when on the direct way comes first again."""
@@ -227,9 +227,9 @@ class ConnectionPlanner:
         return self._memory(site).way if site in self.members else None
 
     def is_unrelayed(self, site: SiteId) -> bool:
-        """Whether the last connection to a member was made without a relay."""
+        """Whether a member is not known to need a relay, so that relayed connections to it should be replaced."""
         way = self.way_in_use(site)
-        return way is not None and way.kind != "relayed"
+        return way is None or way.kind != "relayed"
 
     def worked(self, site: SiteId, way: Way, now: float) -> None:
         """A connection was made."""
@@ -265,7 +265,8 @@ class ConnectionPlanner:
         self._memories.clear()
 
     def _memory(self, site: SiteId) -> _Memory:
-        memory, endpoint = self._memories.get(site), self.members[site].record.endpoint
-        if memory is None or memory.endpoint != endpoint:
-            memory = self._memories[site] = _Memory(endpoint)
+        memory, record = self._memories.get(site), self.members[site].record
+        of = record.endpoint, record.boot_epoch, bool(record.homes)
+        if memory is None or memory.of != of:
+            memory = self._memories[site] = _Memory(of)
         return memory

@@ -101,7 +101,8 @@ def _sites(site: Site) -> tuple[RemoteSite, ...]:
         record, claims = member.record, identity.claims
         distance_s = site.swim.distance_s(member.site)
         rtt_ms = RTT_MS_UNKNOWN if distance_s is None else _rounded_rtt_ms(1000.0 * distance_s)
-        homes, way = record.homes if is_hidden(record) else (), site.planner.way_in_use(member.site)
+        homes = record.homes if is_hidden(record) else ()
+        is_unrelayed = site.planner.is_unrelayed(member.site)
         found.append(
             RemoteSite(
                 member.site, claims.name, claims.region, claims.tier, claims.jurisdiction,
@@ -111,8 +112,8 @@ def _sites(site: Site) -> tuple[RemoteSite, ...]:
                 () if member.inventory else record.serving, member.inventory,
                 _closed(record), record.is_metered or site.swim.is_metered, homes,
                 needs_relay=bool(homes) and is_hidden(site.swim.record),
-                is_unrelayed=way is not None and way.kind != "relayed",
-                may_be_relayed=is_hidden(record) or (way is not None and way.kind == "relayed"),
+                is_unrelayed=is_unrelayed,
+                may_be_relayed=is_hidden(record) or not is_unrelayed,
             )
         )  # fmt: skip
     return tuple(sorted(found, key=lambda remote: remote.site))

@@ -113,7 +113,7 @@ class RemoteSite:
     needs_relay: bool = False
     """Both it and this site are hidden, so every connection costs a third site something."""
     is_unrelayed: bool = False
-    """The last connection to it was made without a relay."""
+    """It is not known to need a relay."""
     may_be_relayed: bool = False
     """It is hidden, or the last connection to it was relayed."""
 

@@ -166,3 +166,13 @@ def test_candidates_say_whether_they_may_carry_this_sites_connections():
         shop("s", relay_in=("EU",)), *HUBS, places={"s": "CH", "b": "US", "c": "CH"}
     )
     assert [one.may_carry for one in planner.home_candidates(lambda _: 0.01)] == [True, False, True]
+
+
+@pytest.mark.parametrize("later", [shop("t", "a"), shop("t", boot_epoch=9)])
+def test_a_relay_that_won_before_a_member_had_homes_or_restarted_is_forgotten(later):
+    planner = planner_of(hub("s", 9), *HUBS, shop("t"))
+    planner.worked(T, Way("relayed", A), 0.0)
+    assert not planner.is_unrelayed(T)
+    planner.members.update(members(later))
+    assert planner.is_unrelayed(T)
+    assert ways(planner, T)[0].kind == ("reversed" if later.homes else "relayed")
