@@ -124,8 +124,11 @@ def _hint(site: Site, hint: Hint, source: str) -> Json:
 
 def _members(site: Site, now: float) -> Iterator[Json]:
     """Members with which only UDP or only TLS works, or that refuse calls."""
+    paths = site.gossip_paths
     for member in site.swim.members().values():
         fault = site.reachability.fault(member, now)
+        if fault is None and member.state == "alive" and paths.is_udp_missing(member.site):
+            fault = UnreachableReason.UDP_BLOCKED  # probes succeed, but only through a home
         if fault is None:
             continue
         where, called = member.record.endpoint, site.reachability.last_call(member.site)

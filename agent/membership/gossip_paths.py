@@ -73,6 +73,14 @@ class GossipPaths:
         is_silent = self._unanswered >= BLOCKED_AFTER_PINGS
         return not self.versions or (is_silent and now >= self._unanswered_at + self._patience_s)
 
+    def is_udp_missing(self, site: SiteId) -> bool:
+        """Whether a member that is not hidden is heard only through a home, although UDP was tried."""
+        path = self._path(site)
+        if path is None or is_hidden(self._members[site].record):
+            return False
+        is_tried = bool(self._direct(site, path.tried_at))
+        return is_tried and path.source_at + MAPPING_S < path.tried_at <= path.last_at
+
     def lacks_ipv4(self) -> bool:
         """Whether this site has IPv6 only and a member IPv4 only, so that only a home can pass their packets."""
         return _versions(self._own()) == {6} and any(

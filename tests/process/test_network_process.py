@@ -4,6 +4,7 @@ import contextlib
 import json
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -210,6 +211,8 @@ def test_half_a_connection_is_named(
             )
         if "udp" in what:
             beta.start().wait_ready()
+            wait_for(lambda: "is a home" in beta.log(), 60, "gossip uses TCP", [alpha, beta])
+            time.sleep(3)  # the cause must outlast the change
         row = wait_for(
             lambda: beta.peers(source="member", name="alpha", cause=cause), 60, cause, [alpha, beta]
         )[0]

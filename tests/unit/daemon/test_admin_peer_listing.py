@@ -1,5 +1,6 @@
 """``atoll peers`` has a row for every way of discovery, with cause and remedy."""
 
+from dataclasses import replace
 from ipaddress import ip_address
 from random import Random
 from types import SimpleNamespace
@@ -12,12 +13,15 @@ from agent.daemon.admin_peer_listing import counters, peer_rows
 from agent.drivers.mdns import Mdns
 from agent.drivers.network_interfaces import Address, Choice, Interface
 from agent.foundation.ids import SiteId
+from agent.membership.gossip_paths import GossipPaths
 from agent.membership.member import Member
 from agent.site.blocked_port_detection import Reachability
 from agent.site.peer_candidate_addresses import Discovery
 from agent.site.site import Site
 from agent.site.unreachable_reason_codes import UnreachableReason
+from agent.wire.gossip import Ack, Ping
 from agent.wire.membership_records import Endpoint, Signed, SiteRecord
+from tests.unit.membership.hubs_and_shops import hub
 
 ME, PARIS = SiteId(b"\1" * 32), SiteId(b"\2" * 32)
 WHERE = Endpoint("2001:db8::2", 7411, 7412)
@@ -35,6 +39,8 @@ class Fake:
         self.identities = {PARIS: paris}
         self.members: dict[SiteId, Member] = {}
         self.swim = SimpleNamespace(members=lambda: self.members)
+        own = SiteRecord(ME, 1, 1, 1, "alive", Endpoint("2001:db8::1", 1, 2), 0.0, 1.0, (), b"")
+        self.gossip_paths = GossipPaths(lambda: own, self.members)
 
     def rows(self, mdns: Any = None, **wanted: object) -> list[Json]:
         rows = peer_rows(cast("Site", self), cast("Mdns | None", mdns), 100.0, OFFSET_S)
@@ -138,6 +144,19 @@ def test_half_a_connection_has_a_row_of_its_own(site: Fake) -> None:
     assert (row["name"], row["outcome"], row["cause"]) == ("paris", "blocked", "UDP blocked")
     assert "UDP port 7411" in row["mend"]
     assert row["last_at"] == 50.0 + OFFSET_S
+
+
+def test_blocked_udp_is_still_named_when_gossip_uses_a_home(site: Fake) -> None:
+    record = replace(hub("paris", 2), site=PARIS)
+    site.members[PARIS] = Member(PARIS, "alive", record, Signed(b"", b""), 0.1, 0.0, False)
+    paths = site.gossip_paths
+    paths.versions, paths.links = frozenset((4,)), {PARIS}
+    by_udp, by_home = paths.hops(PARIS, WHERE, Ping(1), 50.0)
+    assert site.rows(source="member") == []
+    paths.heard(PARIS, by_home, Ack(1, PARIS), 50.1)
+    assert [row["cause"] for row in site.rows(source="member")] == ["UDP blocked"]
+    paths.heard(PARIS, by_udp, Ack(1, PARIS), 50.2)
+    assert site.rows(source="member") == []
 
 
 def test_attempts_are_counted_by_mechanism_and_cause(site: Fake) -> None:
