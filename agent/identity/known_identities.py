@@ -9,7 +9,7 @@ Of two passports of one site, the one issued later is used, so that nobody can b
 claims.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -44,14 +44,20 @@ class _KnownSite:
 class KnownIdentities:
     """Identities of one cluster by site; at most ``MEMBERS_MAX``."""
 
-    def __init__(self, root_der: bytes, trust: TrustLog) -> None:
+    def __init__(
+        self,
+        root_der: bytes,
+        trust: TrustLog,
+        read: Callable[[Passport, bytes], Identity] = read_passport,
+    ) -> None:
         """Start empty.
 
         Args:
             root_der: the cluster's root certificate, from our own disk.
             trust: consulted on every use, so that revocations take effect at once.
+            read: verifies a passport; simulated sites share the results.
         """
-        self._root, self._trust = root_der, trust
+        self._root, self._trust, self._read = root_der, trust, read
         self._entries: dict[SiteId, _KnownSite] = {}
         self._by_short_id: dict[bytes, SiteId] = {}
         self._by_leaf: dict[bytes, SiteId] = {}  # one for each entry
@@ -79,7 +85,7 @@ class KnownIdentities:
             Malformed, Refused: as ``verify_passport``; also if there are too many sites, or another
             site has the same short id (a chance of 2^-64).
         """
-        identity = self._verified_before(passport) or read_passport(passport, self._root)
+        identity = self._verified_before(passport) or self._read(passport, self._root)
         self._retirements.learn(identity)
         self.require_current(identity)
         check_standing(identity, now, self._trust.revoked())

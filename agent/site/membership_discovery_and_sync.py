@@ -26,6 +26,7 @@ from agent.membership import events as swim_events
 from agent.membership.gossip_paths import GossipPaths
 from agent.membership.member import Member
 from agent.membership.member_addresses import addresses_of, is_hidden
+from agent.membership.records_and_accusations import Read
 from agent.membership.settings import Settings as SwimSettings
 from agent.membership.swim import Swim
 from agent.site.blocked_port_detection import Reachability
@@ -131,13 +132,16 @@ class SiteMembership:
         history: DocumentHistory,
         rng: Random,
         now: float,
+        read: Read,
     ) -> None:
-        """``record`` is this site's first record since its start."""
+        """``record`` is this site's first record since its start; ``read``: see ``Swim``."""
         self.me = me = record.site
         self._host, self._rng, self._identities = host, rng, identities
         self._emit, self._own_claims = host.emit, identity.claims
         self.duplicates = DuplicateIdentities(me, record.boot_epoch, record.mark)
-        self.swim = Swim(record=record, signer=signer, settings=settings, rng=rng, now=now)
+        self.swim = Swim(
+            record=record, signer=signer, settings=settings, rng=rng, now=now, read=read
+        )
         self.discovery, self.reachability = Discovery(rng), Reachability()
         self.joining: JoinBatching[SyncRequest] = JoinBatching()
         self.state_sync = StateSync(

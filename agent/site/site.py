@@ -30,6 +30,7 @@ from agent.identity.known_identities import KnownIdentities
 from agent.identity.trust_log import TrustLog
 from agent.membership import events as swim_events
 from agent.membership.member_addresses import addresses_of, is_hidden
+from agent.membership.records_and_accusations import Read, read_statement
 from agent.membership.settings import Settings as SwimSettings
 from agent.site.blob_garbage_collection import BlobRetention
 from agent.site.code_permission import CodePermission, not_run
@@ -142,11 +143,12 @@ class Site:
         wall_offset_s: float,
         mark: bytes = b"",
         addresses: tuple[Address, ...] = (),
+        read: Read = read_statement,
     ) -> None:
         """Continue from ``stored``.
 
         ``boot_epoch`` is durable and was never used before; ``mark`` is random
-        (``duplicate_identities.MARK_BYTES``).
+        (``duplicate_identities.MARK_BYTES``); ``read``: see ``Swim``.
         """
         self.me = me = identity.site
         self.identity, self.settings = identity, settings
@@ -166,7 +168,7 @@ class Site:
         self._members = members = SiteMembership(
             host=self, record=record, identity=identity, passport=passport, signer=signer,
             settings=swim_settings, identities=identities, trust=trust, catalog=self.catalog,
-            clock=self._clock, history=DocumentHistory(stored.history), rng=rng, now=now,
+            clock=self._clock, history=DocumentHistory(stored.history), rng=rng, now=now, read=read,
         )  # fmt: skip
         self.swim, self.discovery = members.swim, members.discovery
         self.state_sync, self.duplicates = members.state_sync, members.duplicates
