@@ -224,8 +224,7 @@ class Atoll(Agent):
         path.write_text(
             f'[site]\nstate_dir = "{self.folder}"\n\n'
             f'[listen]\nhttp_host = "{self.ip}"\nmesh_host = "{self.ip}"\n\n'
-            f"[discovery]\nmdns = {'true' if self.mdns else 'false'}\n\n"
-            f"[membership]\nexpected_sites = {self.sites}\n"
+            f"[discovery]\nmdns = {'true' if self.mdns else 'false'}\n"
         )
         return path
 

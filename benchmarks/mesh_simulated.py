@@ -217,7 +217,7 @@ class _Cluster:
         site = Site(
             identity=identity, passport=passport, endpoint=Endpoint("10.0.0.1", 7411, 7412),
             boot_epoch=1, settings=SiteCapabilities({}, False, "", 1.0),
-            swim_settings=Settings.lan(MEMBERS), signer=SiteSigner(private, identities), identities=identities,
+            swim_settings=Settings.lan(), signer=SiteSigner(private, identities), identities=identities,
             trust=trust, stored=StoredState(), rng=Random(SEED), now=0.0,
             wall_offset_s=NOW.timestamp(),
         )  # fmt: skip

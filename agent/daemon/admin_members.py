@@ -50,7 +50,7 @@ class AdminMembers:
             "hidden": is_hidden(record), "homes": self._parts.network.summary()["homes"],
             "address": self._parts.network.own_address(),
             "rtt_is_estimated": False, "estimated_rtt_ms": 0.0,
-            "load": record.load, "endpoint": host_port(record.endpoint.host, record.endpoint.mesh_port),
+            "load": site.swim.load, "endpoint": host_port(record.endpoint.host, record.endpoint.mesh_port),
             "serving": _serving(site.swim.serving, models), "incarnation": record.incarnation,
             "self": True,
         }  # fmt: skip
@@ -89,7 +89,7 @@ class AdminMembers:
             "rtt_ms": None if rtt_s is None else round(rtt_s * 1000, 3),
             "rtt_is_estimated": rtt_s is not None and rtt_s != member.rtt_s,
             "estimated_rtt_ms": None if placed_s is None else round(placed_s * 1000, 3),
-            "load": record.load, "endpoint": host_port(record.endpoint.host, record.endpoint.mesh_port),
+            "load": member.load, "endpoint": host_port(record.endpoint.host, record.endpoint.mesh_port),
             "serving": _serving(member.serving, models), "incarnation": record.incarnation,
             "self": False, "relayed": member.is_relayed, **self._homes(record),
             **self._parts.network.connection(member.site, now, wall_s() - now),

@@ -369,7 +369,7 @@ class _Daemon:
         commands, doctor = AdminCommands(parts), AdminDoctor(parts)
         jobs, members = AdminJobs(parts), AdminMembers(parts)
         status = AdminStatus(parts, jobs, commands)
-        report = SiteReport(status.status, lambda: site.swim.record.load, settings.state_dir)
+        report = SiteReport(status.status, lambda: site.swim.load, settings.state_dir)
         questions.register("report", report.answer, is_for_members=True)
         AdminQuestions(settings, driver, status, doctor).register(questions)
         egress = AdminEgressAudit(site, audit, witnessing, lambda: parts.renewing.keys)
@@ -717,4 +717,4 @@ def _refused(trust: TrustLog, identities: KnownIdentities) -> tuple[SiteId, ...]
 def _swim_settings(settings: SiteSettings) -> SwimSettings:
     part = settings.membership
     make = {"lan": SwimSettings.lan, "wan": SwimSettings.wan, "metered": SwimSettings.metered}
-    return make[part.link](part.expected_sites)
+    return make[part.link]()

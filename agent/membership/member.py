@@ -31,6 +31,8 @@ class Member:
     """UDP packets do not come back from it directly; only indirect probes or TCP reach it."""
     inventory: bytes = b""
     """Its model list, packed, if it does not fit into its record; else empty."""
+    load: float = 0.0
+    """Share of its inference slots in use, as last heard. In a large cluster that can be minutes ago."""
 
     @property
     def serving(self) -> tuple[Served, ...]:
@@ -73,6 +75,7 @@ class Peer:
     """See ``Member``; ``lacks_inventory`` says whether the list that the record names is
     missing."""
     lacks_inventory: bool = False
+    load: float = 0.0
     heard_at: float | None = None
     """When its last authenticated message came, since our start."""
     corrected_at: float = float("-inf")
@@ -108,4 +111,5 @@ class Peer:
             self.changed_at,
             self.is_relayed,
             self.inventory,
+            self.load,
         )

@@ -135,6 +135,11 @@ class Roster:
         """Whether any member has not left."""
         return len(self._peers) > self._counts["left"]
 
+    @property
+    def size(self) -> int:
+        """Sites that have not left, this one included. The peer book gives it at the start, and a partition does not lower it."""
+        return self.members - self._counts["left"] + 1
+
     def suspects(self) -> list[Peer]:
         """Members under suspicion."""
         return [self._peers[site] for site in self._suspects]
@@ -164,7 +169,7 @@ class Roster:
         before = peer.record
         if record.incarnation < before.incarnation:
             return StatementResult.FORGED
-        peer.record, peer.signed = record, signed
+        peer.record, peer.signed, peer.load = record, signed, record.load
         if before.is_metered != record.is_metered:
             self._metered += 1 if record.is_metered else -1
             self._reachable = None
@@ -192,7 +197,7 @@ class Roster:
             return StatementResult.STALE
         state: State = "left" if record.status == "left" else "alive"
         peer = Peer(record.site, record, signed, state, now)
-        peer.coordinate = record.coordinate
+        peer.coordinate, peer.load = record.coordinate, record.load
         _take_inventory(peer, apply_changes(b"", None, record))
         self._peers[record.site] = peer
         self._let_settle(peer, now)
@@ -376,7 +381,7 @@ class Roster:
         return suspicion.deadline(self._settings, self.accusers_needed(), self._floor_s())
 
     def _floor_s(self) -> float:
-        return self._settings.suspicion_floor_s(self.sites)
+        return self._settings.suspicion_floor_s(self.size)
 
     def _set_state(self, peer: Peer, after: State, now: float) -> None:
         before = peer.state

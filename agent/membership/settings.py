@@ -1,4 +1,4 @@
-"""All parameters of membership, derived from the kind of link and the expected number of sites.
+"""All parameters of membership, derived from the kind of link and the number of sites.
 
 The values start from memberlist's LAN and WAN profiles; the docstrings give the reason for each
 difference. All durations are in seconds.
@@ -12,14 +12,13 @@ SLOW_SILENCE_S, SLOW_ISOLATION_S = 40.0, 60.0
 """``silence_s`` and ``isolation_s`` where answers are expected every ``watch_interval_s`` only."""
 METERED_SYNC_S = 1800.0
 """Mean time between state syncs over a metered link: each costs some ten kilobytes."""
+SMALL_SITES = 16
+"""Up to this size, a rumor is cheap and reaches everybody at once. Timeouts are never shorter than for this size."""
 
 
 @dataclass(frozen=True, slots=True)
 class Settings:
     """How fast to probe, gossip, suspect and retry; made by ``lan``, ``wan`` or ``metered``."""
-
-    expected_sites: int
-    """Lower bound of the cluster size in formulas, so that a starting site is not too hasty."""
 
     probe_interval_s: float
     """One protocol period (SWIM section 3.1) at full health; a ping and an ack cost 180 B."""
@@ -137,10 +136,9 @@ class Settings:
     """Relative change of a run time that is published."""
 
     @classmethod
-    def lan(cls, expected_sites: int = 20) -> Self:
+    def lan(cls) -> Self:
         """For links of a few milliseconds."""
         return cls(
-            expected_sites=expected_sites,
             # 0.75 s, not 1 s: every second probe goes to the ring successor (see ``probe_order_and_tracking``).
             probe_interval_s=0.75,
             probe_timeout_s=0.5,
@@ -154,10 +152,9 @@ class Settings:
         )
 
     @classmethod
-    def wan(cls, expected_sites: int = 20) -> Self:
+    def wan(cls) -> Self:
         """For links between regions: round trips up to a second, loss, slow refutations."""
         return cls(
-            expected_sites=expected_sites,
             probe_interval_s=1.0,
             probe_timeout_s=1.5,
             probe_timeout_min_s=0.3,
@@ -176,13 +173,13 @@ class Settings:
         )
 
     @classmethod
-    def metered(cls, expected_sites: int = 20) -> Self:
+    def metered(cls) -> Self:
         """For links that are paid by volume: a site that idles takes about 2 MB a day.
 
         It notices within minutes, not seconds, that it is cut off, and tells others later how busy it is.
         """
         return replace(
-            cls.wan(expected_sites),
+            cls.wan(),
             is_metered=True,
             probe_interval_s=30.0,
             # The same as for a site that knows only members on metered links.
@@ -199,9 +196,7 @@ class Settings:
 
     def suspicion_floor_s(self, sites: int) -> float:
         """Time to refute in a cluster of this size."""
-        return self.suspicion_min_s + self.suspicion_growth_s * math.log10(
-            max(sites, self.expected_sites, 1)
-        )
+        return self.suspicion_min_s + self.suspicion_growth_s * math.log10(max(sites, SMALL_SITES))
 
     def transmissions(self, sites: int) -> int:
         """How often each site sends a rumor in a cluster of this size."""

@@ -163,6 +163,11 @@ class Swim:
         return self._own.signed
 
     @property
+    def load(self) -> float:
+        """Share of this site's inference slots in use."""
+        return self._own.record.load
+
+    @property
     def is_metered(self) -> bool:
         """Whether this site pays for its traffic."""
         return self._own.record.is_metered

@@ -83,7 +83,7 @@ class Chaos:
         self.sites, self.seconds = sites, seconds
         self.world = parts.world(
             seed=seed,
-            settings=Settings.lan(sites),
+            settings=Settings.lan(),
             faults=replace(LAN),
             machine=parts.machine,
             sealer=parts.sealer,

@@ -51,7 +51,7 @@ def hubs_and_shops(
 ) -> tuple[NatWorld, list[SiteId], list[SiteId]]:
     """Start hubs, and sites in shops that all use the same private addresses; they join through the first hub."""
     sites = hubs + shops * sites_per_shop
-    made = world(seed=seed, faults=replace(INTERNET), settings=settings or Settings.lan(sites))
+    made = world(seed=seed, faults=replace(INTERNET), settings=settings or Settings.lan())
     _scale_bounds(made, sites)
     made.metered = frozenset(range(sites - metered_shops * sites_per_shop, sites))
     hosts = [f"203.0.113.{number + 1}" for number in range(hubs)]

@@ -29,7 +29,7 @@ def fleet(
     """Create a cluster of ``sites`` that start at once; all but the first join through the first."""
     world = MembershipWorld(
         seed=seed,
-        settings=Settings.lan(sites) if settings is None else settings,
+        settings=Settings.lan() if settings is None else settings,
         faults=replace(LAN) if faults is None else faults,
         measures_bytes=measures_bytes,
         machine=machine,

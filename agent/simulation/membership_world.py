@@ -212,7 +212,7 @@ class MembershipWorld:
         site.is_off = site.is_isolated = False
         settings = self.settings
         if site.is_metered:
-            settings = Settings.metered(settings.expected_sites)
+            settings = Settings.metered()
         site.swim = self._machine(
             record=self._first_record(site),
             signer=self.signer(site),

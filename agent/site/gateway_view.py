@@ -108,7 +108,7 @@ def _sites(site: Site) -> tuple[RemoteSite, ...]:
                 member.site, claims.name, claims.region, claims.tier, claims.jurisdiction,
                 record.endpoint.host, record.endpoint.data_port,
                 "suspect" if member.state == "suspect" else "alive",
-                record.status != "alive", rtt_ms, record.load,
+                record.status != "alive", rtt_ms, member.load,
                 () if member.inventory else record.serving, member.inventory,
                 _closed(record), record.is_metered or site.swim.is_metered, homes,
                 needs_relay=bool(homes) and is_hidden(site.swim.record),

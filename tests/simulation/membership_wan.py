@@ -71,7 +71,7 @@ def wan_fleet(
     sites = 1 + max(a for a, _ in trips)
     world = MembershipWorld(
         seed=seed,
-        settings=Settings.wan(sites) if settings is None else settings,
+        settings=Settings.wan() if settings is None else settings,
         faults=Faults(loss, 0.0, 0.0, jitter_s),
         measures_bytes=measures_bytes,
     )

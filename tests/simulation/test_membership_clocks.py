@@ -69,10 +69,10 @@ class LedgerNotary(SiteSigner):
 class DatedWorld(SealedWorld):
     """Real keys, certificates and rolls; a wall clock for each site."""
 
-    def __init__(self, seed: int, sites: int) -> None:
+    def __init__(self, seed: int) -> None:
         signer: Any = LedgerNotary
         faults = Faults(delay_min_s=LAN.delay_min_s, delay_mean_s=LAN.delay_mean_s)
-        super().__init__(seed=seed, settings=Settings.lan(sites), faults=faults, signer=signer)
+        super().__init__(seed=seed, settings=Settings.lan(), faults=faults, signer=signer)
         entropy = Random(seed).randbytes
         self.root = make_root(entropy, NOW)
         self.issuer = make_issuer(self.root, entropy, NOW)
@@ -109,7 +109,7 @@ class DatedWorld(SealedWorld):
 
 
 def dated(seed: int, sites: int = 6) -> tuple[DatedWorld, list[SiteId]]:
-    world = DatedWorld(seed, sites)
+    world = DatedWorld(seed)
     ids: list[SiteId] = []
     for index in range(sites):
         ids.append(world.add(index, seeds=ids[:1]))

@@ -15,7 +15,7 @@ BYTES_A_DAY_MAX = 1_500_000
 def fleet(plain, metered, seed=5):
     world = MembershipWorld(
         seed=seed,
-        settings=Settings.wan(plain + metered),
+        settings=Settings.wan(),
         faults=Faults(0.005, 0.0, 0.0, 0.01),
         measures_bytes=True,
     )

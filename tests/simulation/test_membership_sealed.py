@@ -17,7 +17,7 @@ from tests.effort import portion
 def calm(sites: int, seed: int) -> tuple[SealedWorld, list[SiteId]]:
     """Sites that know each other and have nothing more to say."""
     faults = Faults(delay_min_s=LAN.delay_min_s, delay_mean_s=LAN.delay_mean_s)
-    world = SealedWorld(seed=seed, settings=Settings.lan(sites), faults=faults)
+    world = SealedWorld(seed=seed, settings=Settings.lan(), faults=faults)
     ids: list[SiteId] = []
     for index in range(sites):
         ids.append(world.add(index, seeds=ids[:1]))
@@ -29,7 +29,7 @@ def calm(sites: int, seed: int) -> tuple[SealedWorld, list[SiteId]]:
 
 @pytest.mark.parametrize("sites", [5, 10, 20])
 def test_everybody_knows_within_one_gossip_period_that_a_site_drains(sites: int) -> None:
-    period_s = Settings.lan(sites).gossip_interval_s
+    period_s = Settings.lan().gossip_interval_s
     for seed in range(portion(5, 2)):
         world, ids = calm(sites, seed)
         world.change(ids[2], LocalChanged(status="draining"))

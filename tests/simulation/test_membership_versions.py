@@ -53,12 +53,12 @@ class NewerSealer(LinkedSealer):
 class MixedWorld(SealedWorld):
     """Every second site runs the next version."""
 
-    def __init__(self, seed: int, sites: int) -> None:
+    def __init__(self, seed: int) -> None:
         self.newer: set[SiteId] = set()
         self.sent_new = self._turn = 0
         super().__init__(
             seed=seed,
-            settings=Settings.lan(sites),
+            settings=Settings.lan(),
             machine=self._machine_of,
             sealer=self._sealer_of,
         )
@@ -132,7 +132,7 @@ class Anything:
 
 
 def mixed(seed: int, sites: int = 8) -> tuple[MixedWorld, list[SiteId]]:
-    world = MixedWorld(seed, sites)
+    world = MixedWorld(seed)
     ids: list[SiteId] = []
     for index in range(sites):
         ids.append(world.install(index, f"10.0.0.{index + 1}", ids[:1]))

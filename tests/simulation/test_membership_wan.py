@@ -70,7 +70,7 @@ def test_estimates_survive_ten_percent_loss_and_five_milliseconds_of_jitter() ->
 def test_settled_sites_send_at_most_250_bytes_a_second_each_and_none_of_coordinates(
     link: str,
 ) -> None:
-    settings = Settings.lan(20) if link == "lan" else Settings.wan(20)
+    settings = Settings.lan() if link == "lan" else Settings.wan()
     trips = on_a_map(20, 0.0005 if link == "lan" else 0.06, Random(1))
     world, ids = wan_fleet(
         trips, 2, settings=settings, loss=0.0, jitter_s=0.0005, measures_bytes=True

@@ -17,15 +17,15 @@ def test_a_lan_member_may_stand_still_for_four_seconds() -> None:
 
 
 def test_suspicion_grows_with_the_logarithm_of_the_cluster() -> None:
-    settings = Settings.lan(expected_sites=1)
-    ten, hundred, thousand = (settings.suspicion_floor_s(n) for n in (10, 100, 1000))
-    assert hundred - ten == pytest.approx(settings.suspicion_growth_s)
-    assert thousand - hundred == pytest.approx(settings.suspicion_growth_s)
+    settings = Settings.lan()
+    small, medium, large = (settings.suspicion_floor_s(n) for n in (20, 200, 2000))
+    assert medium - small == pytest.approx(settings.suspicion_growth_s)
+    assert large - medium == pytest.approx(settings.suspicion_growth_s)
 
 
-def test_a_starting_site_uses_the_expected_size() -> None:
-    settings = Settings.lan(expected_sites=1000)
-    assert settings.suspicion_floor_s(1) == settings.suspicion_floor_s(1000)
+def test_a_site_that_knows_nobody_yet_is_as_patient_as_in_a_small_cluster() -> None:
+    settings = Settings.lan()
+    assert settings.suspicion_floor_s(1) == settings.suspicion_floor_s(16)
 
 
 def test_rumors_are_sent_more_often_in_larger_clusters() -> None:

@@ -174,7 +174,7 @@ class World:
             endpoint=Endpoint(f"127.0.0.{number}", 7411, 7412),
             boot_epoch=len(self.nodes) + 1 + self._restarts, settings=SiteCapabilities({"d": ("*",)}, True, "", 1.0, dataset_code={"d": code},
                 unnamed_s=self.unnamed_s, program=program or Program()),
-            swim_settings=Settings.lan(3), signer=SiteSigner(private, identities), identities=identities,
+            swim_settings=Settings.lan(), signer=SiteSigner(private, identities), identities=identities,
             trust=trust, stored=stored or StoredState(), rng=self.rng, now=self.now,
             wall_offset_s=offset_s,
         )  # fmt: skip
