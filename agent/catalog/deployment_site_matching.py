@@ -109,11 +109,14 @@ def unable(placed: Sequence[Placement]) -> dict[bytes, str]:
 
 
 def selects(
-    deployment: Deployment, model: ModelVersion, place: SiteProperties, groups: Sequence[Group]
+    deployment: Deployment,
+    residency: tuple[str, ...],
+    place: SiteProperties,
+    groups: Sequence[Group],
 ) -> bool:
-    """Whether a deployment selects a site, by properties that all sites know; resources are ignored."""
+    """Whether a deployment of a model with this label selects a site, by properties that all sites know; resources are ignored."""
     return not _why_not_selected(deployment, place, groups) and is_within(
-        place.jurisdiction, model.residency, groups
+        place.jurisdiction, residency, groups
     )
 
 
@@ -161,7 +164,7 @@ def _chosen(
         for one in (me, *others)
         if one.is_taking
         and (one is me or key not in one.refuses)
-        and selects(deployment, model, one.place, groups)
+        and selects(deployment, model.residency, one.place, groups)
     ]
     candidates = [ReplicaCandidate(one.site, one.place.tier, one.capacity) for one in matching]
     return holders(deployment.model, deployment.replicas, candidates)

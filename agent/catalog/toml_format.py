@@ -283,7 +283,7 @@ def _job_table(body: Job) -> dict[str, object]:
     found: dict[str, object] = {}
     for one in fields(body):
         value = getattr(body, one.name)
-        if one.name in _JOB_KEYS_ADDED and value == one.default:
+        if one.name == "origin" or (one.name in _JOB_KEYS_ADDED and value == one.default):
             continue
         found[one.name] = _text_and_numbers(value)
     return found

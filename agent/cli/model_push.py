@@ -156,7 +156,7 @@ def _push(
     changed = plan.changed()
     results = submit_bodies(client, signer, changed) if changed else []
     if not args.json:
-        _print_published(plan, length, is_changed=bool(changed))
+        _print_published(plan, length)
     _warn_of_absent_sites(client, plan, expected)
     if args.no_wait or not expected or is_rollout(deployment):
         if args.json:
@@ -199,7 +199,7 @@ def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
     return version
 
 
-def _print_published(plan: PushPlan, length: int, *, is_changed: bool) -> None:
+def _print_published(plan: PushPlan, length: int) -> None:
     version, deployment = plan.version, plan.deployment
     where = ", ".join(deployment.sites) or "every allowed site"
     if deployment.replicas:
@@ -207,7 +207,7 @@ def _print_published(plan: PushPlan, length: int, *, is_changed: bool) -> None:
     if version.upstream:
         where += f" with [upstreams.{version.upstream_name}]"
     named = f"{version.name}:{version.version}"
-    if not is_changed:
+    if plan.is_repeated:
         print(f"{named} is published already, with the same bytes, for {where}")
         return
     print(f"published {named} ({size(length)}) for {where}")

@@ -59,6 +59,7 @@ class PushPlan:
             raise content_differs(args.name, args.version, [row["version"] for row in rows])
         self.is_known = known is not None
         """Whether the same bytes are published under this version."""
+        self._here = client.get("/1/status")
         self._placed = client.get("/1/publishing", model=args.name)
         self._old_version = find_body(client, ModelVersion, "model", f"{args.name}:{args.version}")
         self._old_deployment = find_body(client, Deployment, "deployment", args.name)
@@ -75,6 +76,13 @@ class PushPlan:
         """The version that is deployed now; empty if none is."""
         former = self._old_deployment
         return former.version if former is not None and former.is_active else ""
+
+    @property
+    def is_repeated(self) -> bool:
+        """Whether the catalog has all of it already, except that the files are at this site too."""
+        old = self._old_version
+        is_same = old is not None and replace(old, origin=self.version.origin) == self.version
+        return is_same and self.deployment == self._old_deployment
 
     def changed(self) -> list[Body]:
         """Documents that differ from the catalog."""
@@ -106,7 +114,7 @@ class PushPlan:
             if former.upstream:
                 raise UsageError("a model of another server takes no golden question")
             former = replace(former, golden=_golden(args.golden))
-        return replace(former, is_retired=False)
+        return replace(former, is_retired=False, origin=bytes.fromhex(self._here["site"]))
 
     def _deployment(self) -> Deployment:
         args, placed = self._args, self._placed["deployment"]
@@ -114,7 +122,7 @@ class PushPlan:
             former = unpack_body(placed) if placed else None
             if isinstance(former, Deployment):
                 return replace(former, version=args.version, is_active=True)
-            here = () if self._upstream else (self._client.get("/1/status")["name"],)
+            here = () if self._upstream else (self._here["name"],)
             return Deployment(args.name, args.version, here)
         return Deployment(
             model=args.name,

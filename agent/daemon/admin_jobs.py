@@ -7,7 +7,7 @@ import json
 import os
 from collections.abc import AsyncGenerator
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from functools import partial
 from typing import Any
 
@@ -283,6 +283,8 @@ class AdminJobs:
             identifier=identifier, committee=committee,
             regions=choose_regions(identifier, spec.regions, allowed),
         )  # fmt: skip
+        if job.code or job.base:
+            job = replace(job, origin=self._site.me)
         return spec.dated(job, wall_s())
 
     def without_data(self, dataset: str) -> str:

@@ -88,7 +88,7 @@ class AdminPublishing:
             expected = [
                 one.place.name
                 for one in holders
-                if one.is_alive and selects(body, version, one.place, groups)
+                if one.is_alive and selects(body, version.residency, one.place, groups)
             ]
             losing = lose(before, (body, version), holders, groups)
             rows.append({"model": body.model, "expected": sorted(expected), "losing": losing})

@@ -268,6 +268,8 @@ class FetchBlob:
     digest: Digest
     sources: tuple[SiteId, ...]
     bytes_max: int = BLOB_BYTES_MAX
+    submitted_with: Job | None = None
+    """If the blob came with this job, the site looks for it itself, also beyond ``sources``."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,9 +3,8 @@
 The code is fetched to be read, approved, and run; the others only where the code may run and needs them, because they
 can be large.
 
-At first only the site where the job was submitted has them, and nothing says which one that is. So each site asks the
-aggregator and the committee, if the job has an aggregator, and others in random order. What one site has fetched it
-gives to others, so a thousand sites have the code after a few tries of each.
+At first only the site where the job was submitted has them. What one site has fetched it gives to others
+(``site/blob_search.py``).
 """
 
 from abc import ABC, abstractmethod
@@ -78,7 +77,7 @@ class SubmittedCopy(ABC):
         elif self._is_over:
             return
         elif self.is_wanted():
-            self._outbox.emit(FetchBlob(self.digest, self._sources(), self.bytes_max))
+            self._outbox.emit(FetchBlob(self.digest, self._sources(), self.bytes_max, self._job))
             self._is_sought = True
         else:  # check again: the operator's approval or the groups in the job's residency may change
             self._retry_at = now + RETRY_MAX_S

@@ -78,6 +78,10 @@ class KnownIdentities:
         """Groups of jurisdictions from the trust log."""
         return self._trust.groups
 
+    def issuer_sites(self) -> list[SiteId]:
+        """The sites that keep an issuer's key."""
+        return [SiteId(one.site) for one in self._trust.holders().values() if one.site]
+
     def admit(self, passport: Passport, now: datetime) -> Identity:
         """Verify a passport and add it; returns the identity that is valid from now on.
 

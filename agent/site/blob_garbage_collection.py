@@ -28,13 +28,9 @@ from agent.foundation.ids import Digest, SiteId, short
 from agent.foundation.state_machine_interface import Woke
 from agent.site.jobs import SiteJobs
 from agent.site.model_and_blob_reconciliation import SiteBlobs
-from agent.site.site_events_and_effects import AskSite, CallEnded, GatewayChanged, Noted, SiteEffect
+from agent.site.site_events_and_effects import GatewayChanged, Noted, SiteEffect
 from agent.wire.catalog_documents import ModelVersion, Release
-from agent.wire.mesh_calls import Have, HaveReply
 
-ASKED_MAX = 16
-"""Sites asked whether they hold a blob; answers from two are enough."""
-ASK_TIMEOUT_S = 5.0
 PARTS_MAX = 10_000
 """Partly fetched blobs remembered; any beyond are found at the next start."""
 
@@ -51,11 +47,10 @@ class BlobRetention:
         retention: Retention,
         parts: set[Digest],
         emit: Callable[[SiteEffect], None],
-        ask: AskSite,
     ) -> None:
         """``parts``: blobs that are partly on disk."""
         self._site_blobs, self._catalog, self._site_jobs = site_blobs, catalog, site_jobs
-        self._retention, self._parts, self._emit, self._ask = retention, parts, emit, ask
+        self._retention, self._parts, self._emit = retention, parts, emit
         self._withdrawn_label: tuple[str, ...] | None = None
         self._removed: list[Digest] = []
 
@@ -214,16 +209,13 @@ class BlobRetention:
     def _withdraw(self, digest: Digest, now: float) -> None:
         self._withdrawn_label = self._site_blobs.withdraw(digest)
         self._emit(GatewayChanged())
-        asked = self._site_blobs.possible_holders(self._withdrawn_label or ())[:ASKED_MAX]
-        self._step(HoldersAsked(digest, frozenset(member.site for member in asked)), now)
-        for member in asked:
-            self._ask(
-                member.site, member.record.endpoint, Have((digest,)), ASK_TIMEOUT_S,
-                partial(self._answered, digest, member.site),
-            )  # fmt: skip
+        leads = self._site_blobs.leads.of_blob(digest, self._withdrawn_label or ())
+        asked = self._site_blobs.search.likely_holders(leads)
+        self._step(HoldersAsked(digest, frozenset(asked)), now)
+        for site in asked:
+            self._site_blobs.search.ask_if_held(site, digest, partial(self._answered, digest, site))
 
-    def _answered(self, digest: Digest, site: SiteId, ended: CallEnded, now: float) -> None:
-        is_held = isinstance(ended.reply, HaveReply) and ended.reply.held == (True,)
+    def _answered(self, digest: Digest, site: SiteId, now: float, *, is_held: bool) -> None:
         self._step(HolderAnswered(digest, site, is_held), now)
 
     def _restore(self, digest: Digest, now: float) -> None:

@@ -14,13 +14,14 @@ from agent.catalog.deployment_site_matching import Abilities, unable
 from agent.catalog.rollout import GONE_BACK, RolloutState
 from agent.federation import events as job
 from agent.foundation.database_write_requests import Write
-from agent.foundation.ids import Digest, SiteId, short
+from agent.foundation.ids import Digest, short
 from agent.foundation.state_machine_interface import NEVER
 from agent.identity.claims import Claims
 from agent.identity.known_identities import KnownIdentities
 from agent.membership.events import LocalChanged
-from agent.membership.member import Member
 from agent.membership.swim import Swim
+from agent.site.blob_leads import BlobLeads
+from agent.site.blob_search import BlobSearch
 from agent.site.code_permission import CodePermission
 from agent.site.jobs import SiteJobs
 from agent.site.model_lifecycle import SiteModels
@@ -35,7 +36,7 @@ from agent.site.model_load_overrides import (
 from agent.site.model_version_selection import ModelVersions
 from agent.site.rollouts import Rollouts
 from agent.site.site_events_and_effects import (
-    FetchBlob,
+    AskSite,
     GatewayChanged,
     Judged,
     LoadMeasured,
@@ -50,13 +51,10 @@ from agent.wire.catalog_documents import Deployment, Key, ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.membership_records import Served
-from agent.wire.residency_matching import is_within
 
 LOOK_INTERVAL_S = 1.0
 """Least time between two placements: 100 deployments among 1,000 sites take tens of milliseconds,
 and many members change at once when a cluster is in trouble."""
-SOURCES_MAX = 16
-"""Sites from which one blob may be fetched; a few usually suffice."""
 
 
 def _either(one: tuple[str, ...], other: tuple[str, ...]) -> tuple[str, ...]:
@@ -84,6 +82,7 @@ class SiteBlobs:
         transfers: TransferHours,
         rng: Random,
         emit: Callable[[SiteEffect], None],
+        ask: AskSite,
         update_record: Callable[[LocalChanged, float], None],
     ) -> None:
         """``emit`` takes effects in order; ``update_record`` changes this site's record.
@@ -92,7 +91,7 @@ class SiteBlobs:
         """
         self._catalog, self._swim = catalog, swim
         self._identities, self._site_jobs = identities, site_jobs
-        self._rng, self._emit, self._update_record = rng, emit, update_record
+        self._emit, self._update_record = emit, update_record
         self.held = held
         self.damaged_here: set[Digest] = set()
         """Complete blobs that are damaged on this site's disk and were not fetched again yet."""
@@ -120,6 +119,8 @@ class SiteBlobs:
             abilities,
             self.rollouts,
         )
+        self.search = BlobSearch(swim, identities, rng, emit, ask)
+        self.leads = BlobLeads(catalog, swim, identities, site_jobs, self.versions)
         self._answered: frozenset[bytes] = frozenset()
         """Models that the gateway answers for."""
         self._update_at, self._updated_at = NEVER, -math.inf
@@ -175,13 +176,16 @@ class SiteBlobs:
 
     def woke(self, now: float) -> None:
         """Do what is due."""
+        self.search.woke(now)
         is_due = now >= min(self._rollouts_at, self.rollouts.wake_at())
         if now >= self._placement_at() or (is_due and self._check_rollouts(now)):
             self.update_models(now)
 
     def wake_at(self) -> float:
-        """When the next placement or rollout check is due."""
-        return min(self._placement_at(), self._rollouts_at, self.rollouts.wake_at())
+        """When the next placement, rollout check or fetch is due."""
+        return min(
+            self._placement_at(), self._rollouts_at, self.rollouts.wake_at(), self.search.wake_at()
+        )
 
     def _placement_at(self) -> float:
         lingers_until = max(self.versions.wake_at(), self._updated_at + LOOK_INTERVAL_S)
@@ -287,17 +291,18 @@ class SiteBlobs:
         self.serving_changed(now)
 
     # --- blobs -----------------------------------------------------------------------------------
-    def fetch(
-        self, digest: Digest, sites: Collection[SiteId], bytes_max: int = BLOB_BYTES_MAX
-    ) -> None:
-        """Fetch a blob from those of ``sites`` that are members, in this order."""
-        members = self._swim.members()
-        sources = tuple((site, members[site].record.endpoint) for site in sites if site in members)
-        self._emit(FetchBlob(digest, sources[:SOURCES_MAX], bytes_max))
+    def fetch_for_job(self, wanted: job.FetchBlob) -> None:
+        """Fetch a blob as a job asks."""
+        if wanted.submitted_with is None:
+            self.search.fetch(wanted.digest, wanted.sources, wanted.bytes_max)
+        else:
+            leads = self.leads.of_job(wanted.submitted_with)
+            self.search.find(wanted.digest, leads, wanted.bytes_max)
 
     def stored(self, digest: Digest, now: float) -> None:
         """A blob is complete: label it, and continue with the models that need it."""
         self.held.add(digest)
+        self.search.stored(digest)
         self.damaged_here.discard(digest)
         self._label_models({digest})
         if (residency := self.labels.get(digest)) is not None:
@@ -324,7 +329,7 @@ class SiteBlobs:
             return
         label = self.labels.get(digest)
         if label is not None and not self.site_models.is_fetching(digest):
-            self.fetch(digest, [member.site for member in self.possible_holders(label)])
+            self.search.find(digest, self.leads.of_blob(digest, label), BLOB_BYTES_MAX)
 
     def withdraw(self, digest: Digest) -> tuple[str, ...] | None:
         """Stop offering a blob to others; returns its residency label, if it had one."""
@@ -382,14 +387,10 @@ class SiteBlobs:
             self._emit(job.ForgetBlob(digest))
 
     def _fetch_model(self, version: ModelVersion) -> None:
-        """Fetch from the sites that serve it first, then from all that its label allows, in random order."""
-        key = model_key(version.name, version.version)
-        members = self.possible_holders(version.residency)
-        members.sort(key=lambda member: member.served(key) is None)
-        sites = [member.site for member in members]
+        leads = self.leads.of_model(version)
         for digest in self.site_models.needed(version):
             if digest not in self.held:
-                self.fetch(digest, sites)
+                self.search.find(digest, leads, BLOB_BYTES_MAX)
 
     def _accuracy_required(self, version: ModelVersion) -> Judged | None:
         """The accuracy that a version must reach by its rollout; None if none is required."""
@@ -401,15 +402,3 @@ class SiteBlobs:
         if body.version != version.version or not terms.accuracy_min or not terms.holdout:
             return None
         return Judged(terms.holdout, terms.accuracy_min)
-
-    def possible_holders(self, residency: tuple[str, ...]) -> list[Member]:
-        """The living members that may hold a blob with this label, in random order."""
-        members = [one for one in self._swim.members().values() if one.state == "alive"]
-        self._rng.shuffle(members)
-        return [one for one in members if self._is_allowed(residency, one.site)]
-
-    def _is_allowed(self, residency: tuple[str, ...], site: SiteId) -> bool:
-        identity = self._identities.get(site)
-        return identity is not None and is_within(
-            identity.claims.jurisdiction, residency, self._identities.groups
-        )

@@ -287,7 +287,7 @@ class Rollouts:
             return self._swim.record.site in placed.holders
         version = self._catalog.model(placed.deployment.model, placed.deployment.version)
         return version is not None and selects(
-            placed.deployment, version, self._place, self._identities.groups
+            placed.deployment, version.residency, self._place, self._identities.groups
         )
 
     def _local_version(self, placed: Placement, part: SiteRollout) -> LocalVersion:
@@ -356,7 +356,7 @@ class Rollouts:
             if identity is None or member.state == "left" or version is None:
                 continue
             is_included = selects(
-                deployment, version, place_of(identity.claims), self._identities.groups
+                deployment, version.residency, place_of(identity.claims), self._identities.groups
             )
             if deployment.replicas and chosen:
                 is_included = site in chosen

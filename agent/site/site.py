@@ -202,12 +202,12 @@ class Site:
             site_jobs=self.site_jobs, held=self.held, crashes=stored.crashes,
             overrides=ModelOverrides(stored.overrides), rollouts=stored.rollouts,
             abilities=settings.abilities, permission=self.code_permission, transfers=transfers, rng=rng,
-            emit=self.emit, update_record=self._members.step,
+            emit=self.emit, ask=self.ask, update_record=self._members.step,
         )  # fmt: skip
         self.blob_retention = BlobRetention(
             site_blobs=site_blobs, catalog=self.catalog, site_jobs=self.site_jobs,
             retention=Retention(unnamed_s=settings.unnamed_s, now=now),
-            parts=set(stored.parts), emit=self.emit, ask=self.ask,
+            parts=set(stored.parts), emit=self.emit,
         )  # fmt: skip
         self.labels, self.versions = site_blobs.labels, site_blobs.versions
         self.site_models = site_blobs.site_models
@@ -269,6 +269,8 @@ class Site:
                 self.blob_retention.stored(digest)
                 self.site_blobs.stored(digest, now)
                 self._job_effects(self.site_jobs.blob(event, now), now)
+            case BlobFailed(digest) if self.site_blobs.search.goes_on(digest, now):
+                pass
             case BlobFailed(digest, reason):
                 self.blob_retention.fetch_failed(digest)
                 self.upgrade.fetch_failed(digest, now)
@@ -649,8 +651,8 @@ class Site:
                         queue.extend(self.site_jobs.replied(job.Replied(call, None), now) or ())
                         continue
                     self._outbox.append(Ask(call, site, member.record.endpoint, message, timeout_s))
-                case job.FetchBlob(digest, sources, bytes_max):
-                    self.site_blobs.fetch(digest, sources, bytes_max)
+                case job.FetchBlob():
+                    self.site_blobs.fetch_for_job(effect)
                 case job.Label():
                     self.site_blobs.label(effect)
                 case job.ForgetBlob(digest):

@@ -29,6 +29,7 @@ from agent.identity.known_identities import KnownIdentities
 from agent.membership.events import LocalChanged
 from agent.membership.member import Member
 from agent.membership.swim import Swim
+from agent.site.blob_search import Leads
 from agent.site.model_and_blob_reconciliation import SiteBlobs
 from agent.site.restored_state import Program
 from agent.site.site_events_and_effects import (
@@ -366,9 +367,10 @@ class SiteUpgrade:
             return
         self._fetch_at = NEVER  # until it fails
         have = [site for site, peer in self._peers.items() if peer.stage in _BEGUN]
-        others = [site for site in self._swim.members() if site not in have]
-        first = [SiteId(release.source)] if release.source else []
-        self._site_blobs.fetch(Digest(build.manifest), [*first, *have, *others], build.bytes)
+        origins = [SiteId(release.source)] if release.source else []
+        fetchers = [site for wave in self.planned_waves(release, self._peers) for site in wave]
+        leads = Leads((), origins, lambda: have, fetchers)
+        self._site_blobs.search.find(Digest(build.manifest), leads, build.bytes)
 
     def _report_trial(self, now: float) -> None:
         """Tell the installer how the version is that it tries, whatever was published since."""

@@ -63,6 +63,8 @@ class ModelVersion:
     upstream: Annotated[str, AtMost(UPSTREAM_CHARS_MAX)] = omitted("")
     """``UPSTREAM/MODEL`` if sites answer with a model of the server that they have as ``[upstreams.UPSTREAM]``; the file
     holds the same text. Empty: sites run the model. Older sites refuse the file, which is no ONNX model."""
+    origin: OptionalDigest = omitted(b"")
+    """The site where it was pushed last, which has its files (``site/blob_search.py``); empty: signed by an older command."""
 
     @property
     def has_own_processes(self) -> bool:
@@ -240,6 +242,8 @@ class Job:
     """Manifest digest of the packages that the code brings (``agent.training.locked_wheels``); empty: none."""
     has_seed_zero: bool = omitted(False)
     """The job file sets ``seed`` to 0, which otherwise means that it sets none."""
+    origin: OptionalDigest = omitted(b"")
+    """The site where it was submitted, which has ``code``, ``base`` and ``wheels``; empty: it has none, or is older."""
 
 
 @dataclass(frozen=True, slots=True)

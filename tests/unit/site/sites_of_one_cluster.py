@@ -52,7 +52,7 @@ from agent.site.site_events_and_effects import (
 )
 from agent.wire.catalog_documents import Body, Deployment, Document, Job, ModelVersion, Stamp
 from agent.wire.membership_records import Endpoint, Gate, Passport, Signed, Stage
-from agent.wire.mesh_calls import Introduction, Reply
+from agent.wire.mesh_calls import Introduction, Push, Reply
 from agent.wire.messagepack_codec import unpack
 from tests.unit.identity.cluster_of_keys import NOW, Cluster
 
@@ -188,6 +188,14 @@ class World:
 
     def meet(self, one: Node, other: Node) -> None:
         self.feed(one, Discovered(other.where, "seed"))
+
+    def fleet(self, *jurisdictions: str) -> list[Node]:
+        """New sites that know each other from the start."""
+        nodes = [self.add(one) for one in jurisdictions]
+        everybody = tuple(Introduction(one.passport, one.site.swim.signed) for one in nodes)
+        for node in nodes:
+            self.feed(node, CallReceived(0, node.site.me, Push(everybody, ())))
+        return nodes
 
     def submit(self, node: Node, *bodies: Body) -> tuple[str, ...]:
         """Submit documents; the site's answer to each."""

@@ -1,0 +1,246 @@
+"""Chooses the members from which this site fetches a published file: a model, a job's code, or a release.
+
+Theory of operation. The file's document names its *origin*, and members' records show who serves it. All sites that
+want it sort themselves alike. The first few fetch from those *holders*, and each later one from some sites that are
+two to eight times nearer to the front, which pass on chunks while they still fetch. So each site serves a few others
+however many want the file, and the depth grows with the logarithm of their number. The sites in front may be gone, or
+not fetch at all; so with each failed try, twice as many sites turn to the holders.
+
+If no known holder has the file, the sites that want it divide the members among them and ask each once (``Have``).
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice
+from random import Random
+
+from agent.foundation.ids import Digest, SiteId
+from agent.foundation.state_machine_interface import NEVER
+from agent.identity.known_identities import KnownIdentities
+from agent.membership.member import REACHABLE
+from agent.membership.member_addresses import is_hidden
+from agent.membership.swim import Swim
+from agent.site.site_events_and_effects import AskSite, CallEnded, FetchBlob, SiteEffect
+from agent.wire.mesh_calls import Have, HaveReply
+from agent.wire.residency_matching import is_within
+
+SOURCES_MAX = 16
+"""Sites from which one blob may be fetched. So many sites fetch from the origin, each another part."""
+PARENTS = 4
+"""Sources of a site further back: some may be slow or gone."""
+RETRY_S = 1.0
+"""Time for the sites in front to hear of the file and begin to fetch it."""
+ASKED_AT_ONCE_MAX = 16
+"""Open ``Have`` calls of one search; each may need a handshake."""
+ASK_TIMEOUT_S = 5.0
+RESUMED_MAX = 1000
+"""Missing blobs for which it is remembered who was asked last; a search for any other starts over."""
+
+
+@dataclass(frozen=True, slots=True)
+class Leads:
+    """What is known about the places of a file."""
+
+    residency: tuple[str, ...]
+    """Where sites may hold it."""
+    origins: Sequence[SiteId] = ()
+    """Sites that had it first; they may be outside of ``residency``."""
+    holders: Callable[[], Sequence[SiteId]] = tuple
+    """Sites that say that they use it."""
+    fetchers: Sequence[SiteId] = ()
+    """Sites that want it, in an order on which they agree; empty: only this one."""
+    guesses: Callable[[], Iterable[SiteId]] = tuple
+    """Sites that are more likely to have it than others."""
+
+
+@dataclass(slots=True)
+class _Search:
+    leads: Leads
+    bytes_max: int
+    tries: int = 0
+    retry_at: float = NEVER
+    sources: Sequence[SiteId] = ()
+    """Those of the last try."""
+    has_tried_holders: bool = False
+    unasked: deque[SiteId] = field(default_factory=deque)
+    open_calls: int = 0
+    is_last_try: bool = False
+
+
+class BlobSearch:
+    """The running searches. Each ends with the ``BlobStored`` or ``BlobFailed`` of its last ``FetchBlob``."""
+
+    def __init__(
+        self,
+        swim: Swim,
+        identities: KnownIdentities,
+        rng: Random,
+        emit: Callable[[SiteEffect], None],
+        ask: AskSite,
+    ) -> None:
+        """``emit`` takes effects in order."""
+        self._swim, self._identities, self._rng = swim, identities, rng
+        self._emit, self._ask = emit, ask
+        self._searches: dict[Digest, _Search] = {}
+        self._asked_up_to: dict[Digest, int] = {}
+        """Position among the members at which the next search for a missing blob continues."""
+
+    def fetch(self, digest: Digest, sites: Iterable[SiteId], bytes_max: int) -> None:
+        """Fetch a blob from those of ``sites`` that are members, in this order, without a search."""
+        members = self._swim.members()
+        known = ((one, members[one].record.endpoint) for one in sites if one in members)
+        self._emit(FetchBlob(digest, tuple(islice(known, SOURCES_MAX)), bytes_max))
+
+    def find(self, digest: Digest, leads: Leads, bytes_max: int) -> None:
+        """Fetch a blob from wherever it is."""
+        if digest not in self._searches:
+            search = self._searches[digest] = _Search(leads, bytes_max)
+            self._try(digest, search)
+
+    def likely_holders(self, leads: Leads) -> list[SiteId]:
+        """``SOURCES_MAX`` living members that may have the file, the most likely first."""
+        allowed = self._allowed(leads.residency)
+        anybody = self._rng.sample(allowed, min(len(allowed), SOURCES_MAX))
+        holders = self._best(leads.holders(), SOURCES_MAX)
+        likely = (*holders, *leads.origins, *self._guesses(leads), *anybody)
+        return self._living(dict.fromkeys(likely))[:SOURCES_MAX]
+
+    def ask_if_held(self, site: SiteId, digest: Digest, then: Callable[..., None]) -> None:
+        """Ask a member whether it has the complete blob; ``then(now, is_held=...)`` follows, with False if it is silent."""
+
+        def answered(ended: CallEnded, now: float) -> None:
+            then(now, is_held=ended.reply == HaveReply((True,)))
+
+        endpoint = self._swim.members()[site].record.endpoint
+        self._ask(site, endpoint, Have((digest,)), ASK_TIMEOUT_S, answered)
+
+    def stored(self, digest: Digest) -> None:
+        """The blob is complete."""
+        self._searches.pop(digest, None)
+        self._asked_up_to.pop(digest, None)
+
+    def goes_on(self, digest: Digest, now: float) -> bool:
+        """A fetch has failed; returns whether a search continues, so that nobody need be told."""
+        search = self._searches.get(digest)
+        if search is None or search.is_last_try:
+            self._searches.pop(digest, None)
+            return False
+        if not search.has_tried_holders:
+            search.retry_at = now + RETRY_S * self._rng.uniform(0.75, 1.25)
+        elif not search.open_calls:
+            self._ask_around(digest, search)
+        return True
+
+    def wake_at(self) -> float:
+        """When the next try is due."""
+        return min((one.retry_at for one in self._searches.values()), default=NEVER)
+
+    def woke(self, now: float) -> None:
+        """Begin the tries that are due."""
+        for digest, search in self._searches.items():
+            if now >= search.retry_at:
+                search.retry_at, search.tries = NEVER, search.tries + 1
+                self._try(digest, search)
+
+    # --- known holders, and the sites in front ---------------------------------------------------
+    def _try(self, digest: Digest, search: _Search) -> None:
+        leads, me = search.leads, self._swim.record.site
+        if len(self._allowed(leads.residency)) < SOURCES_MAX:
+            self._try_last(digest, search, self.likely_holders(leads))
+            return
+        holders, origins = self._living(leads.holders()), self._living(leads.origins)
+        if not (holders or origins):
+            search.has_tried_holders = True
+            self._ask_around(digest, search)
+            return
+        done = {*holders, *origins}
+        line = [one for one in leads.fetchers if one == me or one not in done]
+        rank = line.index(me) if me in line else 0
+        sources = self._best(line[rank // 8 : rank // 2], PARENTS)
+        if rank < max(SOURCES_MAX, PARENTS * len(holders)) << search.tries:
+            search.has_tried_holders = True
+            if len(holders) >= PARENTS:
+                sources = self._best(holders, PARENTS)
+            else:
+                beside = self._living(line[:SOURCES_MAX]) if rank < SOURCES_MAX else sources
+                sources = [*holders, *origins, *beside]
+        search.sources = list(dict.fromkeys(sources))
+        self.fetch(digest, search.sources, search.bytes_max)
+
+    def _try_last(self, digest: Digest, search: _Search, sources: Sequence[SiteId]) -> None:
+        search.is_last_try = True
+        self.fetch(digest, sources, search.bytes_max)
+
+    def _best(self, sites: Sequence[SiteId], count: int) -> list[SiteId]:
+        """The cheapest to reach among a random sample, so that no site is everybody's choice."""
+        members = self._swim.members()
+
+        def cost(site: SiteId) -> tuple[bool, bool, float]:
+            record, distance_s = members[site].record, self._swim.distance_s(site)
+            return record.is_metered, is_hidden(record), NEVER if distance_s is None else distance_s
+
+        living = self._living(sites)
+        return sorted(self._rng.sample(living, min(len(living), 2 * count)), key=cost)[:count]
+
+    # --- asking members --------------------------------------------------------------------------
+    def _ask_around(self, digest: Digest, search: _Search) -> None:
+        """Ask the likely holders and this site's share of the members; later searches ask only the next few."""
+        leads, me = search.leads, self._swim.record.site
+        members, sharing = sorted(self._allowed(leads.residency)), len(leads.fetchers) or 1
+        first, count = self._asked_up_to.pop(digest, None), SOURCES_MAX
+        if first is None:
+            rank = leads.fetchers.index(me) if me in leads.fetchers else 0
+            first = rank * len(members) // sharing
+            count = max(PARENTS, 2 * len(members) // sharing)  # twice: views differ, and sites die
+        if len(self._asked_up_to) < RESUMED_MAX:
+            self._asked_up_to[digest] = first + count
+        share = (members[(first + at) % len(members)] for at in range(min(count, len(members))))
+        likely = (*leads.origins, *self._best(leads.holders(), PARENTS), *self._guesses(leads))
+        search.unasked = deque(dict.fromkeys((*likely, *share)))
+        self._ask_next(digest, search)
+
+    def _ask_next(self, digest: Digest, search: _Search) -> None:
+        """Ask two more for each that lacks it: mostly one of the first has it."""
+        most = min(search.open_calls + 2, ASKED_AT_ONCE_MAX)
+        while search.unasked and search.open_calls < most:
+            for site in self._living([search.unasked.popleft()]):
+                search.open_calls += 1
+                self.ask_if_held(site, digest, partial(self._answered, digest, search, site))
+        if not search.open_calls:  # this fetch gives the reason for the operator
+            self._try_last(digest, search, search.sources)
+
+    def _answered(
+        self, digest: Digest, search: _Search, site: SiteId, _now: float, *, is_held: bool
+    ) -> None:
+        search.open_calls -= 1
+        if self._searches.get(digest) is not search or search.is_last_try:
+            return
+        if is_held:
+            self._try_last(digest, search, [site])
+        else:
+            self._ask_next(digest, search)
+
+    def _guesses(self, leads: Leads) -> list[SiteId]:
+        # Whoever admits sites usually has the admin key too, and publishes there.
+        return [
+            *self._best(list(dict.fromkeys(leads.guesses())), PARENTS),
+            *self._best(self._identities.issuer_sites(), PARENTS),
+        ]
+
+    def _living(self, sites: Iterable[SiteId]) -> list[SiteId]:
+        members = self._swim.members()
+        return [one for one in sites if one in members and members[one].state in REACHABLE]
+
+    def _allowed(self, residency: tuple[str, ...]) -> list[SiteId]:
+        """The living members that may hold a blob with this label."""
+        living = [site for site, one in self._swim.members().items() if one.state == "alive"]
+        if not residency:
+            return living
+        groups, identity_of = self._identities.groups, self._identities.get
+        return [
+            site
+            for site in living
+            if (one := identity_of(site)) and is_within(one.claims.jurisdiction, residency, groups)
+        ]
