@@ -40,7 +40,7 @@ def lose(
     """
     having = {one.site for one in sites if one.serves or _should_have(present, one, groups)}
     deployment, version = wanted
-    selected = [one for one in sites if selects(deployment, version, one.place, groups)]
+    selected = [one for one in sites if selects(deployment, version.residency, one.place, groups)]
     kept = {one.site for one in selected}
     if deployment.replicas and len(having & kept) > deployment.replicas:
         candidates = [ReplicaCandidate(one.site, one.place.tier, one.capacity) for one in selected]
@@ -54,4 +54,4 @@ def _should_have(
     """Whether a site should have the model, but is offline or still loading it."""
     if present is None or one.refuses or present[0].replicas:
         return False
-    return selects(*present, one.place, groups)
+    return selects(present[0], present[1].residency, one.place, groups)

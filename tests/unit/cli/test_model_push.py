@@ -50,7 +50,7 @@ def test_a_model_is_uploaded_signed_and_awaited_here_by_default(
     assert isinstance(version, ModelVersion)
     assert version == ModelVersion(
         "magika", "1", version.manifest, 7, "onnx", ("DE", "FR"), "m.onnx",
-        published_ms=1_700_000_000_000,
+        published_ms=1_700_000_000_000, origin=b"\xab" * 32,
     )  # fmt: skip
     assert ("check", "magika", "1", "") in canned.asked
     assert deployment == Deployment("magika", "1", ("berlin",))
@@ -152,8 +152,18 @@ def test_a_version_keeps_its_bytes_and_the_next_free_one_is_named(
     assert (canned.bodies, canned.blob) == ([], b"")
 
 
+def test_the_same_bytes_from_another_site_only_name_that_site(
+    canned: "CannedSite", push: Push
+) -> None:
+    known(canned, origin=b"\xcd" * 32)
+    former = canned.known[0]
+    canned.known.append(Deployment("magika", "1", ("berlin",)))
+    assert "published already, with the same bytes, for berlin" in push().out
+    assert canned.bodies == [replace(former, origin=b"\xab" * 32)]
+
+
 def test_the_same_bytes_again_change_nothing_and_say_so(canned: "CannedSite", push: Push) -> None:
-    known(canned)
+    known(canned, origin=b"\xab" * 32)
     canned.known.append(Deployment("magika", "1", ("berlin",)))
     found = push()
     assert found.code == 0
