@@ -129,7 +129,9 @@ class MeshNetwork:
         chosen, homes = self._selection.update(
             record,
             site.gossip_paths,
-            lambda: site.planner.home_candidates(site.swim.distance_s) if is_in_mesh else (),
+            lambda among: site.planner.home_candidates(
+                site.swim.distance_s, among if is_in_mesh else ()
+            ),
             self.homes.homes,
             now,
         )

@@ -29,6 +29,11 @@ SILENT_S: Final = 6.0
 """The connection to a home that stays suspect for so long is made anew: a proxy keeps a dead one open."""
 STABLE_S: Final = 10.0
 """A connection that ends sooner counts as a failed attempt."""
+NEAREST, ELSEWHERE = 8, 4
+"""Of more relays, only so many of the best are watched, and so many more in other regions than the best one's."""
+READ_ALL_S, READ_ALL_SOON_S = 0.1, 0.005
+"""Pause for each relay before all are compared again, so that this costs the same in any fleet; the second holds
+while too few of the watched ones are usable."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +56,10 @@ class HomeCandidate:
         return not self.is_public, not self.may_carry
 
 
+Candidates = Callable[[Collection[SiteId] | None], Sequence[HomeCandidate]]
+"""Returns the candidates among some members; None: among all."""
+
+
 class _Failure(NamedTuple):
     at: float
     pause_s: float
@@ -70,6 +79,9 @@ class HomeSelection:
         self._retries: dict[SiteId, _Failure] = {}
         self._silent_since: dict[SiteId, float] = {}
         self._better_since, self._blocked_at = NEVER, -NEVER
+        self._watched: tuple[SiteId, ...] = ()
+        self._read_all_at, self._count = -NEVER, 0
+        """When all candidates were read, and how many there were."""
         self.wake_at = NEVER
         """When ``choose`` may give another result for the same candidates."""
 
@@ -88,7 +100,7 @@ class HomeSelection:
         self,
         record: SiteRecord,
         paths: GossipPaths,
-        candidates: Callable[[], Sequence[HomeCandidate]],
+        candidates: Candidates,
         connected: Collection[SiteId],
         now: float,
     ) -> tuple[tuple[SiteId, ...], tuple[SiteId, ...]]:
@@ -96,10 +108,33 @@ class HomeSelection:
         if paths.is_udp_blocked(now):
             self._blocked_at = now
         needs_homes = is_hidden(record) or now < self._blocked_at + KEEP_S or paths.lacks_ipv4()
-        chosen = self.choose(candidates() if needs_homes else (), connected, now)
+        chosen = self.choose(
+            self._shortlist(candidates, now) if needs_homes else (), connected, now
+        )
         homes = tuple(sorted(one for one in chosen if one in connected))
         # While no home answers, the record keeps the last ones: the site probably returns to them.
         return chosen, record.homes if needs_homes and not homes else homes
+
+    def _shortlist(self, candidates: Candidates, now: float) -> Sequence[HomeCandidate]:
+        """All candidates in a small fleet; in a large one the homes and the best others."""
+        if self._count > NEAREST + ELSEWHERE:
+            watched = candidates(self._watched)
+            usable = sum(one.is_alive and one.site not in self._retries for one in watched)
+            pause_s = READ_ALL_S if usable > HOMES_MAX else READ_ALL_SOON_S
+            if now < self._read_all_at + pause_s * self._count:
+                return watched
+        found = candidates(None)
+        self._read_all_at, self._count = now, len(found)
+        if len(found) <= NEAREST + ELSEWHERE:
+            return found
+        ranked = sorted(
+            self._rng.sample(found, len(found)),
+            key=lambda one: (not one.is_alive, one.site in self._retries, _badness(one)),
+        )
+        elsewhere = [one for one in ranked[NEAREST:] if one.region != ranked[0].region]
+        best = (one.site for one in (*ranked[:NEAREST], *elsewhere[:ELSEWHERE]))
+        self._watched = tuple(dict.fromkeys((*self._chosen, *best)))
+        return candidates(self._watched)
 
     def choose(
         self, candidates: Sequence[HomeCandidate], connected: Collection[SiteId], now: float

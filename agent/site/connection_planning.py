@@ -8,7 +8,7 @@
 Residency: a relay is in the jurisdiction of one of the two sites, or in one that both allow (``[network] relay_in``).
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
@@ -108,14 +108,16 @@ class ConnectionPlanner:
         """Whether a member is known at an address that is not private."""
         return any(not is_private(one.host) for one in self.addresses(site))
 
-    def home_candidates(self, distance_s: Callable[[SiteId], float | None]) -> list[HomeCandidate]:
-        """The members that can be this site's home.
+    def home_candidates(
+        self, distance_s: Callable[[SiteId], float | None], among: Collection[SiteId] | None = None
+    ) -> list[HomeCandidate]:
+        """The members that can be this site's home, of all or only ``among`` some.
 
         Public ones that are gone count while no public one lives, because they cannot call this site when they return.
         """
         me, living, gone = self.own().site, [], []
-        for one in self.members.values():
-            if can_relay(one.record) and (claims := self.claims(one.site)):
+        for one in map(self.members.get, self.members if among is None else among):
+            if one is not None and can_relay(one.record) and (claims := self.claims(one.site)):
                 candidate = HomeCandidate(
                     one.site, claims.region, distance_s(one.site) or RTT_UNKNOWN_S, one.state == "alive",
                     self.is_public(one.site), self._allows(me, self.jurisdiction(one.site)),

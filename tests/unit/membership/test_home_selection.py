@@ -97,7 +97,9 @@ def test_pauses_between_attempts_grow_and_stay_short_without_a_home(connected, i
 
 def update(selection, record, connected, now, *, is_blocked=False):
     paths = SimpleNamespace(is_udp_blocked=lambda _: is_blocked, lacks_ipv4=lambda: False)
-    return selection.update(record, paths, lambda: [relay("a", 10), relay("b", 20)], connected, now)
+    return selection.update(
+        record, paths, lambda _: [relay("a", 10), relay("b", 20)], connected, now
+    )
 
 
 def test_the_record_names_the_connected_homes_and_keeps_the_last_ones():
@@ -138,4 +140,41 @@ def test_a_site_with_ipv6_only_takes_homes_if_a_member_has_ipv4_only(has_both, e
     other = hub("other", addresses=(Address("2001:db8::8", 7411),) * has_both)
     paths = GossipPaths(lambda: tower, members(other))
     paths.versions = frozenset((4, 6))
-    assert at_home()[0].update(tower, paths, lambda: [relay("a", 10)], (), 0.0)[0] == expected
+    assert at_home()[0].update(tower, paths, lambda _: [relay("a", 10)], (), 0.0)[0] == expected
+
+
+class ManyRelays:
+    """A shop among 500 relays, which counts the candidates that it reads."""
+
+    def __init__(self):
+        self.relays = [relay(f"r{number}", 10 + number) for number in range(500)]
+        self.record, self.selection = shop("shop"), HomeSelection(Random(1), is_metered=False)
+        self.paths = GossipPaths(lambda: self.record, members())
+        self.homes, self.read, self.now = (), 0, 0.0
+
+    def candidates(self, among):
+        found = [one for one in self.relays if among is None or one.site in among]
+        self.read += len(found)
+        return found
+
+    def run(self, seconds):
+        for _ in range(seconds):
+            self.now += 1.0
+            arguments = self.record, self.paths, self.candidates, self.homes, self.now
+            self.homes, _ = self.selection.update(*arguments)
+        return set(self.homes)
+
+
+def test_a_site_among_many_relays_reads_few_of_them_and_still_finds_a_nearer_one():
+    fleet = ManyRelays()
+    assert fleet.run(100) == {site("r0"), site("r1")}
+    assert fleet.read < 100 * 30
+    fleet.relays.append(relay("new", 1))
+    assert site("new") in fleet.run(120)
+
+
+def test_other_homes_are_found_in_seconds_when_all_watched_relays_are_gone():
+    fleet = ManyRelays()
+    fleet.run(10)
+    del fleet.relays[:100]
+    assert fleet.run(1) == {site("r100"), site("r101")}
