@@ -15,6 +15,10 @@ WORLDS = {
         "texts, with and without memory of who read them",
     ),
     "rollout": ("agent.simulation.rollout_world", "a new version in waves under faults"),
+    "fleet": (
+        "agent.simulation.fleet.command",
+        "whole sites: what each pays, and how they recover",
+    ),
 }
 
 

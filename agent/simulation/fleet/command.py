@@ -1,0 +1,41 @@
+"""``python -m agent.simulation fleet``: runs the phases, and prints their figures."""
+
+from argparse import ArgumentParser, Namespace
+from collections import Counter
+
+from agent.foundation.state_machine_interface import NEVER
+from agent.simulation.fleet.phases import PHASES, run_phase
+from agent.simulation.fleet.scenario import FleetScenario
+from agent.simulation.fleet.world import Fleet
+
+
+def add_arguments(parser: ArgumentParser) -> None:
+    """Add the options of ``python -m agent.simulation fleet``."""
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--sites", type=int, default=100)
+    parser.add_argument("--link", choices=("lan", "wan"), default="wan")
+    parser.add_argument("--hidden", type=float, default=0.3, help="share of sites behind NAT")
+    parser.add_argument(
+        "--phases", nargs="+", choices=list(PHASES)[1:], default=list(PHASES)[1:], metavar="PHASE",
+        help=f"after the start: {', '.join(list(PHASES)[1:])}",
+    )  # fmt: skip
+    parser.add_argument("--traffic", action="store_true", help="show what the bytes were sent for")
+
+
+def run(args: Namespace) -> int:
+    """Return 1 if a phase did not end, or a site was wrongly declared dead."""
+    fleet = Fleet(FleetScenario(args.sites, args.seed, args.link, hidden_share=args.hidden))
+    has_failed = False
+    for name in ("start", *args.phases):
+        began, calls = fleet.now, Counter(fleet.called)
+        before = sum((one.sent for one in fleet.hosts), Counter[str]())
+        figures = run_phase(fleet, name)
+        shown = ", ".join(f"{what} {value:.3g}" for what, value in figures.items())
+        print(f"{name} ({fleet.now - began:.0f} s): {shown}", flush=True)
+        if args.traffic:
+            sent = sum((one.sent for one in fleet.hosts), Counter[str]()) - before
+            for unit, scale, counts in (("kB", 1e3, sent), ("calls", 1, fleet.called - calls)):
+                each = (f"{what} {n / scale / args.sites:.3g}" for what, n in counts.most_common())
+                print(f"    {unit} a site: {', '.join(each)}", flush=True)
+        has_failed = has_failed or NEVER in figures.values() or figures["wrong deaths"] > 0
+    return int(has_failed)

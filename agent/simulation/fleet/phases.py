@@ -1,0 +1,260 @@
+"""What happens to a simulated fleet, one phase after the other, and what each one measures."""
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from hashlib import sha256
+from statistics import fmean
+from typing import Final
+
+from agent.foundation.ids import Digest, JobId
+from agent.membership.member_addresses import is_hidden
+from agent.simulation.fleet.host import Host, Process
+from agent.simulation.fleet.scenario import EVENT_S
+from agent.simulation.fleet.world import DATASET, Fleet
+from agent.site.site_events_and_effects import BlobStored, CallReceived
+from agent.wire.catalog_documents import Body, Deployment, Job, ModelVersion, Rollout
+from agent.wire.gateway_control_messages import model_key
+from agent.wire.membership_records import Stage
+from agent.wire.mesh_calls import Introduction, Push
+
+Figures = dict[str, float]
+"""By name, which ends in the unit; ``NEVER`` for something that did not happen."""
+
+PATIENCE_S: Final = 180.0
+"""Three times the longest goal."""
+MEASURED_S, REST_S = 20.0, 10.0
+"""Length of a measurement of traffic, and of the pause before it."""
+SLOW_RTT_S, SLOW_COMMIT_S = 0.3, 0.2
+PUSHES: Final = 5
+
+
+class _Meter:
+    """Counts what the sites have sent since it was made, without the content of blobs and requests."""
+
+    def __init__(self, fleet: Fleet) -> None:
+        self._fleet, self._began = fleet, fleet.now
+        self._before = {one: Counter(one.sent) for one in fleet.hosts}
+
+    def kb(self, host: Host, only: str = "") -> float:
+        sent = host.sent - self._before[host]
+        return (sent[only] if only else sent.total() - sent["content"] - sent["requests"]) / 1e3
+
+    def mean_kb(self) -> float:
+        return fmean(self.kb(one.host) for one in self._fleet.running())
+
+    def rates(self) -> Figures:
+        seconds = self._fleet.now - self._began
+        most = max(self.kb(one) for one in self._fleet.hosts)
+        return {"sent kB/s": self.mean_kb() / seconds, "busiest site kB/s": most / seconds}
+
+
+def _agrees(fleet: Fleet) -> Callable[[Process], bool]:
+    """Whether a site sees just those alive that it can reach, with their present boot, homes and models."""
+
+    def agrees(process: Process) -> bool:
+        members = process.site.swim.members()
+        for host in fleet.hosts:
+            seen, other = members.get(host.id), host.process
+            if other is None or host.side != process.host.side:
+                if seen is None or seen.state != "dead":
+                    return False
+            elif other is not process:
+                if seen is None or seen.state != "alive":
+                    return False
+                known, true = seen.record, other.site.swim.record
+                if known.sequence != true.sequence and (
+                    known.boot_epoch != true.boot_epoch
+                    or {one.key for one in known.serving} != {one.key for one in true.serving}
+                    or (true.homes and set(true.homes).isdisjoint(known.homes))
+                ):
+                    return False
+        return process.host.router is None or is_hidden(process.site.swim.record)
+
+    return agrees
+
+
+def _serves(name: str, version: str) -> Callable[[Process], bool]:
+    key = model_key(name, version)
+    return lambda one: any(served.key == key for served in one.site.swim.record.serving)
+
+
+def _push(fleet: Fleet, origin: Process, name: str, version: str, *others: Body) -> ModelVersion:
+    digest = Digest(sha256(f"{name}:{version}".encode()).digest())
+    model = ModelVersion(name, version, digest, 1_000_000, "onnx", ())
+    origin.host.blobs.add(digest)
+    origin.do(EVENT_S, origin.feed, BlobStored(digest))
+    fleet.submit(origin, model, *others)
+    return model
+
+
+def _any_site(fleet: Fleet) -> Process:
+    return fleet.rng.choice(fleet.running())
+
+
+# --- the phases ------------------------------------------------------------------------------------
+def start(fleet: Fleet) -> Figures:
+    """All sites start, and are told of each other as if they had joined."""
+    fleet.power_on(fleet.hosts, 1.0)
+    everybody = tuple(
+        Introduction(one.host.keys.passport, one.site.swim.signed) for one in fleet.running()
+    )
+    for one in fleet.running():
+        one.do(EVENT_S, one.feed, CallReceived(0, one.host.id, Push(everybody, ())))
+    fleet.run(2.0)
+    return {"views agree s": 2.0 + fleet.wait(_agrees(fleet), PATIENCE_S)}
+
+
+def deploy(fleet: Fleet) -> Figures:
+    """A model is pushed for all sites."""
+    meter = _Meter(fleet)
+    _push(fleet, _any_site(fleet), "model", "1", Deployment("model", "1", ()))
+    served_s = fleet.wait(_serves("model", "1"), PATIENCE_S)
+    known_s = served_s + fleet.wait(_agrees(fleet), PATIENCE_S)
+    return {"all serve s": served_s, "views agree s": known_s, "sent kB": meter.mean_kb()}
+
+
+def idle(fleet: Fleet) -> Figures:
+    """Nothing happens."""
+    fleet.run(REST_S)
+    meter = _Meter(fleet)
+    fleet.run(MEASURED_S)
+    return meter.rates()
+
+
+def load(fleet: Fleet) -> Figures:
+    """Each site is half loaded."""
+    fleet.gateways.utilisation = 0.5
+    figures = idle(fleet)
+    fleet.gateways.utilisation = 0.0
+    return figures
+
+
+def change(fleet: Fleet) -> Figures:
+    """One document changes; the traffic counts beyond that of as long a time before."""
+    fleet.run(REST_S)
+    meter = _Meter(fleet)
+    fleet.run(REST_S)
+    idle_kb, meter, origin = meter.mean_kb() / REST_S, _Meter(fleet), _any_site(fleet)
+    before, began = origin.site.catalog.digest8, fleet.now
+    fleet.submit(origin, Deployment(f"other-{began:.0f}", "1", (), is_active=False))
+    spread_s = fleet.wait(lambda one: one.site.catalog.digest8 != before, PATIENCE_S)
+    fleet.run(REST_S)
+    return {"at all sites s": spread_s, "sent kB": meter.mean_kb() - idle_kb * (fleet.now - began)}
+
+
+def push(fleet: Fleet) -> Figures:
+    """Models are pushed, each at one site for one other; the slowest counts."""
+    times_s = []
+    for number in range(PUSHES):
+        origin, target = fleet.rng.sample(fleet.running(), 2)
+        name = f"single-{number}"
+        place = Deployment(name, "1", (target.site.identity.claims.name,))
+        model, serves = _push(fleet, origin, name, "1", place), _serves(name, "1")
+        took_s = fleet.wait(lambda one: one is not target or serves(one), PATIENCE_S, 0.05)  # noqa: B023 - called at once
+        times_s.append(took_s - fleet.work.transfer_s.get((target.host.id, model.manifest), 0.0))
+    return {"served, without the transfer s": max(times_s)}
+
+
+def rollout(fleet: Fleet) -> Figures:
+    """A second version replaces the first in three waves, each observed for five seconds."""
+    meter = _Meter(fleet)
+    waves = Rollout("1", 1, observe_s=5.0)
+    _push(fleet, _any_site(fleet), "model", "2", Deployment("model", "2", (), rollout=waves))
+
+    def has_ended(process: Process) -> bool:
+        part = process.site.site_blobs.rollouts.parts.get("model")
+        return part is not None and part.state.stage is Stage.ENDED
+
+    ended_s = fleet.wait(has_ended, 2 * PATIENCE_S)
+    fleet.wait(_agrees(fleet), PATIENCE_S)
+    return {"ended s": ended_s, "sent kB": meter.mean_kb()}
+
+
+def deaths(fleet: Fleet) -> Figures:
+    """A tenth of the sites loses power."""
+    fleet.power_off(fleet.rng.sample(fleet.hosts, max(1, len(fleet.hosts) // 10)))
+    return {"views agree s": fleet.wait(_agrees(fleet), PATIENCE_S)}
+
+
+def partition(fleet: Fleet) -> Figures:
+    """A third is cut off for a minute, and returns."""
+    public = [one for one in fleet.hosts if one.router is None]
+    hidden = [one for one in fleet.hosts if one.router is not None]
+    fleet.cut_off([*public[::3], *hidden[::3]])
+    fleet.run(60.0)
+    fleet.heal()
+    return {"views agree s": fleet.wait(_agrees(fleet), PATIENCE_S)}
+
+
+def power(fleet: Fleet) -> Figures:
+    """All sites lose power, and start again within five seconds."""
+    fleet.power_off(fleet.hosts)
+    fleet.run(10.0)
+    meter = _Meter(fleet)
+    fleet.power_on(fleet.hosts, 5.0)
+    has_model = _agrees(fleet)
+    agreed_s = 5.0 + fleet.wait(
+        lambda one: one.site.site_models.items == {} or bool(one.site.swim.record.serving),
+        PATIENCE_S,
+    )
+    agreed_s += fleet.wait(has_model, PATIENCE_S)
+    return {"views agree s": agreed_s, "sent kB": meter.mean_kb()}
+
+
+def _job(fleet: Fleet, rounds: int) -> Job:
+    public = [one.host.id for one in fleet.running() if one.host.router is None]
+    committee = tuple(fleet.rng.sample(public, 5 if len(public) >= 5 else 3))  # noqa: PLR2004 - the two sizes
+    name = JobId(f"job-{fleet.rng.getrandbits(32):08x}")
+    return Job(name, "mnist-2nn", DATASET, committee, rounds, 1, 8, 0.1, 1, 2, 60.0, "", ())
+
+
+def _committed(
+    fleet: Fleet, the_job: Job, test: Callable[[int], bool]
+) -> Callable[[Process], bool]:
+    """Whether a member of the committee knows a value of the register, whose round passes the test."""
+    members = [fleet.links.hosts[one].process for one in the_job.committee]
+
+    def values() -> Iterator[int]:
+        for one in fleet.running():
+            machine = one.site.site_jobs.machines.get(the_job.id)
+            if machine is not None and machine.aggregation is not None:
+                yield 0 if machine.value is None else machine.value.round
+
+    return lambda one: one is not members[0] or any(map(test, values()))
+
+
+def election(fleet: Fleet) -> Figures:
+    """A job is submitted while all links take 300 ms and all disks 200 ms."""
+    plan, the_job, origin = fleet.plan, _job(fleet, 1), _any_site(fleet)
+    usual = plan.rtt_s, plan.commit_s
+    plan.rtt_s, plan.commit_s = (SLOW_RTT_S, SLOW_RTT_S), SLOW_COMMIT_S
+    fleet.submit(origin, the_job)
+    elected_s = fleet.wait(_committed(fleet, the_job, lambda _: True), PATIENCE_S, 0.1)
+    plan.rtt_s, plan.commit_s = usual
+    fleet.submit(origin, replace(the_job, is_cancelled=True))
+    return {"elected s": elected_s}
+
+
+PHASES: Final[dict[str, Callable[[Fleet], Figures]]] = {
+    one.__name__: one
+    for one in (
+        start,
+        deploy,
+        idle,
+        load,
+        change,
+        push,
+        rollout,
+        deaths,
+        partition,
+        power,
+        election,
+    )
+}
+
+
+def run_phase(fleet: Fleet, name: str) -> Figures:
+    """Run a phase; its figures include the sites that were wrongly declared dead."""
+    fleet.wrong_deaths.clear()
+    return PHASES[name](fleet) | {"wrong deaths": len(fleet.wrong_deaths)}
