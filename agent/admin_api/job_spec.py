@@ -110,6 +110,8 @@ class JobSpec:
     learning_rate: float = 0.05
     sites_min: int = 2
     """A round is not committed with fewer updates. With 1, a single site's own parameters may become the mean."""
+    sites_per_round: int = 0
+    """Sites that are drawn at random for each round, of those that can train; 0 = all."""
     publish: Annotated[str, _IS_MODEL] = ""
     """Name under which the exported model is published; empty = do not publish."""
     residency: Annotated[tuple[str, ...], Each(_IS_JURISDICTION)] = ()
@@ -283,6 +285,24 @@ def _unique(names: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(names))
 
 
+def _problems_of_sampling(raw: Mapping[str, Any]) -> Iterator[Problem]:
+    key = "sites_per_round"
+    sampled, least = raw.get(key, 0), raw.get("sites_min", _KEYS["sites_min"].entry.default)
+    if not isinstance(sampled, int) or sampled <= 0:
+        return
+    if isinstance(least, int) and sampled < least:
+        text = f"is {sampled}, but a round needs {least} updates; raise it, or lower sites_min"
+        yield Problem((key,), f"{key} {text}")
+    if raw.get("regions"):
+        text = "does not go with regions: a region's rounds take all its sites; leave regions out"
+        yield Problem((key,), f"{key} {text}, as large rounds are averaged in groups anyway")
+    if raw.get("correction", "none") != "none":
+        text = (
+            "does not go with correction: it needs the control variates of all sites in each round"
+        )
+        yield Problem((key,), f"{key} {text}; try proximal = 0.01 instead")
+
+
 def _problems_together(raw: Mapping[str, Any]) -> Iterator[Problem]:
     """Problems of keys that do not fit together."""
     yield from problems_of_code(raw)
@@ -293,6 +313,7 @@ def _problems_together(raw: Mapping[str, Any]) -> Iterator[Problem]:
     if raw.get("local_rounds_max") and not raw.get("staleness_max"):
         text = "local_rounds_max needs staleness_max: such rounds count late"
         yield Problem(("local_rounds_max",), text)
+    yield from _problems_of_sampling(raw)
     if raw.get("correction", "none") != "none":
         for key in ("regions", "staleness_max"):
             if raw.get(key):

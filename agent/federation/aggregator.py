@@ -30,6 +30,7 @@ arrive, withdraw or fail after that do not change it.
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Literal
 
 from agent.election.committee_reconfiguration import CommitteeRoster
@@ -129,6 +130,8 @@ class SharedParts:
     evaluator: Evaluator
     whole_job: WholeJobLink | None = None
     """None if this is not a region's part of a job."""
+    sampled: Callable[[int, float], None] = lambda _round, _now: None
+    """Tells this site's participant that it has a seat in that round."""
 
 
 class Aggregator:
@@ -148,6 +151,7 @@ class Aggregator:
         self._job, self._me, self._outbox, self._context = env
         self._register, self._blob_pins = parts.register, parts.blob_pins
         self._adopt, self._history, self._whole_job = adopt, parts.history, parts.whole_job
+        self._sampled = parts.sampled
         self._cohort = Cohort(env, parts.blob_pins, parts.history.content)
         self._range_coordinator = RangeCoordinator(
             env, parts.range_worker, parts.blob_pins.borrow, self._ranges_ended
@@ -173,7 +177,7 @@ class Aggregator:
         self._counted: tuple[CountedUpdate, ...] = ()
         self._all_counted: tuple[CountedUpdate, ...] = ()
         """All updates of the round; ``_counted`` lacks one of them if the mean keeps failing."""
-        self._ranges: tuple[Digest, ...] = ()
+        self._summed = RangesEnded(())
         self._is_alone = False
         """This site makes every range itself."""
         self._made: tuple[Digest, Contributions] | None = None
@@ -245,19 +249,18 @@ class Aggregator:
     def _collect_round(self, now: float) -> None:
         self.phase = "collecting"
         self._stalled_round.reset()
-        self._cohort.open(now)
+        self._cohort.open(now, self._value.round + 1)
         self._has_base(now)
         self.invite(now)
         self._consider(now)
 
     def _end_job(self, parameters: Digest, now: float) -> None:
-        """After the last round, have every site evaluate the result while this one exports it."""
+        """After the last round, have the sites evaluate the result while this one exports it."""
         self.phase = "exporting"
         if self._has_base(now) and self._job.publish:
             self._start("export", now)
         notice = replace(self._notice(self._value), evaluate=parameters)
-        allowed = [one for one in self._context.alive() if self._context.may_hold(self._job, one)]
-        self._evaluation.begin(self._cohort.fitting(allowed, self._value.round), notice, now)
+        self._evaluation.begin(self._cohort.evaluators(self._value.round), notice, now)
 
     def _finish(self, now: float) -> None:
         """End the job once its result is evaluated and, if it is to be published, exported and checked."""
@@ -373,19 +376,37 @@ class Aggregator:
 
     # --- collecting ------------------------------------------------------------------------------
     def invite(self, now: float) -> None:
-        """Invite every living site that may take part and was not invited yet."""
+        """Invite every living site that may take part and was not invited yet, or a sample of them."""
         if self.phase == "collecting":
-            self._cohort.invite(now, self._notify)
+            self._cohort.invite(now, partial(self._notify, now))
 
-    def _notify(self, site: SiteId) -> None:
+    def _invite_again(self, now: float) -> None:
+        if self.phase == "collecting":
+            self._cohort.remind(now, partial(self._notify, now))
+            self.invite(now)
+            self._consider(now)
+
+    def volunteered(self, sender: SiteId, now: float) -> Reply:
+        """Let a site take part again that has declined."""
+        if not self._cohort.volunteered(sender, now, partial(self._notify, now)):
+            return mesh_calls.Declined("an invitation is under way; call again")
+        self.invite(now)
+        self._consider(now)
+        return mesh_calls.Done()
+
+    def _notify(self, now: float, site: SiteId) -> None:
         begun, value = self._begun, self._value
+        if site == self._me:
+            self._sampled(value.round + 1, now)
+            return
 
         def answered(reply: Reply | None, now: float) -> None:
             if begun == self._begun:
                 self._cohort.answered(site, reply)
                 self._consider(now)
 
-        self._outbox.ask(site, self._notice(value), INVITE_TIMEOUT_S, answered)
+        notice = replace(self._notice(value), peers=self._cohort.peers(site))
+        self._outbox.ask(site, notice, INVITE_TIMEOUT_S, answered)
 
     def _notice(self, value: JobValue) -> Notice:
         roster = value.roster or CommitteeRoster(0, (), ())
@@ -436,6 +457,7 @@ class Aggregator:
         """Handle a change of the set of living sites."""
         self._range_coordinator.view_changed(now)
         if self.phase == "collecting":
+            self._cohort.drop_offline(now)
             self.invite(now)
             self._consider(now)
         self._replication.look_again(now)
@@ -445,6 +467,7 @@ class Aggregator:
         if self.phase != "collecting":
             return
         self._cohort.compare_data(self._value.round + 1)
+        self._cohort.fill_seats(now, partial(self._notify, now))
         status = self._cohort.status()
         self._timers.pop("consider", None)
         self._timers.pop("invite", None)
@@ -547,7 +570,8 @@ class Aggregator:
     def _average(self, sites: tuple[SiteId, ...], now: float) -> None:
         self.waiting_for = ""
         self._counted = self._all_counted = self._cohort.counted(sites)
-        self._start("sum ranges" if self._counted[0].offer.parts else "aggregate", now)
+        is_remote = any(self.entries[site].is_remote for site in sites)
+        self._start("sum ranges" if is_remote else "aggregate", now)
 
     def _start(self, work: Work, now: float) -> None:
         """Start a piece of work, for the first time or again."""
@@ -575,10 +599,20 @@ class Aggregator:
                     effect = Aggregate(
                         token, self._job, round_, value.parameters, summands, value.carried
                     )
+                case "join ranges" if groups := self._summed.groups:
+                    self.phase = "averaging"
+                    effect = Aggregate(
+                        token, self._job, round_, value.parameters, groups, value.carried
+                    )
                 case "join ranges":
                     self.phase = "averaging"
                     effect = Join(
-                        token, self._job, round_, value.parameters, self._ranges, value.carried
+                        token,
+                        self._job,
+                        round_,
+                        value.parameters,
+                        self._summed.ranges,
+                        value.carried,
                     )
                 case "export":
                     self.phase, effect = "exporting", Export(token, self._job, value.parameters)
@@ -588,7 +622,7 @@ class Aggregator:
         """Join the ranges of the mean, or make them again."""
         self.waiting_for = ""
         if ended.ranges:
-            self._ranges = ended.ranges
+            self._summed = ended
             self._start("join ranges", now)
         elif not self._is_alone and not ended.is_ours:
             self._is_alone = True  # the site that reported the failure may be cut off, or may lie
@@ -816,8 +850,7 @@ class Aggregator:
     def _on_timer(self, timer: Timer, now: float) -> None:
         match timer:
             case "invite":
-                self.invite(now)
-                self._consider(now)
+                self._invite_again(now)
             case "consider":
                 self._consider(now)
             case "base":

@@ -4,7 +4,8 @@ All parts of a machine share one outbox. ``ask`` takes a continuation, which run
 in the same single-threaded step as everything else.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import chain
 from typing import NamedTuple, Protocol
 
 from agent.federation.events import Ask, JobEffect
@@ -23,7 +24,10 @@ class JobContext(Protocol):
     """What a job's machine may know of its site and of the mesh; safety never depends on any of it."""
 
     def alive(self) -> Mapping[SiteId, float]:
-        """Capacity of each site that seems alive, this one included, in the order of their ids."""
+        """Capacity of each site that seems alive, this one included, in the order of their ids.
+
+        Looking a site up is cheap; going through all is not.
+        """
         ...
 
     def is_callable(self, site: SiteId) -> bool:
@@ -83,6 +87,30 @@ class JobContext(Protocol):
         ...
 
 
+class LivingSites(Mapping[SiteId, float]):
+    """A live view for ``JobContext.alive``: most events look up a few sites, and must not pay for all."""
+
+    def __init__(
+        self, capacity: Callable[[SiteId], float | None], sites: Callable[[], Iterable[SiteId]]
+    ) -> None:
+        """``capacity`` is None for a site that is not alive; ``sites`` returns all that may be, in order."""
+        self._capacity, self._sites = capacity, sites
+
+    def __getitem__(self, site: SiteId) -> float:
+        """The capacity of a living site."""
+        if (capacity := self._capacity(site)) is None:
+            raise KeyError(site)
+        return capacity
+
+    def __iter__(self) -> Iterator[SiteId]:
+        """The living sites."""
+        return (site for site in self._sites() if self._capacity(site) is not None)
+
+    def __len__(self) -> int:
+        """Their number."""
+        return sum(1 for _ in self)
+
+
 class BlobListener(Protocol):
     """A part of a machine that waits for blobs."""
 
@@ -99,8 +127,20 @@ def sources(
     first: Iterable[SiteId], alive: Mapping[SiteId, float], me: SiteId
 ) -> tuple[SiteId, ...]:
     """Sites to fetch a job's blobs from: those of ``first`` that are alive, then all others alive."""
-    order = dict.fromkeys((*first, *alive))
-    return tuple(site for site in order if site != me and site in alive)[:SOURCES_MAX]
+    return living_sources(chain(first, alive), alive, me)
+
+
+def living_sources(
+    sites: Iterable[SiteId], alive: Mapping[SiteId, float], me: SiteId
+) -> tuple[SiteId, ...]:
+    """The first of ``sites`` that are alive, as many as a fetch takes."""
+    found: dict[SiteId, None] = {}
+    for site in sites:
+        if site != me and site in alive:
+            found[site] = None
+        if len(found) == SOURCES_MAX:
+            break
+    return tuple(found)
 
 
 class Outbox:

@@ -29,7 +29,14 @@ from agent.federation.aggregator_watch import (
 )
 from agent.federation.blob_pins import BlobPins
 from agent.federation.committee_repair import CommitteeChange, MemberReplacement
-from agent.federation.effect_queue import BlobListener, JobContext, JobEnv, Outbox, sources
+from agent.federation.effect_queue import (
+    BlobListener,
+    JobContext,
+    JobEnv,
+    Outbox,
+    living_sources,
+    sources,
+)
 from agent.federation.evaluation import Evaluator
 from agent.federation.events import (
     Advanced,
@@ -76,6 +83,7 @@ from agent.federation.time_left import TimeLeft
 from agent.federation.tombstone import ended
 from agent.federation.tombstone import of as tombstone_of
 from agent.federation.update_submission import OfferListener
+from agent.federation.volunteering import Volunteering
 from agent.foundation.database_write_requests import Put, Scalar
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
@@ -176,7 +184,11 @@ class JobMachine:
             self.range_worker,
             self._evaluator,
             self.whole,
+            self.participant.invited,
         )
+        self._volunteering = Volunteering(env)
+        self._peers: tuple[SiteId, ...] = ()
+        """Sites that the last invitation named; empty once a fetch has failed."""
         self.committee_change = CommitteeChange(env, self.register, self._adopt)
         self._submitted = [
             kind(env, rng, self._sources_of_submitted, self._refresh)
@@ -243,6 +255,7 @@ class JobMachine:
                 for part in self._blob_listeners:
                     part.blob_arrived(digest, now)
             case BlobFailed(digest, _):
+                self._peers = ()
                 for part in self._blob_listeners:
                     part.blob_missing(digest, now)
             case BlobLoaded(digest, data):
@@ -283,6 +296,8 @@ class JobMachine:
                 self._woke(now)
             case _:
                 assert_never(event)
+        if self._volunteering.is_left_out and not self.is_over:
+            self._volunteering.consider(self._refusal(), now)
         if self.is_over and not self._has_tidied:
             self._tidy()
         if self.whole is not None:
@@ -369,7 +384,7 @@ class JobMachine:
         due = [
             self._refresh_at, self._claims.wake_at(), self.register.wake_at(),
             self.participant.wake_at(), self.history.wake_at(), self._watchers.wake_at(),
-            self.committee_change.wake_at(),
+            self.committee_change.wake_at(), self._volunteering.wake_at(),
         ]  # fmt: skip
         due += [one.wake_at() for one in self._submitted]
         if self.aggregation is not None:
@@ -482,6 +497,8 @@ class JobMachine:
 
     def _carry_on(self, value: JobValue, now: float) -> None:
         self.participant.follow(value, now)
+        if isinstance(self.participant, Participant):
+            self._volunteering.follow(value)
         self.committee_change.consider(value, now, is_aggregator=self.aggregation is not None)
         if self._is_passive or self.job.is_paused:
             return
@@ -698,7 +715,9 @@ class JobMachine:
             ):
                 self.aggregation.withdrawn(sender, message, now)
                 reply = mesh_calls.Done()
-            case mesh_calls.CohortWanted() | mesh_calls.Withdraw():
+            case mesh_calls.Volunteer() if self.aggregation is not None:
+                reply = self.aggregation.volunteered(sender, now)
+            case mesh_calls.CohortWanted() | mesh_calls.Withdraw() | mesh_calls.Volunteer():
                 reply = mesh_calls.Declined(NOT_THE_AGGREGATOR)
             case mesh_calls.Keep() if self.is_over:  # its aggregator has not heard of the end
                 reply = mesh_calls.Declined(ENDED_HERE)
@@ -721,10 +740,19 @@ class JobMachine:
             return tombstone_of(self.value, is_cancelled=True).reply(self.job.id)
         return self.register.called(sender, message)
 
+    def _refusal(self) -> str:
+        """Why this site declines an invitation; empty if it does not."""
+        if self.is_over:
+            return ENDED_HERE
+        return PAUSED if self.job.is_paused else self._context.refusal(self.job)
+
     def _noticed(self, call: int, sender: SiteId, notice: mesh_calls.Notice, now: float) -> None:
-        reason = ENDED_HERE if self.is_over else self._context.refusal(self.job)
-        if self.job.is_paused and not self.is_over:
-            reason = PAUSED
+        reason = self._refusal()
+        if notice.epoch and notice.evaluate is None:  # without an epoch, an operator only asks
+            self._volunteering.answered(sender, notice.epoch, reason)
+            self._peers = notice.peers or self._peers
+            if not reason:
+                self.participant.invited(notice.round + 1, now)
         awaits_approval = bool(reason) and self._context.awaits_approval(self.job)
         reply = mesh_calls.NoticeReply(not reason, reason, awaits_approval=awaits_approval)
         if not reason and (progress := self.participant.progress) is not None:
@@ -788,8 +816,12 @@ class JobMachine:
         ]  # fmt: skip
 
     def _sources(self) -> tuple[SiteId, ...]:
-        """Sites that may have the job's blobs: the aggregator, the committee, then all others alive."""
+        """Sites that may have the job's blobs: the aggregator, the committee, then others of the round, or any."""
         first = () if self.value is None else (self.value.aggregator,)
+        if self._peers:
+            return living_sources(
+                (*first, *self.holders, *self._peers), self._context.alive(), self._me
+            )
         return sources((*first, *self.holders), self._context.alive(), self._me)
 
     def _sources_of_submitted(self) -> tuple[SiteId, ...]:

@@ -6,6 +6,7 @@ next one.
 """
 
 import json
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -19,6 +20,7 @@ from agent.federation.events import (
     Metrics,
     Persist,
     Progressed,
+    ReleaseTrainer,
     Train,
     Trained,
 )
@@ -47,6 +49,11 @@ DATA_KEY = "data_report "
 """The same for the columns that it was trained on."""
 ATTEMPTS_MAX = 3
 """A data set or a recipe that fails three times in one round will not get better by itself."""
+SEATS_KEPT = 4
+"""Invitations that are remembered, as one of a replaced aggregator may come after that of its successor."""
+SOON_S = 0.001
+TRAINER_IDLE_S = 60.0
+"""In a sampled job, the trainer ends this long after its work, and frees its memory until the site is sampled again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +116,9 @@ class Participant:
         """While paused, this site starts no training and ends its running trainer."""
         self.progress: Advanced | None = None
         """The trainer's last reported progress; None if it has reported none, or does not train."""
+        self._seats: deque[int] = deque(maxlen=SEATS_KEPT)
+        """The last rounds to which this site was invited."""
+        self._release_at = NEVER
 
     @property
     def activity(self) -> str:
@@ -162,6 +172,12 @@ class Participant:
         if self.update is not None:
             self._close(self.update, "missed")
 
+    def invited(self, round_: int, now: float) -> None:
+        """Train for ``round_`` once the register is known to have come so far; for a job that samples its sites."""
+        if self._job.sites_per_round and round_ not in self._seats:
+            self._seats.append(round_)
+            self._again_at, self._release_at = min(self._again_at, now + SOON_S), NEVER
+
     def follow(self, value: JobValue, now: float) -> None:
         """Do what ``value`` calls for: fetch, train, offer, or nothing."""
         if self._is_over:
@@ -188,6 +204,8 @@ class Participant:
             return
         if self._training is not None:
             self._activity = "training"
+        elif self._job.sites_per_round and value.round + 1 not in self._seats:
+            self._activity, self._awaiting = "waiting to be sampled", None
         elif self._failures < ATTEMPTS_MAX:
             carried = value.carried if self._job.correction != "none" else None
             self._prepare(value.round + 1, value.parameters, carried)
@@ -241,6 +259,8 @@ class Participant:
     def trained(self, event: Trained, now: float) -> None:
         """Make the update durable, then offer it."""
         self._training, self.progress, self._is_stopping = None, None, False
+        if self._job.sites_per_round:
+            self._release_at = now + TRAINER_IDLE_S
         update = Update(
             event.round,
             event.base,
@@ -381,10 +401,16 @@ class Participant:
             self._again_at = NEVER
             if self._value is not None:
                 self.follow(self._value, now)
+        if now >= self._release_at:
+            self._release_at, value = NEVER, self._value
+            # The aggregator's trainer may export, and that of the last round's sites evaluates.
+            is_needed = value is None or value.aggregator == self._me or value.state != "running"
+            if self._training is None and not is_needed:
+                self._outbox.emit(ReleaseTrainer(self._job, is_paused=True))
 
     def wake_at(self) -> float:
-        """When a retry is due."""
-        return min(self._again_at, self._update_offer.wake_at())
+        """When a retry is due, or the end of an idle trainer."""
+        return min(self._again_at, self._release_at, self._update_offer.wake_at())
 
     def _offer(self, update: Update, value: JobValue, now: float) -> None:
         offer = Offer(

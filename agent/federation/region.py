@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from hashlib import sha256
 
-from agent.federation.effect_queue import JobContext
+from agent.federation.effect_queue import JobContext, LivingSites
 from agent.federation.job_register_transitions import Contribution, Contributions
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.wire.catalog_documents import Job, Region
@@ -72,8 +72,10 @@ class RegionContext:
 
     def alive(self) -> Mapping[SiteId, float]:
         """Capacity of the region's living sites."""
-        alive = self._around.alive().items()
-        return {site: capacity for site, capacity in alive if self._is_within(site)}
+        alive = self._around.alive()
+        return LivingSites(
+            lambda site: alive.get(site) if self._is_within(site) else None, lambda: alive
+        )
 
     def is_callable(self, site: SiteId) -> bool:
         """See ``JobContext``."""

@@ -274,6 +274,9 @@ class RegionDelegate:
         )  # fmt: skip
 
     # --- events that concern the region's machine only -------------------------------------------
+    def invited(self, round_: int, now: float) -> None:
+        """Do nothing: a job with regions samples no sites."""
+
     def trained(self, event: Trained, now: float) -> None:
         """Do nothing: the region's machine trains."""
 

@@ -1,8 +1,12 @@
-"""A round's mean that is made in ranges, each by another site.
+"""A round's mean that several sites make together: in ranges of the parameters, or in groups of the updates.
 
 If a job cuts its updates (``ranges``), only the site that made an update has all of it. Each of several sites fetches
 one part of every update, averages those (``RangeWorker``), and gives the result to the aggregator, which joins the
 ranges (``RangeCoordinator``). So no link carries all updates.
+
+A round with many whole updates is averaged by a tree of two levels, by the same means. Its updates are divided into
+groups, a site of each group makes the group's mean as a single range, and the aggregator averages these means, each with
+the weight of its group. With n updates, no site fetches much more than the square root of n.
 
 Rules:
 
@@ -18,6 +22,7 @@ Rules:
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
+from math import isqrt
 from typing import Literal
 
 from agent.federation.aggregator_watch import ENDED_HERE
@@ -34,8 +39,12 @@ from agent.federation.update_weighting import CountedUpdate
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.wire.catalog_documents import RANGES_MAX
-from agent.wire.mesh_calls import Declined, RangeNotSummed, RangeSummed, Reply, SumRange
+from agent.wire.mesh_calls import Declined, RangeNotSummed, RangeSummed, Reply, Summand, SumRange
 
+UPDATES_AT_ONE_SITE = 32
+"""Larger rounds are averaged in groups. For fewer updates, the second transfer takes longer than it saves."""
+GROUP_HELPERS_MAX = 3
+"""Sites of a group that are asked for its mean before the aggregator makes it."""
 FETCHES_MAX = 8
 """Fetches at a time: enough to keep a link busy, few enough not to overload it."""
 WORKS_MAX = RANGES_MAX
@@ -259,11 +268,29 @@ class RangesEnded:
     reason: str = ""
     is_ours: bool = True
     """True if this site found the failure itself; False if another site reported it."""
+    groups: tuple[Summand, ...] = ()
+    """If ``ranges`` are the means of several groups: each with its weight."""
 
 
-@dataclass(slots=True)
+def groups_of(counted: Sequence[CountedUpdate]) -> list[tuple[CountedUpdate, ...]]:
+    """Divide a round's updates into groups, alike at every aggregator.
+
+    A site's id decides its group, so that the other groups keep their means if one update drops out.
+    """
+    count = min(isqrt(len(counted)), WORKS_MAX) if len(counted) > UPDATES_AT_ONE_SITE else 1
+    groups: list[list[CountedUpdate]] = [[] for _ in range(count)]
+    for one in counted:
+        groups[int.from_bytes(one.site[:8], "big") % count].append(one)
+    return [tuple(group) for group in groups if group]
+
+
+@dataclass(slots=True, eq=False)
 class _Range:
-    part: int
+    part: int | None
+    """None: whole updates."""
+    counted: tuple[CountedUpdate, ...]
+    order: tuple[SiteId, ...]
+    """The sites that are asked for it, in turn."""
     site: SiteId | None = None
     asks: int = 0
     """Sites that were asked for it so far."""
@@ -274,6 +301,10 @@ class _Range:
     again_at: float = NEVER
     result: Digest | None = None
     state: Literal["open", "asked", "fetching", "here"] = "open"
+
+    @property
+    def summands(self) -> tuple[Summand, ...]:
+        return tuple(one.summand(self.part) for one in self.counted)
 
 
 class RangeCoordinator:
@@ -294,9 +325,7 @@ class RangeCoordinator:
         self._job, self._me, self._outbox, self._context = env
         self._range_worker, self._ended = range_worker, ended
         self._ranges: list[_Range] = []
-        self._order: tuple[SiteId, ...] = ()
         self._wanted: SumRange | None = None
-        self._counted: tuple[CountedUpdate, ...] = ()
         self._number = 0
         """Number of calls of ``begin`` and ``stop``: replies to earlier requests are ignored."""
 
@@ -304,53 +333,63 @@ class RangeCoordinator:
         self, round_: int, epoch: int, base: Digest, counted: Sequence[CountedUpdate], now: float,
         *, is_alone: bool = False,
     ) -> None:  # fmt: skip
-        """Have the mean of ``counted`` made; all these updates have equally many parts.
+        """Have the mean of ``counted`` made; all these updates have equally many parts, or none.
 
         ``is_alone``: this site makes every range itself.
         """
         self.stop()
         # The same order everywhere, since it changes a sum of floats.
-        self._counted = tuple(sorted(counted, key=lambda one: one.offer.update))
-        parts = len(self._counted[0].offer.parts)
-        self._wanted = SumRange(self._job.id, epoch, round_, base, 0, parts, ())
-        others = sorted({one.site for one in self._counted} - {self._me})
-        turn = round_ % max(1, len(others))
-        # Each round begins with another site. This site comes last, as its link receives all ranges.
-        helpers = () if is_alone else (*others[turn:], *others[:turn])
-        self._order = (
-            *(site for site in helpers if self._context.may_hold(self._job, site)),
-            self._me,
-        )
-        self._ranges = [_Range(part) for part in range(parts)]
+        counted = tuple(sorted(counted, key=lambda one: one.offer.update))
+        parts = len(counted[0].offer.parts)
+        self._wanted = SumRange(self._job.id, epoch, round_, base, 0, parts or 1, ())
+        # This site comes last, as its link receives all results.
+        if parts:
+            order = (*(() if is_alone else self._helpers(counted, round_)), self._me)
+            self._ranges = [_Range(part, counted, order) for part in range(parts)]
+        else:
+            groups, alive = groups_of(counted), self._context.alive()
+            for group in groups:
+                helpers = [] if is_alone or len(groups) == 1 else self._helpers(group, round_)
+                helpers.sort(key=lambda site: -alive.get(site, 0.0))
+                self._ranges.append(_Range(None, group, (*helpers[:GROUP_HELPERS_MAX], self._me)))
         number = self._number
         for one in self._ranges:
             # A range that this site had made earlier may have ended the work already.
             if number == self._number:
                 self._assign(one, now)
 
+    def _helpers(self, counted: Sequence[CountedUpdate], round_: int) -> list[SiteId]:
+        """The other sites that have made these updates; each round begins with another one."""
+        others = sorted({one.site for one in counted} - {self._me})
+        turn = round_ % max(1, len(others))
+        turned = (*others[turn:], *others[:turn])
+        return [site for site in turned if self._context.may_hold(self._job, site)]
+
     def stop(self) -> None:
         """Drop all ranges."""
         self._number += 1
-        self._ranges, self._counted, self._wanted = [], (), None
+        self._ranges, self._wanted = [], None
 
     @property
     def waiting_for(self) -> str:
         """What is missing, for people."""
         left = sum(one.state != "here" for one in self._ranges)
-        return f"{left} of {len(self._ranges)} ranges of the mean" if left else ""
+        if not left:
+            return ""
+        what = "means of groups" if self._ranges[0].part is None else "ranges of the mean"
+        return f"{left} of {len(self._ranges)} {what}"
 
     # --- asking ----------------------------------------------------------------------------------
     def _assign(self, one: _Range, now: float) -> None:
         """Ask the next living site for the range."""
         one.again_at, one.result, one.joins = NEVER, None, 0
         alive = self._context.alive()
-        for _ in self._order:
-            if one.asks >= TURNS_MAX * len(self._order):
-                self._fail(
-                    RangesEnded((), reason=f"no site makes range {one.part} of the mean"), now
-                )
+        for _ in one.order:
+            if one.asks >= TURNS_MAX * len(one.order):
+                what = "a group's mean" if one.part is None else f"range {one.part} of the mean"
+                self._fail(RangesEnded((), reason=f"no site makes {what}"), now)
                 return
-            site = self._order[(one.part + one.asks) % len(self._order)]
+            site = one.order[((one.part or 0) + one.asks) % len(one.order)]
             one.asks += 1
             if site == self._me or site in alive:
                 one.began_at = now
@@ -360,8 +399,7 @@ class RangeCoordinator:
     def _ask(self, one: _Range, site: SiteId, now: float) -> None:
         assert self._wanted is not None, "begun"
         one.site, one.state, one.asked_at = site, "asked", now
-        summands = tuple(counted.summand(one.part) for counted in self._counted)
-        wanted = replace(self._wanted, part=one.part, summands=summands)
+        wanted = replace(self._wanted, part=one.part or 0, summands=one.summands)
         number, asks = self._number, (one.asks, one.joins)
 
         def answered(reply: Reply | None, at: float) -> None:
@@ -385,6 +423,9 @@ class RangeCoordinator:
                 else:
                     one.state = "fetching"
                     self._outbox.emit(FetchBlob(digest, (site,)))
+            case RangeNotSummed() if one.part is None and site != self._me:
+                one.order, one.asks = (self._me,), 0  # that site may be cut off, or may lie
+                self._put_off(one, now)
             case RangeNotSummed(missing, spoiled, reason) if self._updates_of(
                 one, missing, spoiled
             ):
@@ -408,13 +449,13 @@ class RangeCoordinator:
 
     def _updates_of(self, one: _Range, *parts: tuple[Digest, ...]) -> frozenset[Digest]:
         """The updates to which these parts belong; unknown digests are ignored."""
-        updates = {counted.offer.parts[one.part]: counted.offer.update for counted in self._counted}
+        updates = {counted.summand(one.part).part: counted.offer.update for counted in one.counted}
         return frozenset(updates[part] for some in parts for part in some if part in updates)
 
     def _put_off(self, one: _Range, now: float) -> None:
         """Ask the next site soon; pause after each turn, as all may fail for the same reason."""
         one.state, one.site = "open", None
-        one.again_at = now + (NEXT_S if one.asks < len(self._order) else PAUSE_S)
+        one.again_at = now + (NEXT_S if one.asks < len(one.order) else PAUSE_S)
 
     def _fail(self, ended: RangesEnded, now: float) -> None:
         self.stop()
@@ -423,8 +464,13 @@ class RangeCoordinator:
     def _end_if_all_here(self, now: float) -> None:
         if self._ranges and all(one.state == "here" for one in self._ranges):
             ranges = tuple(one.result for one in self._ranges if one.result is not None)
+            groups = tuple(
+                Summand(mean, self._me, sum(summand.weight for summand in one.summands), None)
+                for one, mean in zip(self._ranges, ranges, strict=True)
+                if one.part is None and len(ranges) > 1
+            )
             self.stop()
-            self._ended(RangesEnded(ranges), now)
+            self._ended(RangesEnded(ranges, groups=groups), now)
 
     # --- news ------------------------------------------------------------------------------------
     def blob_arrived(self, digest: Digest, now: float) -> None:

@@ -2,12 +2,16 @@
 
 Rule: an update has to be on this site's disk before it counts. It is fetched with the parameters that it started
 from, if those are not the round's own; both stay until the round is over. Updates that are cut into parts are the
-exception: the sites that average the ranges fetch the parts, and report those that they cannot get.
+exception, and so are those of a large round: the sites that average them fetch them, and report those that they cannot
+get.
+
+A site that declines is not invited again until it asks for that (``volunteering``).
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterable, Iterator
+from dataclasses import dataclass, replace
+from itertools import islice
 from typing import Literal
 
 from agent.federation.blob_pins import BlobPins
@@ -24,16 +28,22 @@ from agent.federation.job_register_transitions import (
 from agent.federation.region import late_by as region_late_by
 from agent.federation.region import region_id
 from agent.federation.round_deadline import SitePaces, TrainingProgress, patience_s
+from agent.federation.sampling import Seats
+from agent.federation.sharded_averaging import UPDATES_AT_ONE_SITE
 from agent.federation.update_weighting import CountedUpdate, late_by
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.built_in_metrics import CountsPool
 from agent.training.update_ranges import parts_of
 from agent.wire.data_report import DataCheck, DataReport
-from agent.wire.mesh_calls import NoticeReply, Offer, OfferReply, Reply, UpdateParts
+from agent.wire.mesh_calls import PEERS_MAX, NoticeReply, Offer, OfferReply, Reply, UpdateParts
 from agent.wire.messagepack_codec import pack
 
 INVITE_TIMEOUT_S = 5.0
+REMIND_S = 30.0
+"""A sampled round that lacks updates asks its sites this often whether they still train, to replace those that do not."""
+DECLINED_S = 600.0
+"""A round that lacks updates, and has no site at work, asks again after this time: a site's call may have gone astray."""
 FETCH_TIMEOUT_S = 20.0
 """Time after which a fetch without a result is repeated."""
 FETCH_RETRY_S = 0.2
@@ -69,11 +79,16 @@ class CohortMember:
     """True if it takes no part until its operator approves the job's code."""
     objection: str = ""
     """The part of ``reason`` that says how its columns differ from those of other sites."""
+    asked_at: float = 0.0
+    after_s: float = 0.0
+    """How long after the round's opening it was sampled; a replacement gets as much time as the others."""
+    is_remote: bool = False
+    """True if its update is not fetched here, because other sites average it."""
 
     @property
     def blobs(self) -> tuple[Digest, ...]:
-        """Blobs that have to be here to count the update; none if it is cut, as other sites fetch its parts."""
-        if self.offer is None or self.offer.parts:
+        """Blobs that have to be here to count the update; none if other sites fetch it."""
+        if self.offer is None or self.is_remote:
             return ()
         return (self.offer.update, self.offer.base) if self.late_by else (self.offer.update,)
 
@@ -113,9 +128,18 @@ class Cohort:
         self._has_doubted = False
         self._unanswered: set[SiteId] = set()
         """Sites whose last invitation was not answered."""
+        self._declined: dict[SiteId, CohortMember] = {}
+        """Answers of the sites that take no part, from all rounds of this aggregator."""
+        self._invited: list[SiteId] = []
+        self._seats: Seats | None = None
+        """None unless the job samples its sites."""
+        self._spare: dict[SiteId, Offer] = {}
+        """Updates of sites without a seat: an earlier aggregator has invited them, or they run an older version."""
 
-    def open(self, now: float) -> None:
+    def open(self, now: float, round_: int = 0) -> None:
         """A round begins."""
+        self._seats = Seats(self._job, round_) if self._job.sites_per_round else None
+        self._spare, self._invited = {}, []
         self.entries, self._arrived_s, self.opened_at = {}, [], now
         self._comparison, self.pool = DataComparison(), CountsPool()
         self._refetch.clear()
@@ -128,30 +152,127 @@ class Cohort:
 
     # --- who takes part --------------------------------------------------------------------------
     def invite(self, now: float, notify: Callable[[SiteId], None]) -> None:
-        """Call ``notify`` for every living site that may take part and was not invited yet."""
-        for site in self._context.alive():
+        """Call ``notify`` for every living site that may take part and was not invited yet, or for a sample of them."""
+        invited = []
+        if self._seats is not None:
+            self._seats.line_up(self._uninvited(now))
+            self.fill_seats(now, notify)
+            return
+        for site in self._uninvited(now):
             if region := self.region(site):  # the region's delegate finds this site
                 self.entries.setdefault(
                     self._regions[region], CohortMember("training", site, region)
                 )
-                continue
+            elif self._enter(site, now).state == "invited":
+                invited.append(site)
+        for site in invited:
+            notify(site)
+
+    def _uninvited(self, now: float) -> Iterator[SiteId]:
+        """Living sites that this round has not asked yet, or whose answer may be another one by now."""
+        for site in self._context.alive():
             known = self.entries.get(site)
-            if known is not None and known.state != "out":
+            if known is None or (
+                known.state == "out"
+                and site not in self._declined
+                and (known.reason != NO_ANSWER or now - known.asked_at > INVITE_TIMEOUT_S)
+            ):
+                yield site
+
+    def _enter(self, site: SiteId, now: float) -> CohortMember:
+        """Note what is known of a site without asking it; it is ``invited`` if it has to be asked."""
+        if not self._context.may_hold(self._job, site):
+            entry = CohortMember("out", site, reason="its jurisdiction is not allowed")
+        elif site == self._me:
+            reason = self._context.refusal(self._job)
+            awaits_approval = bool(reason) and self._context.awaits_approval(self._job)
+            entry = CohortMember(
+                "out" if reason else "training",
+                site,
+                reason=reason,
+                awaits_approval=awaits_approval,
+            )
+        elif site in self._declined:
+            entry = replace(self._declined[site])
+        else:
+            entry = CohortMember("invited", site, asked_at=now)
+            self._invited += [] if site in self.entries else [site]
+        self.entries[site] = entry
+        return entry
+
+    def fill_seats(self, now: float, notify: Callable[[SiteId], None]) -> None:
+        """In a sampled round, call ``notify`` for the next sites until all seats are taken; also for this site."""
+        if self._seats is None:
+            return
+        alive, invited = self._context.alive(), []
+        for site in self._seats.draw(self._is_seated):
+            known = self.entries.get(site)
+            if site not in alive or (known is not None and known.state != "out"):
                 continue
-            if not self._context.may_hold(self._job, site):
-                self.entries[site] = CohortMember(
-                    "out", site, reason="its jurisdiction is not allowed"
-                )
-            elif site == self._me:
-                reason = self._context.refusal(self._job)
-                awaits_approval = bool(reason) and self._context.awaits_approval(self._job)
-                self.entries[site] = CohortMember(
-                    "out" if reason else "training", site, reason=reason,
-                    awaits_approval=awaits_approval,
-                )  # fmt: skip
-            elif known is None or now - self.opened_at > INVITE_TIMEOUT_S:
-                self.entries[site] = CohortMember("invited", site)
-                notify(site)
+            entry = self._enter(site, now)
+            entry.after_s = now - self.opened_at
+            if entry.state == "out":
+                continue
+            if (offer := self._spare.pop(site, None)) is not None:
+                self._take(site, entry, offer, 0, now)
+            else:
+                invited.append(site)
+        for site in invited:
+            notify(site)
+
+    def _is_seated(self, site: SiteId) -> bool:
+        """Whether a sampled site has delivered its update, or can be expected to."""
+        entry = self.entries.get(site)
+        if entry is None or entry.state in ("out", "withdrawn"):
+            return False
+        return entry.state == "fetched" or (
+            site in self._context.alive() and entry.fetches <= FETCHES_TRIED
+        )
+
+    def remind(self, now: float, notify: Callable[[SiteId], None]) -> None:
+        """Ask again what may be out of date, as the round lacks updates."""
+        is_stuck = not self.status().open
+        for site, entry in list(self.entries.items()):
+            if site in self._declined and is_stuck and now - entry.asked_at > DECLINED_S:
+                del self._declined[site], self.entries[site]
+            elif entry.state == "training" and self._seats and now - entry.asked_at > REMIND_S:
+                self._ask_again(entry, now, notify)
+
+    def volunteered(self, site: SiteId, now: float, notify: Callable[[SiteId], None]) -> bool:
+        """Forget that ``site`` has declined; False if an earlier answer of it may still be on its way."""
+        entry = self.entries.get(site)
+        if entry is not None and entry.state == "invited":
+            return False
+        self._declined.pop(site, None)
+        if entry is not None and entry.state == "out":
+            del self.entries[site]
+        elif entry is not None and entry.state == "training" and self._seats:
+            self._ask_again(entry, now, notify)  # its new process does not know of its seat
+        return True
+
+    def _ask_again(self, entry: CohortMember, now: float, notify: Callable[[SiteId], None]) -> None:
+        if entry.site == self._me:
+            self._enter(self._me, now).after_s = entry.after_s
+        elif entry.site in self._context.alive():
+            entry.state, entry.asked_at = "invited", now
+            notify(entry.site)
+
+    def peers(self, site: SiteId) -> tuple[SiteId, ...]:
+        """Some sites of the round, others for each ``site``, from which that one can fetch."""
+        invited, first = self._invited, int.from_bytes(site[:4], "big")
+        return tuple(
+            invited[(first + n) % len(invited)] for n in range(min(len(invited), PEERS_MAX))
+        )
+
+    def evaluators(self, round_: int) -> list[SiteId]:
+        """The sites that evaluate the result of the last round, ``round_``; only its own if they were sampled."""
+        alive, last = (
+            self._context.alive(),
+            self._known(round_) if self._job.sites_per_round else None,
+        )
+        sampled = [one.site for one in last.entries if one.site in alive] if last else []
+        allowed = (one for one in sampled or alive if self._context.may_hold(self._job, one))
+        return self.fitting((one for one in allowed if one not in self._declined), round_)
 
     def answered(self, site: SiteId, reply: Reply | None) -> None:
         """Note whether an invited site takes part; ``reply`` is None if it cannot be reached."""
@@ -168,6 +289,8 @@ class Cohort:
             entry.state = "out"
             entry.reason = reply.reason if isinstance(reply, NoticeReply) else NO_ANSWER
             entry.awaits_approval = isinstance(reply, NoticeReply) and reply.awaits_approval
+            if isinstance(reply, NoticeReply):
+                self._declined[site] = replace(entry, after_s=0.0)
 
     def out_of_reach(self) -> tuple[SiteId, ...]:
         """Living sites that cannot be invited from here, or whose updates cannot be fetched."""
@@ -198,6 +321,7 @@ class Cohort:
     ) -> None:
         """The site will have no update for this round; its region may still have one."""
         if not self.region(sender):
+            self._declined.pop(sender, None)
             self.entries[sender] = CohortMember(
                 "withdrawn", sender, reason=reason[:400], is_final=is_final
             )
@@ -270,6 +394,11 @@ class Cohort:
         if not self._may_offer(sender, region, offer):
             return OfferReply("elsewhere")
         late = self._late_by(sender, region, offer, value)
+        self._declined.pop(sender, None)  # older versions just begin to train when they can
+        if late is not None and not self._was_sampled(sender, offer, late):
+            if not late:
+                self._spare[sender] = offer
+            return OfferReply("collected")
         place = self._regions[region] if region else sender
         entry = self.entries.get(place) or CohortMember("training", sender, region)
         is_known = entry.offer is not None and entry.offer.update == offer.update
@@ -287,6 +416,15 @@ class Cohort:
             if not is_known or (entry.state == "offered" and was_from != sender):
                 self._take(place, entry, offer, late, now)
         return OfferReply("collected")
+
+    def _was_sampled(self, site: SiteId, offer: Offer, late: int) -> bool:
+        """Whether the site had a seat in the round that the update was made for."""
+        if self._seats is None:
+            return True
+        if not late:
+            return site in self._seats.drawn
+        own_round = self._known(offer.round)
+        return own_round is not None and any(one.site == site for one in own_round.left_out)
 
     def _may_offer(self, sender: SiteId, region: str, offer: Offer) -> bool:
         """Whether ``sender`` may make this offer: only a region offers several rounds, up to the job's limit."""
@@ -309,6 +447,7 @@ class Cohort:
     ) -> None:
         entry.state, entry.offer, entry.late_by, entry.fetches = "offered", offer, late, 0
         entry.reason = entry.objection = ""
+        entry.is_remote = bool(offer.parts) or self._is_large()
         self._comparison.add(place, offer.data, offer.samples, entry.region)
         self.pool.put(entry.site, offer.counts)
         # Also for this site's own update, as it may make a newer one meanwhile.
@@ -318,6 +457,11 @@ class Cohort:
             self._fetched(place, entry, now)
         else:
             self._fetch(place, entry, now)
+
+    def _is_large(self) -> bool:
+        """Whether more sites take part than one site should fetch the updates of."""
+        taking_part = (one for one in self.entries.values() if one.state != "out")
+        return next(islice(taking_part, UPDATES_AT_ONE_SITE, None), None) is not None
 
     def _late_by(self, sender: SiteId, region: str, offer: Offer, value: JobValue) -> int | None:
         """How many rounds late an update is; None if this round may not count it."""
@@ -351,8 +495,14 @@ class Cohort:
                 entry.fetches = min(entry.fetches + 1, FETCHES_COUNTED_MAX)
                 self._refetch[place] = now + min(FETCH_RETRY_S * 2**entry.fetches, RETRY_MAX_S)
 
+    def drop_offline(self, now: float) -> None:
+        """Count no update that is only at a site which has gone offline."""
+        alive = self._context.alive()
+        remote = (one for one in self.entries.values() if one.is_remote and one.site not in alive)
+        self.unreachable({one.offer.update for one in remote if one.offer}, now)
+
     def _fetch(self, place: SiteId, entry: CohortMember, now: float) -> None:
-        if entry.offer is not None and entry.offer.parts:
+        if entry.is_remote:
             if entry.site in self._context.alive():
                 self._fetched(place, entry, now)
             else:
@@ -367,8 +517,9 @@ class Cohort:
         entry.state = "fetched"
         was_counted_on = bool(entry.fetches and not entry.blobs)
         if not (entry.late_by or was_counted_on):  # those do not show how long this round takes
-            self._arrived_s.append(now - self.opened_at)
-            self._paces.arrived(place, now - self.opened_at)
+            took_s = now - self.opened_at - entry.after_s
+            self._arrived_s.append(took_s)
+            self._paces.arrived(place, took_s)
         self._outbox.emit(Progressed())
         self._doubt_the_last()
 
@@ -386,18 +537,23 @@ class Cohort:
     # --- status ----------------------------------------------------------------------------------
     def status(self) -> CohortStatus:
         """Whose updates are here, whom the round waits for, and until when."""
-        alive = self._places(self._context.alive())
-        fetched = sorted(place for place, one in self.entries.items() if one.state == "fetched")
+        alive = self._living_places()
+        fetched = {place for place, one in self.entries.items() if one.state == "fetched"}
         open_ = tuple(
             place
             for place, entry in self.entries.items()
             if entry.state in ("invited", "training", "offered") and place in alive
         )
+        if self._seats is not None:
+            seated = self._seats.first(fetched.__contains__)
+            fetched = {*seated, *(one for one in fetched if self.entries[one].late_by)}
+            open_ = open_ if len(seated) < self._job.sites_per_round else ()
         wait_s = patience_s(self._arrived_s, self._paces.of(open_)) if open_ else 0.0
         # How long a round takes is not known before its first update has come.
         longest_s = min(self._arrived_s, default=0.0) + self._job.round_timeout_s
-        close_at = self.opened_at + min(wait_s, longest_s)
-        return CohortStatus(tuple(fetched), open_, close_at)
+        last_s = max((self.entries[place].after_s for place in open_), default=0.0)
+        close_at = self.opened_at + last_s + min(wait_s, longest_s)
+        return CohortStatus(tuple(sorted(fetched)), open_, close_at)
 
     def have_most_data(self, status: CohortStatus, now: float) -> bool:
         """Whether sites that still train have more data than all updates that are here."""
@@ -433,9 +589,10 @@ class Cohort:
             case _:
                 return NO_ANSWER if entry.reason == NO_ANSWER else ""
 
-    def _places(self, alive: Mapping[SiteId, float]) -> set[SiteId]:
+    def _living_places(self) -> Collection[SiteId]:
+        alive = self._context.alive()
         if not self._regions:
-            return set(alive)
+            return alive
         return {self._regions.get(self._context.region(site), site) for site in alive}
 
     def counted(self, places: Iterable[SiteId]) -> tuple[CountedUpdate, ...]:

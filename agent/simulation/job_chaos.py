@@ -63,6 +63,8 @@ def scenario_of(seed: int) -> JobScenario:
         scenario = replace(scenario, recover=True)
     if turnover or gone or rng.random() < 0.5:  # noqa: PLR2004 - a share
         is_corrected = not scenario.staleness_max and rng.random() < 0.3  # noqa: PLR2004 - a share
+        if not is_corrected and rng.random() < 0.5:  # noqa: PLR2004 - a share
+            return replace(scenario, sites_per_round=rng.randint(2, 5))
         return replace(scenario, correction="scaffold" if is_corrected else "none")
     return replace(
         scenario, sites=max(sites, 8), regions=rng.randint(1, 3),

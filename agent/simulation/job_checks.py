@@ -134,6 +134,11 @@ class JobRecording:
     cuts: list[NetworkCut] = field(default_factory=list)
     invitations: set[tuple[int, SiteId]] = field(default_factory=set)
     """(epoch, site) of every site that acted as the aggregator."""
+    sites_per_round: int = 0
+    asked: set[tuple[SiteId, int]] = field(default_factory=set)
+    """(site, round) of every invitation that was sent."""
+    trained: set[tuple[SiteId, int]] = field(default_factory=set)
+    """(site, round) of every attempt to train."""
     unheld: list[str] = field(default_factory=list)
     """Work on blobs that were not on the site's disk."""
     loops: list[str] = field(default_factory=list)
@@ -160,6 +165,7 @@ def violations(evidence: JobRecording) -> list[str]:
         *_fencing(evidence),
         *_one_history(evidence),
         *_counting(evidence),
+        *_sampled(evidence),
         *_best(evidence),
         *_sites_agree(evidence),
         *_beliefs(evidence),
@@ -296,6 +302,19 @@ def _counting(evidence: JobRecording) -> Iterator[str]:
             whose.add((entry.site, made_for))
         before = rounds.get(number - 1)
         yield from _made(evidence, number, content, None if before is None else before[1])
+
+
+def _sampled(evidence: JobRecording) -> Iterator[str]:
+    """Check that only sampled sites train, and that no round counts more of them than the job says."""
+    if not evidence.sites_per_round:
+        return
+    aggregators = {value.aggregator for value in evidence.proposed}  # they send themselves nothing
+    for site, number in sorted(evidence.trained - evidence.asked):
+        if site not in aggregators:
+            yield f"a site trained for round {number} and was not sampled"
+    for number, (_, content) in sorted(chain(evidence)[0].items()):
+        if (on_time := sum(not one.round for one in content.entries)) > evidence.sites_per_round:
+            yield f"round {number} counts {on_time} sites, not {evidence.sites_per_round}"
 
 
 def _best(evidence: JobRecording) -> Iterator[str]:

@@ -88,6 +88,7 @@ class JobScenario:
     """Committee members whose disks are lost for ever and which are then revoked, each when the one
     before it has been replaced."""
     sites_min: int = 2
+    sites_per_round: int = 0
     staleness_max: int = 0
     regions: int = 0
     """If there are any, one more region holds sites that take part by themselves."""
@@ -191,12 +192,14 @@ class Fleet:
             residency=(), staleness_max=scenario.staleness_max, outer=scenario.outer,
             regions=tuple(regions), local_rounds_max=scenario.local_rounds_max,
             ranges=scenario.ranges, correction=scenario.correction, best="score",
+            sites_per_round=scenario.sites_per_round,
         )  # fmt: skip
         if scenario.has_code:
             self.job = replace(self.job, recipe=RECIPE, code=named(CODE), base=named(BASE))
         self.evidence = JobRecording(
             committee, scenario.rounds, scenario.staleness_max, carries(self.job)
         )
+        self.evidence.sites_per_round = scenario.sites_per_round
         self.books = {JOB: self.evidence}
         """Evidence of the whole job, and of each region."""
         self.committees = {JOB: committee}
@@ -574,6 +577,8 @@ class Fleet:
             case job_events.ForgetBlob(digest):
                 self._remove(site, digest)
             case job_events.Train():
+                book, seat = self.books[effect.job.id], (site.id, effect.round)
+                book.trained.add(seat)
                 self._effects.train(site, effect)
             case (
                 job_events.Initialise() | job_events.Aggregate() | job_events.AggregateRange()
@@ -602,6 +607,7 @@ class Fleet:
         if isinstance(effect.message, Notice):
             book = self.books[JobId(effect.message.job)]
             book.invitations.add((effect.message.epoch, site.id))
+            book.asked.add((effect.site, effect.message.round + 1))
         if isinstance(effect.message, Accept):
             value = value_of(effect.message.value)
             self.books[JobId(value.job)].proposed.append(value)

@@ -11,7 +11,7 @@ from agent.foundation.ids import Digest, SiteId
 from agent.simulation.job_checks import carried_of, mean_of, metrics_of, named
 from agent.training.update_ranges import parts_of
 from agent.wire.catalog_documents import Job
-from agent.wire.mesh_calls import UpdateParts
+from agent.wire.mesh_calls import Summand, UpdateParts
 from agent.wire.messagepack_codec import pack, unpack
 
 if TYPE_CHECKING:
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 PART = b"part\0"
 ONNX = b"onnx\0"
 RANGE = b"range\0"
+GROUP = RANGE + b"(0, 1) "
 
 
 def carries(job: Job) -> bool:
@@ -337,11 +338,13 @@ class SimulatedEffects:
             case job_events.Aggregate():
                 bad = set(self._poisoned.values())
                 culprits = tuple(one.part for one in effect.updates if one.part in bad)
-                weighted = [(one.part, one.weight, one.started_from) for one in effect.updates]
+                weighted = [
+                    term for one in effect.updates for term in self._terms(one, effect.base)
+                ]
                 return mean_of(effect.base, weighted, effect.carried), culprits
             case job_events.AggregateRange():
                 bad = set(self._poisoned.values())
-                updates = [self._update_of[one.part] for one in effect.updates]
+                updates = [self._update_of.get(one.part, one.part) for one in effect.updates]
                 culprits = tuple(
                     one.part
                     for one, update in zip(effect.updates, updates, strict=True)
@@ -372,8 +375,19 @@ class SimulatedEffects:
             case job_events.Export():
                 return ONNX + effect.parameters, ()
 
+    def _terms(self, one: Summand, base: Digest) -> list[tuple[Digest, int, Digest | None]]:
+        """The updates that a summand stands for: itself, or those of the group whose mean it is."""
+        data = self._fleet.evidence.blobs[one.part]
+        if not data.startswith(GROUP):
+            return [(one.part, one.weight, one.started_from)]
+        its_base, terms = literal_eval(data.removeprefix(GROUP).decode())
+        if (its_base, sum(term[1] for term in terms), None) != (base, one.weight, one.started_from):
+            self._fleet.evidence.unheld.append("a group's mean counts otherwise than its updates")
+        return list(terms)
+
     def _number(self, part: Digest) -> int:
-        return int(self._fleet.evidence.blobs[part].removeprefix(PART).split(b" ")[0])
+        data = self._fleet.evidence.blobs[part]
+        return int(data.removeprefix(PART).split(b" ")[0]) if data.startswith(PART) else 0
 
 
 def _inputs(effect: Work) -> list[Digest]:

@@ -13,6 +13,7 @@ from types import MappingProxyType
 from agent.election.committee_selection import Seat, choose_substitute
 from agent.federation import effect_queue, tombstone
 from agent.federation import events as job_events
+from agent.federation.effect_queue import LivingSites
 from agent.federation.events import JobEffect, JobEvent
 from agent.federation.job_state_machine import JobMachine, Restored
 from agent.federation.region import RegionContext, RegionPlace, region_of, regional
@@ -83,14 +84,15 @@ class SiteJobContext:
 
     def alive(self) -> Mapping[SiteId, float]:
         """Weight in the election of an aggregator by site id, of the living sites that are not draining."""
-        found = {
-            site: _weight(member.record)
-            for site, member in self._swim.members().items()
-            if member.state in ("alive", "suspect") and member.record.status == "alive"
-        }
-        if not self.is_draining:
-            found[self._me] = _weight(self._swim.record)
-        return dict(sorted(found.items()))
+        return LivingSites(self._weight_if_alive, lambda: sorted((self._me, *self._swim.members())))
+
+    def _weight_if_alive(self, site: SiteId) -> float | None:
+        if site == self._me:
+            return None if self.is_draining else _weight(self._swim.record)
+        member = self._swim.members().get(site)
+        if member is None or member.state not in ("alive", "suspect"):
+            return None
+        return _weight(member.record) if member.record.status == "alive" else None
 
     def is_callable(self, site: SiteId) -> bool:
         """Whether the last call got an answer; before the first call, whether UDP works directly or is not needed."""

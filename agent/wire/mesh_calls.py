@@ -275,6 +275,8 @@ class ReadReply:
 
 # --- rounds --------------------------------------------------------------------------------------
 Parts = Annotated[tuple[BlobDigest, ...], AtMost(RANGES_MAX)]
+PEERS_MAX = 10
+"""With the aggregator and the committee, as many sources as one fetch takes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -304,6 +306,8 @@ class Notice:
     model: BlobDigest | None = omitted(None)
     """Evaluate this export of those parameters instead. Older versions ignore this and return no
     ``verdict``."""
+    peers: Annotated[tuple[Site, ...], AtMost(PEERS_MAX)] = omitted(())
+    """Some other sites of the round; they fetch the same parameters, and can share them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -328,6 +332,13 @@ class NoticeReply:
     """``metrics`` depend on tensors that stay at this site."""
     verdict: Annotated[str, AtMost(16)] = omitted("")
     """Of the file in ``model``: ``agrees``, or else ``differs`` or ``failed`` with a ``reason``."""
+
+
+@dataclass(frozen=True, slots=True)
+class Volunteer:
+    """Asks the aggregator to invite the sender again, whatever it has answered before."""
+
+    job: JobName
 
 
 @dataclass(frozen=True, slots=True)
@@ -629,6 +640,7 @@ Call = (
     SyncRequest | Push | Prepare | Accept | Read | Notice | Offer | Withdraw | Keep | Watch | Have
     | IssuerKeyWanted | Testify | ReceiptWanted | SumRange | InventoriesWanted
     | DialBack | TakeOver | ModelReasonWanted | CohortWanted | SiteAsked
+    | Volunteer
 )  # fmt: skip
 Reply = (
     SyncReply
@@ -675,6 +687,7 @@ CALLS = Tagged(
         19: ModelReasonWanted,
         20: CohortWanted,
         21: SiteAsked,
+        38: Volunteer,
     }
 )
 REPLIES = Tagged(

@@ -57,11 +57,11 @@ def test_a_list_that_changes_while_it_is_summed_is_caught(monkeypatch: pytest.Mo
     original = RangeCoordinator._answered
 
     def answered(self: RangeCoordinator, one, site, reply, now):
-        if isinstance(reply, RangeNotSummed) and len(self._counted) > 1:
+        if isinstance(reply, RangeNotSummed) and len(one.counted) > 1:
             bad = {*reply.missing, *reply.spoiled}
-            self._counted = tuple(
-                each for each in self._counted if each.offer.parts[one.part] not in bad
-            ) or self._counted[:1]  # fmt: skip
+            one.counted = tuple(
+                each for each in one.counted if each.offer.parts[one.part] not in bad
+            ) or one.counted[:1]  # fmt: skip
             self._put_off(one, now)
             return
         original(self, one, site, reply, now)
