@@ -14,7 +14,7 @@ Run: python benchmarks/mesh_site.py CONFIG     (benchmarks/bench_mesh.py does)
 import asyncio
 import os
 import sys
-from typing import Any
+from typing import Any, Self
 
 from agent.drivers import memory_tuning
 
@@ -49,7 +49,11 @@ class NoChildren(GatewayProcess):
     def label(self, digest: Digest, residency: tuple[str, ...]) -> None:
         pass
 
-    def view_changed(self) -> None:
+    @property
+    def view(self) -> Self:
+        return self
+
+    def changed(self, _: SiteId | None) -> None:
         if self.watched is not None:
             self.watched.look()
 

@@ -17,7 +17,7 @@ from agent.identity.expired_certificate_instructions import expiry_note
 from agent.membership.member import Member
 from agent.membership.member_addresses import is_hidden
 from agent.membership.roster import LOST
-from agent.site.gateway_view import view_of
+from agent.site.gateway_view import known_models
 from agent.site.inbound_reachability import unreachable_reason
 from agent.wire.membership_records import Endpoint, Served, SiteRecord
 
@@ -41,7 +41,7 @@ class AdminMembers:
         """
         site = self._parts.site
         claims, record = site.identity.claims, site.swim.record
-        models = {one.key: f"{one.name}:{one.version}" for one in view_of(site).known}
+        models = {one.key: f"{one.name}:{one.version}" for one in known_models(site)}
         me = {
             "site": site.me.hex(), "name": claims.name, "tier": claims.tier,
             "region": claims.region, "jurisdiction": folded(claims.jurisdiction),

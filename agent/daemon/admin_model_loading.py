@@ -16,6 +16,7 @@ from agent.foundation.errors import Busy, NotFound, UsageError
 from agent.foundation.ids import SiteId
 from agent.foundation.valid_name_patterns import JURISDICTION, MODEL
 from agent.routing.explain import explain
+from agent.routing.view import View
 from agent.serving.fair_queue import is_application_name
 from agent.serving.token_authentication import LOCAL
 from agent.site.gateway_view import known_models, view_of
@@ -74,7 +75,7 @@ class AdminModels:
         state: ``waiting`` | ``fetching`` | ``loading`` | ``ready`` | ``refused`` | ``unloaded``
         (by a decision at this site).
         """
-        self._inference.push_changes()
+        self._inference.view.hurry()
         site = self._driver.site
         default = {known.key: known.is_default for known in known_models(site)}
         closed = obstacles(site, self._inference.traffic, monotonic_s())
@@ -116,12 +117,14 @@ class AdminModels:
         name, _, version = model.partition(":")
         traffic = self._inference.traffic
         found = explain(
-            view_of(self._driver.site), name, version=version or None, residency=residency,
+            View(view_of(self._driver.site)), name, version=version or None, residency=residency,
             is_worker_up=self._inference.workers.is_any_up,
             local_wait_ms=traffic.wait_us / 1000 if traffic is not None else 0.0,
             peers=traffic.peers if traffic is not None else (),
             pairs=traffic.pairs if traffic is not None else (),
             own_queues=traffic.own_queues if traffic is not None else (),
+            loads=traffic.loads if traffic is not None else (),
+            own_waits=traffic.own_waits if traffic is not None else (),
             texts=traffic.texts if traffic is not None else (), application=application,
         )  # fmt: skip
         return found.as_dict()
@@ -226,7 +229,7 @@ class AdminModels:
         else:
             self._driver.site.site_blobs.check_unloadable(name, version or ALL)
             await self._decide(name, version or ALL, who, is_served=False)
-        await self._inference.send_view()
+        await self._inference.view.flush()
 
     async def _load(self, name: str, version: str, who: str) -> None:
         """Serve a model here from now on; returns when it is ready.

@@ -213,11 +213,13 @@ class ChildProcess:
             with contextlib.suppress(ProcessLookupError):
                 process.kill()
 
-    async def send(self, data: bytes) -> None:
+    async def send(self, data: bytes) -> bool:
         """As ``post``, but wait until the kernel has taken the message or the child is gone."""
         if self._channel is not None:
             with contextlib.suppress(AtollError):
                 await self._channel.send(data)
+                return True
+        return False
 
     def post(self, data: bytes, descriptors: Sequence[int] = ()) -> bool:
         """Send to the child; False if it is not running."""

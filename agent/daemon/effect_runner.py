@@ -158,11 +158,11 @@ class EffectRunner:
             case job.Label(digest, residency):  # the gateway may then serve the blob to other sites
                 if self.inference is not None:
                     self.inference.label(digest, residency)
-            case GatewayChanged():
+            case GatewayChanged(member):
                 for changed in tuple(self._model_watchers):
                     changed()
                 if self.inference is not None:
-                    self.inference.view_changed()
+                    self.inference.view.changed(member)
             case MemberMoved(site, host):
                 self._mesh.member_moved(site, host)
             case MeshLeft(reason):

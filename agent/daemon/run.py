@@ -107,11 +107,10 @@ from agent.hardware.runtime_settings import Hardware
 from agent.identity.expired_certificate_instructions import join_commands
 from agent.identity.gossip_encryption import COUNTER_START_MAX, Sealer
 from agent.identity.known_identities import KnownIdentities, SiteSigner
-from agent.identity.trust_log import TrustLog
 from agent.membership.events import Heard, PortRefused, SendFailed
 from agent.membership.settings import Settings as SwimSettings
 from agent.site.duplicate_identities import MARK_BYTES
-from agent.site.gateway_view import view_of
+from agent.site.gateway_view_changes import ViewChanges
 from agent.site.restored_state import SiteCapabilities as StoredSettings
 from agent.site.site import Site
 from agent.site.site_events_and_effects import Discovered, LeaveRequested, StopAnnounced, WallClock
@@ -333,7 +332,7 @@ class _Daemon:
         sensors = MachineSensors(hardware.thermal, settings.hardware.power_budget_w, driver.feed)
         inference = effect_runner.inference = self._serving = self._close_later(
             self._inference(
-                mesh_host, hardware, blobs, audit, await IdempotencyKeys.open(store), driver, trust, keys,
+                mesh_host, hardware, blobs, audit, await IdempotencyKeys.open(store), driver, keys,
                 tokens, lambda: sensors.metrics() + traffic.metrics(),
             ),
             "stop",
@@ -489,7 +488,6 @@ class _Daemon:
         audit: AuditLog,
         once_keys: IdempotencyKeys,
         driver: Driver,
-        trust: TrustLog,
         keys: SiteKeys,
         tokens: AdminApplications,
         machine_metrics: Callable[[], str],
@@ -523,7 +521,7 @@ class _Daemon:
                 settings.upstreams, hardware,
             ),
             blobs=blobs, audit=audit, once_keys=once_keys, connections=self._network.gateway,
-            view=lambda: view_of(driver.site, _refused(trust, driver.site.identities)),
+            changes=ViewChanges(driver.site),
             applications=tokens.valid, feed=driver.feed, spawn=driver.spawn,
         )  # fmt: skip
         rollouts = AdminRollouts(driver.site)
@@ -707,11 +705,6 @@ def _abilities(settings: SiteSettings, hardware: Hardware) -> StoredSettings:
             upstreams=frozenset(settings.upstreams),
         ),
     )  # fmt: skip
-
-
-def _refused(trust: TrustLog, identities: KnownIdentities) -> tuple[SiteId, ...]:
-    """Sites whose requests the gateway refuses."""
-    return tuple(SiteId(one) for one in sorted(trust.revoked() | identities.retired()))
 
 
 def _swim_settings(settings: SiteSettings) -> SwimSettings:

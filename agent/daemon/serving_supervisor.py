@@ -17,12 +17,14 @@ from agent.daemon.gateway_connections import GatewayConnections
 from agent.daemon.idempotency_key_store import IdempotencyKeys
 from agent.daemon.model_workers import ModelWorkers, WorkerPlan
 from agent.daemon.recent_model_requests import RecentModelRequests
+from agent.daemon.view_sending import ViewSender
 from agent.drivers.blobs import BlobStore
 from agent.drivers.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, Busy
 from agent.foundation.ids import Digest
 from agent.membership.events import Doubted
 from agent.serving.error_responses import status_of
+from agent.site.gateway_view_changes import ViewChanges
 from agent.site.site_events_and_effects import (
     BlobDamaged,
     GatewayViewInUse,
@@ -33,14 +35,6 @@ from agent.site.site_events_and_effects import (
 )
 from agent.wire import gateway_control_messages, worker_messages
 
-VIEW_DELAY_S = 0.02
-"""Changes within this time are sent as one view."""
-VIEW_REFRESH_S = 1.0
-VIEW_REFRESH_REST = 100.0
-"""The regular refresh of the view takes at most 1 part in 100 of the loop's time."""
-VIEW_REST = 20.0
-"""Composing views takes at most 1 part in 20 of the loop's time. With 1,000 sites, a view takes 20 ms and changes
-hundreds of times a second."""
 GATEWAY_END_S = 3.0
 """Time for the gateway to end after its last response: clients read it, and ports close."""
 APPLICATIONS_TIMEOUT_S = 2.0
@@ -93,7 +87,7 @@ class GatewayProcess:
         audit: AuditWriter,
         once_keys: IdempotencyKeys,
         connections: GatewayConnections,
-        view: Callable[[], gateway_control_messages.View],
+        changes: ViewChanges,
         applications: Callable[[], tuple[gateway_control_messages.ApplicationToken, ...]],
         feed: Feed,
         spawn: Callable[..., "asyncio.Task[object]"],
@@ -106,11 +100,7 @@ class GatewayProcess:
         self._once_keys, self._connections = once_keys, connections
         connections.post = self._post
         connections.record = lambda decision: audit.note(decision, int(wall_s() * 1000))
-        self._audit_log, self._view, self._feed, self._spawn = audit, view, feed, spawn
-        self._view_timer: asyncio.TimerHandle | None = None
-        self._is_view_stale = self._is_view_under_way = False
-        self._view_cost_s = 0.0
-        self._view_sent = b""
+        self._audit_log, self._feed, self._spawn = audit, feed, spawn
         self._applications = applications
         self._applications_sent: tuple[gateway_control_messages.ApplicationToken, ...] | None = None
         """The tokens that the gateway has; None until the first gateway starts."""
@@ -133,6 +123,7 @@ class GatewayProcess:
             ),
             descriptors=[one.fileno() for one in kept.values()],
         )  # fmt: skip
+        self.view = ViewSender(changes, self._send, spawn, self._post_changed_applications)
         self.workers = ModelWorkers(
             plan, blobs=blobs, to_gateway=self._post, feed=feed, spawn=spawn
         )
@@ -150,11 +141,13 @@ class GatewayProcess:
     def _post(self, message: object, descriptors: Sequence[int] = ()) -> bool:
         return self.gateway.post(gateway_control_messages.TO_GATEWAY.pack(message), descriptors)
 
+    async def _send(self, packed: bytes) -> bool:
+        return await self.gateway.send(packed)
+
     # --- gateway ---------------------------------------------------------------------------------
     def _gateway_started(self) -> None:
-        self._view_sent = b""
         self._post_applications()
-        self.push_view()
+        self.view.restart()
         self.workers.gateway_started()
         self.code_workers.gateway_started()
 
@@ -170,7 +163,7 @@ class GatewayProcess:
             case gateway_control_messages.GatewayReady():
                 pass  # its ports are open, but it is ready only with its first view
             case gateway_control_messages.DialAsked():
-                self._spawn(self._connections.dial(message))
+                self._spawn(self._dial(message))
             case gateway_control_messages.RelayEnded():
                 self._connections.relay_ended(message)
             case gateway_control_messages.RelayDoubted():
@@ -217,6 +210,11 @@ class GatewayProcess:
                 self._feed(LoadMeasured(load, dict(message.service), counts, token_times))
             case _:
                 assert_never(message)
+
+    async def _dial(self, message: gateway_control_messages.DialAsked) -> None:
+        await self._connections.dial(message)
+        self.view.changes.used(message.site)
+        self.view.changed(message.site)
 
     def chained(self, journaled: int, error: str) -> None:
         """Tell the gateway that the audit chain has the journal's records up to ``journaled``, or why not."""
@@ -266,25 +264,10 @@ class GatewayProcess:
             status, error = status_of(fault), str(fault)
         self._post(gateway_control_messages.RepositoryAnswered(message.call, status, error[:1000]))
 
-    def view_changed(self) -> None:
-        """Send a new view to the gateway soon."""
-        self._is_view_stale = True
-        if self._view_timer is None and not self._is_view_under_way:
-            delay_s = max(VIEW_DELAY_S, VIEW_REST * self._view_cost_s)
-            loop = asyncio.get_running_loop()
-            self._view_timer = loop.call_later(delay_s, self.push_view)
-
-    def push_changes(self) -> None:
-        """Send a changed view without delay: a client that sees the change may send a request that depends on it.
-
-        In a large cluster, where composing a view takes longer than the delay, the change is sent when it is due.
-        """
-        if self._view_timer is not None and self._view_cost_s < VIEW_DELAY_S:
-            self.push_view()
-
     def label(self, digest: Digest, residency: tuple[str, ...]) -> None:
         """Send the residency label of one blob at once, as other sites may request the blob next."""
         self._post(gateway_control_messages.BlobLabel(digest, residency))
+        self.view.changes.blob_changed(digest)  # it may have changed while this waited for the disk
 
     def certificate_renewed(self) -> None:
         """Have the gateway use the renewed certificate; a gateway that starts later reads it by itself."""
@@ -318,41 +301,9 @@ class GatewayProcess:
         if (waiter := self._taken.get(number)) is not None and not waiter.done():
             waiter.set_result(True)
 
-    def push_view(self) -> None:
-        """Send the view now. One at a time is sent, so a slow gateway gets only the latest."""
-        if self._view_timer is not None:
-            self._view_timer.cancel()
-            self._view_timer = None
-        self._is_view_stale = True
-        if not self._is_view_under_way:
-            self._is_view_under_way = True
-            self._spawn(self._send_latest_view())
-
-    async def _refresh_view(self) -> None:
-        """Send views regularly, as round-trip times change without an event."""
-        while True:
-            await asyncio.sleep(max(VIEW_REFRESH_S, VIEW_REFRESH_REST * self._view_cost_s))
-            self.view_changed()
-
-    async def _send_latest_view(self) -> None:
-        self._is_view_stale = False
-        try:
-            await self.send_view()
-        finally:
-            self._is_view_under_way = False
-        if self._is_view_stale:
-            self.view_changed()
-
-    async def send_view(self) -> None:
-        """Send the current view, so that the gateway has it before any later message."""
+    def _post_changed_applications(self) -> None:
         if self._applications_sent not in (None, self._applications()):
             self._post_applications()  # a catalog document has changed the tokens
-        began = monotonic_s()
-        packed = gateway_control_messages.TO_GATEWAY.pack(self._view())
-        self._view_cost_s = monotonic_s() - began
-        if packed != self._view_sent:
-            self._view_sent = packed  # before the await, as another view may be sent meanwhile
-            await self.gateway.send(packed)
 
     def model(self, effect: LoadModel | UnloadModel) -> None:
         """Load or unload a model version."""
@@ -366,7 +317,7 @@ class GatewayProcess:
     def start(self) -> None:
         """Start all processes, and restart them if they end before ``stop``."""
         self._spawn(self.gateway.run())
-        self._spawn(self._refresh_view())
+        self._spawn(self.view.refresh())
         self.workers.start()
         self.code_workers.start()
 
@@ -381,8 +332,7 @@ class GatewayProcess:
 
     async def stop(self) -> None:
         """End all processes."""
-        if self._view_timer is not None:
-            self._view_timer.cancel()
+        self.view.stop()
         await asyncio.gather(self.gateway.stop(), self.workers.stop(), self.code_workers.stop())
 
 

@@ -25,7 +25,7 @@ from typing import Self
 from agent.foundation.errors import Malformed, Unreachable
 
 FRAME_BYTES_MAX = 16 << 20
-"""The largest frame is a gateway's view of 10,000 members (about 1 KiB each)."""
+"""The largest frames hold the tokens of all applications, or a number for each of 100,000 models."""
 DESCRIPTORS_MAX = 8
 """Most descriptors in one frame."""
 READ_BYTES = 1 << 16

@@ -27,6 +27,7 @@ from agent.gateway.blob_serving import BlobEndpoints
 from agent.gateway.control_channel import ControlChannel
 from agent.gateway.http_listeners import Listener, open_listener, open_members_listener
 from agent.gateway.inference import InferenceHandler
+from agent.gateway.load_reports import add_load
 from agent.gateway.metadata import ServerMetadata
 from agent.gateway.model_repository import Repository
 from agent.gateway.model_to_model_calls import ModelCallServer
@@ -40,7 +41,7 @@ from agent.gateway.request_bodies import BodyReader
 from agent.gateway.request_spans import RequestSpans
 from agent.gateway.shared_state import GatewayLimits, SiteState
 from agent.serving.fair_queue import read_share
-from agent.wire.gateway_control_messages import View
+from agent.wire.gateway_control_messages import ViewChange
 
 if TYPE_CHECKING:
     from agent.gateway.grpc_server import GrpcServer
@@ -129,11 +130,12 @@ async def serve(options: argparse.Namespace) -> None:  # noqa: PLR0915 - connect
     blobs = BlobEndpoints(state, callers, options.blob_dir, control, options.blob_bytes_per_s)
     context = tls.server_context(keys)
 
-    def follow(view: View) -> None:
-        peers.follow(view.sites)
-        if (revoked := frozenset(view.revoked)) == callers.revoked:
+    def follow(change: ViewChange) -> None:
+        view = state.router.view
+        peers.follow(view.sites, change)
+        if not (change.revoked or change.revoked_gone):
             return
-        callers.revoked = revoked
+        callers.revoked = frozenset(view.revoked)
         count = peers.close_refused() + (data.close_refused(callers.verify) if data else 0)
         if count:
             _log.info("closed %d sessions of revoked sites", count)
@@ -170,6 +172,7 @@ async def serve(options: argparse.Namespace) -> None:  # noqa: PLR0915 - connect
         callers,
         state.members_hosts,
         state.shutdown,
+        partial(add_load, state),
     )
     control.on_adopt, control.on_relay = data.adopt, relaying.start
     if options.grpc_port >= 0:

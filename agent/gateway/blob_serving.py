@@ -141,7 +141,7 @@ class BlobEndpoints:
             digest = Digest(b"")
         if len(digest) != ID_BYTES:
             raise UsageError("a blob is named by its digest in hex")
-        label = self._state.residency_of_blob.get(digest)
+        label = self._state.view.label(digest) if self._state.has_view else None
         if label is None:
             raise NotFound(f"no blob {short(digest)} here")
         if not is_within(identity.claims.jurisdiction, label, self._state.view.groups):

@@ -114,13 +114,17 @@ class CodeWorkerPool:
         )
 
     @property
-    def answer_us(self) -> int | None:
-        """Expected time to wait and to run, microseconds; None if the code has not run yet."""
+    def run_us(self) -> int | None:
+        """Expected time to run, microseconds; None if the code has not run yet."""
         times = self.token_times
-        run_us = self.admission.known_services().get(self.key) if times is None else times.run_us()
-        if run_us is None or self.admission.in_flight < self.runners:
-            return run_us
-        return run_us + round(self.admission.wait_s(self.runners) * 1e6)
+        return self.admission.known_services().get(self.key) if times is None else times.run_us()
+
+    @property
+    def wait_us(self) -> int:
+        """Expected time to wait, microseconds."""
+        if self.admission.in_flight < self.runners:
+            return 0
+        return round(self.admission.wait_s(self.runners) * 1e6)
 
     def describe(self, model: LocalModel) -> None:
         """Take the model's metadata, and the run time of its golden question until it has run requests."""

@@ -1,7 +1,8 @@
-"""Exchanges messages with the control process: receives views and workers, sends audit entries and counters."""
+"""Exchanges messages with the control process: receives changes of the view and workers, sends audit entries and counters."""
 
 import asyncio
 import contextlib
+import gc
 import logging
 import os
 import socket
@@ -64,7 +65,7 @@ from agent.wire.gateway_control_messages import (
     RepositoryAsked,
     StopServing,
     Traffic,
-    View,
+    ViewChange,
     ViewInUse,
     WorkerHolds,
     WorkerStuck,
@@ -79,6 +80,9 @@ MODELS_EVERY_S = 10.0
 """The resolution of the plots on the page."""
 METRICS_TIMEOUT_S = 0.25
 """How long ``/metrics`` waits for the metrics of the control process."""
+FROZEN_EVERY = 1000
+"""Whenever the view has grown by so many entries, they are hidden from the garbage collector, which would stop the loop for
+tens of milliseconds to search a large view. Only growth counts, as cycles among the objects alive then are never freed."""
 DISK_LATE = "this site's disk does not answer"
 REASON_CHARS_MAX = 1000
 REPOSITORY_TIMEOUT_S = 58.0
@@ -105,7 +109,7 @@ class ControlChannel:
     def __init__(
         self, channel: Channel, state: SiteState, audit_journal: Path | None = None
     ) -> None:
-        """Set ``on_view`` to be called with each new view."""
+        """Set ``on_view`` to be called with each change of the view, after it is applied."""
         self._channel = channel
         self._state = state
         self._calls: dict[int, asyncio.Future[_Reply]] = {}
@@ -114,6 +118,7 @@ class ControlChannel:
         self._last_metrics = ""
         self._reported_view: ViewInUse | None = None
         """What the control process knows of the view in use."""
+        self._frozen_entries = 0
         self._number = 0
         self._entries: dict[int, _AuditWrite] = {}
         """Audit entries that are being written, by number of the call."""
@@ -123,7 +128,7 @@ class ControlChannel:
         self._is_journal_used = False
         """Whether entries go to the journal. The first entry, and the first after a fault, wait for the audit chain
         instead. This ensures that the chain has all records of an earlier run before the journal overwrites them."""
-        self.on_view: Callable[[View], None] = lambda _: None
+        self.on_view: Callable[[ViewChange], None] = lambda _: None
         self.answer_call: Callable[[Call], Awaitable[InferenceResponse]] = _no_calls
         """Answers the calls that the code of models makes to other models."""
         self.on_renewed: Callable[[], None] = lambda: None
@@ -219,10 +224,9 @@ class ControlChannel:
                     self.on_relay(message, near, far)
                 case KeyClaimed() | RepositoryAnswered():
                     _answer(self._calls.get(message.call), message)
-                case View():
-                    state.replace_view(message)
-                    self.on_view(message)
-                    self._report_view()
+                case ViewChange():
+                    self._apply(message)
+                    await asyncio.sleep(0)  # ``receive`` does not wait while frames are buffered
                 case Applications():
                     state.access = TokenAuthenticator(
                         is_required=state.limits.is_token_required, tokens=message.tokens
@@ -239,7 +243,7 @@ class ControlChannel:
                 case StopServing():
                     state.shutdown.begin(message.within_s, is_followed=message.is_followed)
                 case BlobLabel():
-                    state.residency_of_blob[message.manifest] = message.residency
+                    state.router.view.set_label(message)
                 case AttachWorker():
                     self._attach(message, descriptors)
                 case WorkerHolds():
@@ -254,12 +258,23 @@ class ControlChannel:
                 case _:
                     raise AssertionError(f"the gateway does not handle {type(message).__name__}")
 
+    def _apply(self, change: ViewChange) -> None:
+        state = self._state
+        state.apply(change)
+        self.on_view(change)
+        if not change.has_more:
+            self._report_view()
+        if (entries := len(state.router.view)) >= self._frozen_entries + FROZEN_EVERY:
+            self._frozen_entries = entries
+            gc.collect()
+            gc.freeze()
+
     def _report_view(self) -> None:
         """Tell the control process which models the gateway now answers for, so that the site can announce them."""
         if not self._state.has_view:
             return
         view = self._state.view
-        ready = tuple(model.key for model in view.local if model.is_ready)
+        ready = tuple(model.key for model in view.local.values() if model.is_ready)
         used = ViewInUse(ready, view.is_draining)
         if used != self._reported_view:
             with contextlib.suppress(Busy, Unreachable):  # ``report`` tries again
@@ -492,7 +507,7 @@ class ControlChannel:
     def _counts_for_rollouts(self) -> Iterator[Counted]:
         if not self._state.has_view:
             return
-        for model in self._state.view.local:
+        for model in self._state.view.local.values():
             counts = self._state.version_counts.get(model.key)
             if model.is_counted and counts is not None:
                 times = tuple(counts.times.counts)
@@ -518,6 +533,8 @@ class ControlChannel:
             counted=tuple(self._counts_for_rollouts())[:KNOWN_MAX],
             token_times=tuple((key, *times) for key, times in state.token_times.items()),
             texts=tuple(state.texts.values()),
+            loads=state.site_latency.loads_known(now_s),
+            own_waits=state.own_waits_us,
         )
 
 

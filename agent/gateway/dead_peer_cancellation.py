@@ -5,7 +5,7 @@ Membership knows within seconds that a site has died, while a TCP connection to 
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping
 
 from agent.foundation.errors import Unreachable
 from agent.foundation.ids import SiteId
@@ -24,14 +24,14 @@ class PeerFailures:
     """The living members, and the requests that were sent to them."""
 
     def __init__(self) -> None:
-        self._sites: dict[SiteId, RemoteSite] = {}
+        self._sites: Mapping[SiteId, RemoteSite] = {}
         self._requests: dict[asyncio.Timeout, tuple[RemoteSite, bool]] = {}
         """Time-outs of requests in progress, with the receiver and whether the request may be repeated."""
         self._suspicions: dict[SiteId, asyncio.Future[None]] = {}
 
-    def follow(self, sites: Sequence[RemoteSite]) -> None:
+    def follow(self, sites: Mapping[SiteId, RemoteSite]) -> None:
         """Take the current list of members, which are alive or suspected."""
-        self._sites = {remote.site: remote for remote in sites}
+        self._sites = sites
         for site in [site for site in self._suspicions if not self._is_alive(site)]:
             self._suspicions.pop(site).set_result(None)
         now_s = asyncio.get_running_loop().time() if self._requests else 0.0

@@ -31,6 +31,7 @@ from agent.gateway.inference_dataclasses import (
     InferenceResponse,
     extended_deadline,
 )
+from agent.gateway.load_reports import note_load
 from agent.gateway.peer_calls import (
     DEPTH_HEADER,
     HOPS_HEADER,
@@ -47,7 +48,6 @@ from agent.gateway.peer_calls import (
 )
 from agent.gateway.request_outcomes import Audited, RequestRecorder
 from agent.gateway.shared_state import SiteState
-from agent.routing.explain import no_site_error
 from agent.routing.policy_residency_labels import forwarded_label
 from agent.routing.retry_budget import Budget
 from agent.routing.score import Prediction, predict
@@ -55,8 +55,6 @@ from agent.routing.site_eligibility import (
     THROTTLED_S,
     Eligibility,
     RoutingRequest,
-    evaluate_remote,
-    evaluate_sites,
 )
 from agent.routing.site_selection import expected, is_text_better_away
 from agent.serving.error_responses import (
@@ -139,13 +137,8 @@ class Forwarding:
         self._hedges = Budget(HEDGE_SHARE, HEDGES_SAVED_MAX, HEDGES_SAVED_MAX)
 
     def candidates(self, routing: RoutingRequest) -> list[tuple[Eligibility, Prediction]]:
-        """Other sites that may answer, the best first."""
-        view, key, checks = self._state.view, routing.model.key, self._state.checks
-        evaluated = [
-            evaluate_remote(view, routing, remote, checks.obstacle(remote.site))
-            for remote in self._state.serving(key)
-        ]
-        return self._site_latency.order(key, evaluated, self._peers.under_way, monotonic_s())
+        """The best few other sites that may answer, the best first."""
+        return self._state.router.candidates(routing, self._peers.under_way, monotonic_s())
 
     def is_better(self, routing: RoutingRequest, local: Eligibility) -> bool:
         """Whether another site would answer clearly sooner than this one, which could answer itself."""
@@ -518,17 +511,18 @@ class Forwarding:
             if not self._under_way[site, key]:
                 del self._under_way[site, key]
         assert gate.opened_at is not None, "an answer to a request that was not sent"
-        self._note_response(remote, answer)
+        self._note_response(remote, key, answer)
         if answer.status == OK and method == "POST" and not (answer.is_cold or is_text):
             now_s = monotonic_s()
             site_latency.answered(site, key, expectation, (now_s - gate.opened_at) * 1000, now_s)
         return answer
 
-    def _note_response(self, remote: RemoteSite, answer: PeerResponse) -> None:
-        """Note that a site answers, and record its Retry-After."""
+    def _note_response(self, remote: RemoteSite, key: bytes, answer: PeerResponse) -> None:
+        """Note that a site answers, and record its load and Retry-After."""
         site, now_s = remote.site, monotonic_s()
         self._state.checks.reached(remote, now_s)
         self._site_latency.reached(site)
+        note_load(self._state, site, answer, self._peers.under_way.get(site, 0), key)
         if MODEL_BUSY_HEADER in answer.headers:
             return
         after = answer.headers.get(RETRY_AFTER, "")
@@ -536,15 +530,9 @@ class Forwarding:
             self._site_latency.busy(site, int(after), now_s)
 
     def _no_site_error(self, routing: RoutingRequest) -> AtollError:
-        """The error that says, for each site, why it cannot answer."""
+        """The error that says why the sites cannot answer."""
         state = self._state
-        evaluated = evaluate_sites(
-            state.view,
-            routing,
-            is_worker_up=state.is_up(routing.model.key),
-            obstacles=state.checks.obstacles(),
-        )
-        error = no_site_error(routing.model, evaluated)
+        error = state.router.no_site_error(routing, is_worker_up=state.is_up(routing.model.key))
         if state.view.refuses_all and isinstance(error, Unreachable):
             return Busy(error.what, why=error.why, mend=error.mend, retry_after_s=THROTTLED_S)
         return error

@@ -9,7 +9,7 @@ handshake is done.
 import asyncio
 import socket
 import ssl
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 
 from aiohttp import HttpVersion11, web
 from aiohttp.typedefs import Handler, Middleware
@@ -37,6 +37,8 @@ CLOSE_S = 0.5
 """Time for handlers that still run when the port closes; ``shutdown`` has waited for them before."""
 FLUSH_S = 1.0
 """Time for clients to read their responses when the port closes."""
+
+OnResponse = Callable[[web.Request, web.StreamResponse], Awaitable[None]]
 
 
 class Listener:
@@ -151,16 +153,19 @@ async def open_members_listener(
     callers: Callers,
     member_addresses: MemberAddresses,
     shutdown: Shutdown,
+    *on_response: OnResponse,
 ) -> Listener:
     """Listen for other sites over mutual TLS; ``member_addresses`` returns the addresses of known sites.
 
-    With an empty ``host``, only adopted connections are served.
+    With an empty ``host``, only adopted connections are served. ``on_response`` may add headers.
 
     Raises:
         OSError: the address cannot be bound.
     """
     members_only = _members_only(callers, lambda protocol: gate.relay_of(protocol))  # noqa: PLW0108 - made next
-    runner, accept, connections = await _build_application(routes, members_only, shutdown)
+    runner, accept, connections = await _build_application(
+        routes, members_only, shutdown, *on_response
+    )
     gate = HandshakeGate(accept, context, member_addresses)
     try:
         if host:
@@ -172,14 +177,17 @@ async def open_members_listener(
 
 
 async def _build_application(
-    routes: Sequence[web.RouteDef], check_caller: Middleware, shutdown: Shutdown
+    routes: Sequence[web.RouteDef],
+    check_caller: Middleware,
+    shutdown: Shutdown,
+    *on_response: OnResponse,
 ) -> tuple[web.AppRunner, Callable[[], asyncio.Protocol], ConnectionLimits]:
     """Return the web application's runner, a factory for its connections, and their limits."""
     connections = ConnectionLimits()
     application = web.Application(
         middlewares=[connections.middleware(), errors_as_json, shutdown.counted(), check_caller]
     )
-    application.on_response_prepare.extend((shutdown.close_after, let_page_read))
+    application.on_response_prepare.extend((shutdown.close_after, let_page_read, *on_response))
     application.add_routes(
         web.route(route.method, route.path, route.handler, **route.kwargs, expect_handler=_expect)
         for route in routes

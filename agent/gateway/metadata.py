@@ -1,6 +1,7 @@
 """Answers metadata requests about the server and its models, for HTTP and gRPC."""
 
 from dataclasses import replace
+from itertools import islice
 from typing import Any
 
 import agent
@@ -8,10 +9,9 @@ from agent.drivers.clock import monotonic_s
 from agent.foundation.errors import NotFound
 from agent.gateway.forwarding import Forwarding
 from agent.gateway.shared_state import SiteState
-from agent.routing.site_eligibility import HOPS_MAX, RoutingRequest, evaluate_local, evaluate_remote
+from agent.routing.site_eligibility import RoutingRequest, evaluate_local
 from agent.serving.error_responses import OK, error_message, error_of
 from agent.serving.model_signature import Signature, signature_of_metadata
-from agent.wire.gateway_control_messages import View
 
 EXTENSIONS = (
     "binary_tensor_data", "classification", "model_repository", "statistics", "model_configuration", "schedule_policy",
@@ -27,9 +27,9 @@ class ServerMetadata:
     def __init__(self, state: SiteState, forwarding: Forwarding) -> None:
         self._state = state
         self._forwarding = forwarding
-        self._view: View | None = None
+        self._model_changes = 0
         self._known: dict[bytes, Signature] = {}
-        """Signatures that were needed since ``_view`` arrived, by model."""
+        """Signatures that were needed since the models changed last, by model."""
 
     def server(self) -> dict[str, Any]:
         """Return the protocol's server metadata."""
@@ -45,25 +45,19 @@ class ServerMetadata:
         local = evaluate_local(state.view, routing, is_worker_up=state.is_up(routing.model.key))
         if not local.removed:
             return True
-        remotes = state.serving(routing.model.key)
-        return routing.hops < HOPS_MAX and any(
-            not evaluate_remote(
-                state.view, routing, remote, state.checks.obstacle(remote.site)
-            ).removed
-            for remote in remotes
-        )
+        return state.router.can_answer(routing, monotonic_s())
 
     def repository(self, *, is_ready_only: bool) -> list[dict[str, str]]:
         """List the models of the catalog and their state here (model repository extension)."""
         listed = []
-        for known in self._state.view.known:
+        for known in self._state.view.known.values():
             local = self._state.local(known.key)
-            where = [remote.name for remote in self._state.serving(known.key)]
+            where = [remote.name for remote in islice(self._state.router.serving(known.key), 5)]
             is_ready = self.is_ready(RoutingRequest(known))
             if is_ready or not is_ready_only:
                 reason = local.reason if local is not None and not local.is_ready else ""
                 if local is None:
-                    elsewhere = f"served by {', '.join(where[:5])}" if where else "served nowhere"
+                    elsewhere = f"served by {', '.join(where)}" if where else "served nowhere"
                     reason = "; ".join(part for part in (known.unloaded, elsewhere) if part)
                 listed.append(
                     {
@@ -87,7 +81,7 @@ class ServerMetadata:
         """
         known = [
             model
-            for model in self._state.view.known
+            for model in self._state.view.known.values()
             if name in (None, model.name) and version in (None, model.version)
         ]
         if name is not None and not known:
@@ -114,8 +108,8 @@ class ServerMetadata:
         model = routing.model
         others = tuple(
             known.version
-            for known in self._state.view.known
-            if known.name == model.name and known.key != model.key
+            for known in sorted(self._state.view.versions(model.name), key=lambda one: one.version)
+            if known.key != model.key
             and self.is_ready(replace(routing, model=known))
         )  # fmt: skip
         return replace(
@@ -125,17 +119,17 @@ class ServerMetadata:
         )
 
     async def tensors(self, routing: RoutingRequest, request_id: str) -> Signature:
-        """Return the inputs and outputs of a request's model; another site's answer is cached until the next view.
+        """Return the inputs and outputs of a request's model; another site's answer is cached until models change.
 
         Raises:
             AtollError: as for ``signature``.
         """
-        key, view = routing.model.key, self._state.view
-        if view is not self._view:
-            self._view, self._known = view, {}
+        key, changes = routing.model.key, self._state.model_changes
+        if changes != self._model_changes:
+            self._model_changes, self._known = changes, {}
         if (known := self._known.get(key)) is None:
             known = await self._signature(routing, request_id)
-            if view is self._view and len(self._known) < KNOWN_MAX:
+            if changes == self._model_changes and len(self._known) < KNOWN_MAX:
                 self._known[key] = known
         return known
 

@@ -91,7 +91,7 @@ class Repository:
         await self._ask(model, who, is_load=False)
 
     async def _ask(self, model: str, who: str, *, is_load: bool) -> None:
-        if all(known.name != model for known in self._state.view.known):
+        if not self._state.view.versions(model):
             raise NotFound(
                 f"failed to {'load' if is_load else 'unload'} unknown model {model[:80]!r}",
                 why="only what is in the cluster's catalog can be loaded or unloaded",

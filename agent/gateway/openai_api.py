@@ -121,7 +121,7 @@ class OpenAiApi:
     async def models(self, request: web.Request, application: Application) -> web.Response:
         """``GET /v1/models``: the models that the application may use through these routes."""
         allowed = []
-        for one in self._state.view.known:
+        for one in self._state.view.known.values():
             if one.is_default and (one.is_language or one.is_code):
                 with suppress(ScopeLacking):
                     application.require((READ, infer(one.name)))
@@ -146,7 +146,7 @@ class OpenAiApi:
         """``GET /v1/models/M``."""
         name, version = self._reference(request.match_info["model"])
         application.require((READ, infer(name)))
-        if any(one.name == name for one in self._state.view.known):
+        if self._state.view.versions(name):
             found = resolve(self._state.view, name, version or None)
             if await self._is_listed(found, read_request_id(request.headers)):
                 return json_response(_described(found))
@@ -287,9 +287,9 @@ class OpenAiApi:
         Applications may also use the name that the model has at its upstream, such as ``llama3.2:3b``.
         """
         name, _, version = model.partition(":")
-        known = self._state.view.known
-        if not any(one.name == name and version in ("", one.version) for one in known):
-            for one in known:
+        view = self._state.view
+        if not any(version in ("", one.version) for one in view.versions(name)):
+            for one in view.known.values():
                 upstream_name = one.name_at_upstream
                 if one.is_default and upstream_name and is_same_model(upstream_name, model):
                     return one.name, ""
@@ -303,7 +303,7 @@ class OpenAiApi:
         """
         name, version = self._reference(model)
         application.require((infer(name),))
-        if not any(one.name == name for one in self._state.view.known):
+        if not self._state.view.versions(name):
             raise _no_model(name)
         request.match_info["model"] = name
         if version:
@@ -316,8 +316,8 @@ class OpenAiApi:
             NotFound: there is none of this name.
         """
         self._choose(request, application, model)
-        name, known = request.match_info["model"], self._state.view.known
-        if not any(one.name == name and one.is_default and one.is_language for one in known):
+        name = request.match_info["model"]
+        if not any(one.is_default and one.is_language for one in self._state.view.versions(name)):
             raise _no_model(name)
 
 

@@ -8,7 +8,7 @@ import asyncio
 import errno
 import re
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import lru_cache, partial
@@ -42,7 +42,7 @@ from agent.identity.certificates import Identity, check_standing, read_verified_
 from agent.serving.error_responses import FORBIDDEN, DeadlineExceeded, error_message
 from agent.serving.request import HEADER_NAME
 from agent.site.unreachable_reason_codes import UnreachableReason
-from agent.wire.gateway_control_messages import RemoteSite
+from agent.wire.gateway_control_messages import RemoteSite, ViewChange
 
 CONNECT_TIMEOUT_S = 3.0
 HIDDEN_CONNECT_TIMEOUT_S = 7.0
@@ -87,6 +87,8 @@ class PeerResponse:
     site."""
     is_last: bool = True
     """False if more answers to the same request follow."""
+    begun_at: float = 0.0
+    """When the headers came, monotonic seconds."""
 
 
 OnAnswer = Callable[[PeerResponse], Awaitable[None]]
@@ -182,15 +184,19 @@ class PeerClient:
         """Close connections to sites that have been revoked; return how many."""
         return sum(pool.close_refused() for pool in (self._pool, self._long_pool))
 
-    def follow(self, sites: Sequence[RemoteSite]) -> None:
-        """Close connections to former addresses and through failed relays; their requests are repeated if they may be."""
+    def follow(self, sites: Mapping[SiteId, RemoteSite], change: ViewChange) -> None:
+        """Close connections to former addresses and through failed relays; their requests are repeated if they may be.
+
+        ``sites``: all members, after the change.
+        """
         self._relays.follow(sites)
-        hosts = {remote.site: remote.host for remote in sites}
-        for site, host in hosts.items():
-            if self._hosts.get(site, host) != host:
+        for site in change.sites_gone:
+            self._hosts.pop(site, None)
+        for remote in change.sites:
+            if self._hosts.get(remote.site, remote.host) != remote.host:
                 for pool in (self._pool, self._long_pool):
-                    pool.close_moved(site, host)
-        self._hosts = hosts
+                    pool.close_moved(remote.site, remote.host)
+            self._hosts[remote.site] = remote.host
 
     def renew(self, keys: SiteKeys) -> None:
         """Use the renewed certificate for new connections, and only those for requests from now on."""
@@ -383,11 +389,15 @@ class PeerClient:
             and response.headers.get(CONTENT_TYPE) == forwarded_answer_framing.CONTENT_TYPE
         ):
             return await self._read_answers(response, on_answer)
+        begun_at = clock.monotonic_s()
         content = await self._read(response)
-        return PeerResponse(response.status, response.headers, content, IS_NEW_CONNECTION.get())
+        return PeerResponse(
+            response.status, response.headers, content, IS_NEW_CONNECTION.get(), begun_at=begun_at
+        )
 
     async def _read_answers(self, response: Response, on_answer: OnAnswer) -> PeerResponse:
         """Pass on all answers but the last, which is returned."""
+        begun_at = clock.monotonic_s()
         while True:
             try:
                 frame = await read_frame(response.content, self._body_bytes_max)
@@ -400,7 +410,12 @@ class PeerClient:
             if frame.json_bytes is not None:
                 headers[HEADER_NAME] = str(frame.json_bytes)
             answer = PeerResponse(
-                frame.status, headers, frame.body, is_cold=True, is_last=frame.is_last
+                frame.status,
+                headers,
+                frame.body,
+                is_cold=True,
+                is_last=frame.is_last,
+                begun_at=begun_at,
             )
             if frame.is_last:
                 with suppress(OSError, aiohttp.ClientError):

@@ -5,6 +5,7 @@ import os
 
 from agent.drivers.clock import monotonic_s
 from agent.foundation.errors import AtollError, Unreachable
+from agent.gateway.load_reports import note_load
 from agent.gateway.peer_calls import HOPS_HEADER, ID_HEADER, PeerClient, connect_timeout_s
 from agent.gateway.shared_state import SiteState
 from agent.serving.error_responses import DeadlineExceeded
@@ -46,7 +47,7 @@ class HealthChecker:
         deadline = monotonic_s() + connect_timeout_s(remote) + ANSWER_S
         headers = {ID_HEADER: os.urandom(8).hex(), HOPS_HEADER: "1"}
         try:
-            await self._peers.call(
+            answer = await self._peers.call(
                 remote, "GET", PATH, headers=headers, body=None, deadline=deadline
             )
         except DeadlineExceeded:
@@ -59,3 +60,4 @@ class HealthChecker:
         else:
             checks.reached(remote, monotonic_s())
             site_latency.reached(remote.site)
+            note_load(self._state, remote.site, answer, self._peers.under_way.get(remote.site, 0))

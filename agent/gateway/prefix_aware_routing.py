@@ -51,8 +51,5 @@ class PrefixAwareRouting:
 
     def answered(self, text: Text, served_by: str) -> None:
         """Remember which site has read the prompt."""
-        view = self._state.view
-        sites = ((view.name, view.site), *((one.name, one.site) for one in view.sites))
-        site = next((site for name, site in sites if name == served_by), None)
-        if site is not None:
+        if (site := self._state.view.site_named(served_by)) is not None:
             self._affinity.add(text.beginnings, site)

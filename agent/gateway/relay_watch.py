@@ -5,7 +5,7 @@ the control process probes the relay; a long computation at the other site is no
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from agent.drivers.connection_pool import SitePool
@@ -24,13 +24,13 @@ class RelayWatch:
     def __init__(self, pools: Sequence[SitePool], doubt: Callable[[SiteId], None]) -> None:
         """``doubt`` has a member probed."""
         self._pools, self._doubt = pools, doubt
-        self._sites: dict[SiteId, RemoteSite] = {}
+        self._sites: Mapping[SiteId, RemoteSite] = {}
         self._probed_at: dict[SiteId, float] = {}
         self._timer: asyncio.TimerHandle | None = None
 
-    def follow(self, sites: Sequence[RemoteSite]) -> None:
+    def follow(self, sites: Mapping[SiteId, RemoteSite]) -> None:
         """Take the current list of members."""
-        self._sites = {remote.site: remote for remote in sites}
+        self._sites = sites
         for pool in self._pools:
             pool.close_relayed(self._has_failed)
             pool.retire_relayed(lambda site: site in self._sites and self._sites[site].is_unrelayed)

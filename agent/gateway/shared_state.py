@@ -1,11 +1,12 @@
 """The gateway's state: the latest view of the cluster, the model workers, the request queue and the metrics.
 
-The control process sends complete views. The gateway decides by the latest one, also while the control process is busy.
+The control process sends changes of the view. The gateway decides by what it has, also while the control process is busy.
 """
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import islice
 from random import Random
 
 from agent.audit.refusals import Refusals
@@ -13,35 +14,34 @@ from agent.drivers.clock import monotonic_s
 from agent.drivers.event_loop_lag import EventLoopLag
 from agent.drivers.prometheus_format import metric_family
 from agent.foundation.errors import Unreachable
-from agent.foundation.ids import Digest, SiteId
+from agent.foundation.ids import SiteId
 from agent.gateway.code_worker_pool import CodeModels
 from agent.gateway.dead_peer_cancellation import PeerFailures
 from agent.gateway.metrics import GatewayMetrics, QueueMetrics, VersionCounts
 from agent.gateway.request_spans import RequestSpans
 from agent.gateway.shutdown import Shutdown
 from agent.gateway.worker_link import WorkerLink
-from agent.routing.health_check_schedule import HealthCheckSchedule
+from agent.routing.router import Router
 from agent.routing.site_eligibility import RoutingRequest
-from agent.routing.site_selection import SiteLatency
+from agent.routing.view import View
 from agent.serving.admission import Admission
 from agent.serving.error_responses import site_starting
 from agent.serving.token_authentication import TokenAuthenticator
 from agent.wire.gateway_control_messages import (
+    GOSSIPED_LOAD_SITES_MAX,
     KNOWN_MAX,
     KnownModel,
     LocalModel,
     PeerKnown,
     RemoteSite,
     TextAsked,
-    View,
+    ViewChange,
 )
 from agent.wire.residency_matching import rules_digest
 
 WAITING_MAX = 4096
 """Requests admitted at once, over HTTP and gRPC, of applications and members. Each holds a task and a
 connection or stream, some 30 KB; ``BodyReader`` limits the memory for their bodies."""
-KEYS_MAX = 10_000
-"""Models that no site serves are cached, until the next view, only while the cache has fewer entries than this."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +67,7 @@ class GatewayLimits:
 class SiteState:
     """State shared by everything in the gateway process."""
 
-    def __init__(self, limits: GatewayLimits) -> None:
+    def __init__(self, limits: GatewayLimits, rng: Random | None = None) -> None:
         self.limits = limits
         new_admission = partial(
             Admission,
@@ -82,8 +82,8 @@ class SiteState:
         self.batch_max: dict[str, int] = {}
         """``max_batch_size`` of models for which a load has set it."""
         self.shutdown = Shutdown()
-        self.site_latency = SiteLatency(Random())  # noqa: S311 - a choice among equals
-        self.checks = HealthCheckSchedule(Random())  # noqa: S311 - spreads them
+        self.router = Router(rng or Random())  # noqa: S311 - a choice among equals
+        self.site_latency, self.checks = self.router.latency, self.router.checks
         self.peer_failures = PeerFailures()
         self.access: TokenAuthenticator | None = None
         """Checks tokens; None until the control process has sent them, which it does before the first view."""
@@ -92,16 +92,15 @@ class SiteState:
         self.code = CodeModels(new_admission)
         self.texts: dict[bytes, TextAsked] = {}
         """The last request to each language model, for ``atoll route explain``."""
-        self.residency_of_blob: dict[Digest, tuple[str, ...]] = {}
         self.refusals = Refusals()
         self.spans: RequestSpans | None = None
         """None: the operator has named no collector."""
         self.rules_digest = b""
         """Digest of the view's jurisdictions, groups and policies, for audit entries."""
+        self.model_changes = 0
+        """How often local or known models have changed."""
         self._view: View | None = None
-        self._local: dict[bytes, LocalModel] = {}
-        self._serving: dict[bytes, tuple[RemoteSite, ...]] = {}
-        """Sites by model, only for models requested since the last view: 1,000 sites may serve 500 models each."""
+        """None until the first one is complete."""
         self._has_started = False
         """True once the site was ready. It then stays ready while a new model loads: other sites can answer."""
 
@@ -114,7 +113,7 @@ class SiteState:
     def is_settled(self) -> bool:
         """Whether each model of this site is ready, or will not be soon."""
         return self._view is not None and not any(
-            one.is_about_to_be_ready for one in self._view.local
+            one.is_about_to_be_ready for one in self._view.local.values()
         )
 
     @property
@@ -128,55 +127,51 @@ class SiteState:
             raise site_starting()
         return self._view
 
-    def replace_view(self, view: View) -> None:
-        """Use ``view`` from now on."""
-        self._view = view
-        self._local = {model.key: model for model in view.local}
-        # A model server beside the site may stay down for long, and other sites can answer.
-        upstream = {model.key for model in view.known if model.name_at_upstream}
-        loading = [model for model in view.local if model.key not in upstream]
-        self._has_started |= not loading or any(model.is_ready for model in view.local)
-        self.residency_of_blob = {label.manifest: label.residency for label in view.blobs}
-        self.rules_digest = rules_digest(view.vocabulary, view.groups, view.policies)
-        self._serving = {}
-        self.checks.set_sites(view.sites, monotonic_s())
+    def apply(self, change: ViewChange) -> None:
+        """Take a change of the view."""
+        view = self.router.view
+        rules = view.vocabulary, view.groups, view.policies
+        self.router.apply(change, monotonic_s())
         self.peer_failures.follow(view.sites)
-        for model in view.local:
+        for model in change.local:
             self.admission.seed(model.key, model.service_us)
-        self.admission.forget(set(self._local))
-        self.code.follow(self._local)
-        self.version_counts = {
-            key: self.version_counts.get(key) or VersionCounts() for key in self._local
-        }
+            if model.key not in self.version_counts:
+                self.version_counts[model.key] = VersionCounts()
+        for key in change.local_gone:
+            self.version_counts.pop(key, None)
+        if change.local_gone:
+            self.admission.forget(set(view.local))
+        if change.local or change.local_gone:
+            self.code.follow(view.local)
+        self.model_changes += any(
+            (change.local, change.local_gone, change.known, change.known_gone)
+        )
+        if self._view is None and change.has_more:
+            return
+        if self._view is None or rules != (view.vocabulary, view.groups, view.policies):
+            self.rules_digest = rules_digest(view.vocabulary, view.groups, view.policies)
+        self._view = view
+        self._has_started = self._has_started or _can_start(view)
 
     def local(self, key: bytes) -> LocalModel | None:
         """Return a model that this site is to serve; None for others."""
-        return self._local.get(key)
-
-    def serving(self, key: bytes) -> tuple[RemoteSite, ...]:
-        """Return the other sites that serve a model."""
-        if (found := self._serving.get(key)) is None:
-            sites = () if self._view is None else self._view.sites
-            found = tuple(remote for remote in sites if remote.served(key) is not None)
-            if found or len(self._serving) < KEYS_MAX:
-                self._serving[key] = found
-        return found
+        return self.router.view.local.get(key)
 
     def peers_known(self, now_s: float) -> tuple[PeerKnown, ...]:
         """Return the sites that failed requests or health checks of this one."""
         found = {peer.site: peer for peer in self.site_latency.peers_known(now_s)}
-        for site, obstacle in self.checks.obstacles().items():
+        for site, obstacle in islice(self.checks.findings().items(), KNOWN_MAX):
             peer = found.pop(site, PeerKnown(site, "closed", 0.0))
             found[site] = replace(peer, obstacle=obstacle[:1000])
         return tuple(found.values())[-KNOWN_MAX:]
 
     def members_hosts(self) -> set[str]:
         """Return the addresses of all known sites."""
-        return set() if self._view is None else {remote.host for remote in self._view.sites}
+        return {remote.host for remote in self.router.view.sites.values()}
 
     def remote(self, site: SiteId) -> RemoteSite | None:
         """Return a site by its id; None if it is not a member."""
-        return next((remote for remote in self.view.sites if remote.site == site), None)
+        return self.view.sites.get(site)
 
     # --- workers -----------------------------------------------------------------------------------
     def is_up(self, key: bytes) -> bool:
@@ -195,12 +190,23 @@ class SiteState:
 
     @property
     def answer_us(self) -> dict[bytes, int]:
-        """Typical run times of this site's models, microseconds, for models with code including the expected wait."""
+        """Typical run times of this site's models, microseconds; in a small cluster, with the wait of models with code."""
         times_us = self.admission.known_services()
         for key, pool in self.code.pools.items():
-            if (time_us := pool.answer_us) is not None:
-                times_us[key] = time_us
+            if (run_us := pool.run_us) is not None:
+                times_us[key] = run_us + (pool.wait_us if self._is_wait_gossiped else 0)
         return times_us
+
+    @property
+    def own_waits_us(self) -> tuple[tuple[bytes, int], ...]:
+        """The expected waits that ``answer_us`` leaves out, by model."""
+        pools = {} if self._is_wait_gossiped else self.code.pools
+        return tuple((key, pool.wait_us) for key, pool in pools.items() if pool.wait_us)
+
+    @property
+    def _is_wait_gossiped(self) -> bool:
+        """In a large cluster, the wait of one moment would stay in this site's record, and keep requests away for minutes."""
+        return len(self.router.view.sites) < GOSSIPED_LOAD_SITES_MAX
 
     @property
     def token_times(self) -> dict[bytes, tuple[int, int]]:
@@ -272,7 +278,7 @@ class SiteState:
         """Set the models that a worker has loaded."""
         if index in self.code:
             self.code.hold(index, models)
-            self.code.follow(self._local)
+            self.code.follow(self.router.view.local)
         elif (link := self.workers.get(index)) is not None:
             link.models = models
 
@@ -306,3 +312,13 @@ class SiteState:
         if not self._has_started:
             return "no model is ready"
         return ""
+
+
+def _can_start(view: View) -> bool:
+    """Whether a model is ready here, or none is to be waited for.
+
+    A model server beside the site may stay down for long, and other sites can answer.
+    """
+    known = map(view.known.get, view.local)
+    is_loading = any(model is None or not model.name_at_upstream for model in known)
+    return not is_loading or any(model.is_ready for model in view.local.values())

@@ -30,8 +30,15 @@ from agent.routing.site_selection import (
     prefer_site_with_prefix,
 )
 from agent.routing.text_length import TextLength
+from agent.routing.view import View
 from agent.serving.token_authentication import LOCAL
-from agent.wire.gateway_control_messages import KnownModel, PairKnown, PeerKnown, TextAsked, View
+from agent.wire.gateway_control_messages import (
+    KnownModel,
+    LoadKnown,
+    PairKnown,
+    PeerKnown,
+    TextAsked,
+)
 
 REMOVED_IN_TEXT_MAX = 5
 """Sites named in an error message; ``atoll route explain`` lists all."""
@@ -108,12 +115,15 @@ def explain(
     pairs: Sequence[PairKnown] = (),
     own_queues: Collection[bytes] = (),
     texts: Sequence[TextAsked] = (),
+    loads: Sequence[LoadKnown] = (),
+    own_waits: Sequence[tuple[bytes, int]] = (),
     application: str = LOCAL,
 ) -> Explanation:
     """Explain how a request made now would be routed; among near-equal sites the real choice is random.
 
-    ``peers`` and ``pairs``: what the gateway has measured (``SiteLatency.peers_known``, ``pairs_known``).
-    ``own_queues``: models here that have processes of their own, whose run times include the wait.
+    ``peers``, ``pairs`` and ``loads``: what the gateway has learned (``SiteLatency.peers_known`` and so on).
+    ``own_queues``: models here that have processes of their own, whose run times include the wait or have it in
+    ``own_waits``.
     ``texts``: the last request to each language model. The next one is assumed to be like it.
 
     Raises:
@@ -132,11 +142,15 @@ def explain(
     text = _text(known, texts)
     request = RoutingRequest(known, label, bounds=bounds, text=text)
     if known.key in own_queues:
-        is_worker_up, local_wait_ms = True, 0.0
+        is_worker_up, local_wait_ms = True, dict(own_waits).get(known.key, 0) / 1000
     sites = evaluate_sites(view, request, is_worker_up=is_worker_up, obstacles=obstacles)
     late = {pair.site: pair for pair in pairs if pair.key == known.key}
+    heard = {one.site: one for one in loads if not one.key}
+    heard |= {one.site: one for one in loads if one.key == known.key}
     found = [
-        _candidate(one, local_wait_ms, peer_states.get(one.site), late.get(one.site))
+        _candidate(
+            one, local_wait_ms, peer_states.get(one.site), late.get(one.site), heard.get(one.site)
+        )
         for one in sites
         if not one.removed
     ]
@@ -178,12 +192,18 @@ def _with_best_for_text(found: Sequence[SiteExplanation]) -> list[SiteExplanatio
 
 
 def _candidate(
-    site: Eligibility, local_wait_ms: float, peer: PeerKnown | None, late: PairKnown | None
+    site: Eligibility,
+    local_wait_ms: float,
+    peer: PeerKnown | None,
+    late: PairKnown | None,
+    heard: LoadKnown | None,
 ) -> SiteExplanation:
     prediction = (
-        predict(site, local_wait_ms=local_wait_ms, in_flight=0)
+        predict(site, local_wait_ms=local_wait_ms, in_flight=0, heard=heard)
         if late is None
-        else predict_late(site, 0, Late(late.late_ms, late.service_ms, late.runs), late.weight)
+        else predict_late(
+            site, 0, Late(late.late_ms, late.service_ms, late.runs), late.weight, heard
+        )
     )
     if peer is None:
         return SiteExplanation(site, prediction)
@@ -202,22 +222,23 @@ def _is_forwarded(home: SiteExplanation, best: SiteExplanation) -> bool:
     return is_waiting and is_clear_gain(home.prediction.total_ms, best.prediction.total_ms)
 
 
-def removal_reasons(sites: Sequence[Eligibility]) -> str:
+def removal_reasons(sites: Sequence[Eligibility], unlisted: int = 0) -> str:
     """List why each site was removed, for an error message; the most informative reasons first."""
     removed = [site for site in sites if site.removed]
     removed.sort(key=lambda site: (site.removed.ground == "absent", not site.is_local))
     parts = [f"{site.name}: {site.removed.reason}" for site in removed[:REMOVED_IN_TEXT_MAX]]
-    more = len(removed) - len(parts)
+    more = len(removed) + unlisted - len(parts)
     return "; ".join(parts) + (f"; and {more} more" if more > 0 else "")
 
 
 def no_site_error(
-    model: KnownModel, sites: Sequence[Eligibility]
+    model: KnownModel, sites: Sequence[Eligibility], unlisted: int = 0
 ) -> NotFound | Refused | Unreachable:
     """Return the error for a request that no site can answer.
 
     ``NotFound`` if the model was unloaded here or the version was replaced, ``Refused`` if a label or policy
-    forbids every site, ``Unreachable`` if a later try may succeed.
+    forbids every site, ``Unreachable`` if a later try may succeed. ``unlisted``: number of further sites, which were
+    removed on the same grounds as some of ``sites``.
     """
     grounds = {site.removed.ground for site in sites}
     what = f"no site can answer for {model.name!r} version {model.version!r}"
@@ -228,13 +249,13 @@ def no_site_error(
             mend="name no version, or one that POST /v2/repository/index lists as ready",
         )
     if "unloaded" in grounds and "temporary" not in grounds:
-        return NotFound(what, why=removal_reasons(sites))
+        return NotFound(what, why=removal_reasons(sites, unlisted))
     if "policy" in grounds and "temporary" not in grounds:
-        return Refused(what, why=removal_reasons(sites))
+        return Refused(what, why=removal_reasons(sites, unlisted))
     mend = "try again later"
     if grounds == {"absent"}:
         mend += "; atoll members shows which sites are down"
-    return Unreachable(what, why=removal_reasons(sites), mend=mend)
+    return Unreachable(what, why=removal_reasons(sites, unlisted), mend=mend)
 
 
 def _site_fields(site: Eligibility) -> dict[str, Any]:

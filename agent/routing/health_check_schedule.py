@@ -1,18 +1,19 @@
 """Schedule of connection checks to other sites.
 
 Gossip runs over UDP and tells which sites are alive. Requests need a TLS connection, which a firewall, NAT, a
-certificate or a wrong clock may block, possibly in one direction only. So each site checks for itself:
+certificate or a wrong clock may block, possibly in one direction only. So each site checks for itself, but only the
+sites that its requests use or would use:
 
 - After a failed connection the site is checked at once, then with growing pauses until it answers. Meanwhile no
   request is sent to it.
 - A site whose record says that it cannot be called is skipped until a check succeeds.
-- All other sites are checked in turn, one at a time, to find new problems before a request does. Those that need
+- The other sites are checked in turn, one at a time, to find new problems before a request does. Those that need
   a relay are left out: it would have to connect every pair of its guests.
 
 Pure: time (monotonic seconds) and randomness are passed in.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -21,11 +22,16 @@ from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import NEVER
 from agent.wire.gateway_control_messages import RemoteSite
 
+USED_S: Final = 600.0
+"""A site gets checks for so long after a request has wanted it."""
+SMALL_CLUSTER: Final = 8
+"""With no more other sites than these, all count as used, so that ``atoll doctor`` finds a blocked port before any request."""
 URGENT_MAX: Final = 8
 """Concurrent checks of sites with a problem; each may take ``peer_calls.CONNECT_TIMEOUT_S``."""
 RETRY_S: Final = 0.5
 RETRY_S_MAX: Final = 10.0
-"""First and longest pause between checks of a site that does not answer."""
+"""First and longest pause between checks of a site that does not answer; the longest grows to ``NEW_S`` for each checked
+site, so that a firewall in front of hundreds causes two checks a second."""
 ROUTINE_S: Final = 5.0
 """Pause between routine checks: a TLS handshake costs each side some milliseconds."""
 KEPT_S: Final = 20.0
@@ -37,7 +43,7 @@ METERED_S: Final = 6 * 3600.0
 """Pause between routine checks of a site that is reached over a metered link."""
 METERED_RETRY_S_MAX: Final = 600.0
 NEW_S: Final = 0.5
-"""Pause between checks while some sites were never checked: 1,000 sites take about ten minutes."""
+"""Pause between checks while some sites were never checked."""
 
 
 @dataclass(slots=True)
@@ -45,6 +51,7 @@ class _Path:
     """Reachability of one site."""
 
     remote: RemoteSite
+    used_at: float = 0.0
     checked_at: float = -1.0
     """Time of the last check; below 0: never."""
     is_open: bool = False
@@ -65,48 +72,76 @@ class _Path:
 
 
 class HealthCheckSchedule:
-    """Decides when to check which site; one entry per member."""
+    """Decides when to check which site; one entry for each member in use."""
 
-    def __init__(self, rng: Rng) -> None:
-        self._rng = rng
+    def __init__(self, sites: Mapping[SiteId, RemoteSite], rng: Rng) -> None:
+        """``sites``: the live members; the owner reports each change with ``changed`` or ``forget``."""
+        self._sites, self._rng = sites, rng
         self._paths: dict[SiteId, _Path] = {}
         self._routine_at = 0.0
 
-    def set_sites(self, sites: Sequence[RemoteSite], now_s: float) -> None:
-        """Set the live members; a changed address starts without history."""
-        former, self._paths = self._paths, {}
-        for remote in sites:
-            path = former.get(remote.site)
-            if path is None or _address(path.remote) != _address(remote):
-                path = _Path(remote, next_at=now_s if remote.closed else NEVER)
-            elif remote.closed and not path.remote.closed:
-                path.is_open, path.next_at, path.pause_s = False, now_s, RETRY_S
-            elif path.remote.closed and not remote.closed and path.obstacle:
-                # its record says that it can be called again
-                path.next_at, path.pause_s = now_s, RETRY_S
-            path.remote = remote
-            self._paths[remote.site] = path
+    def __contains__(self, site: SiteId) -> bool:
+        """Whether a site gets checks."""
+        return site in self._paths
 
-    def obstacle(self, site: SiteId) -> str:
-        """Why the site cannot be called; empty if it can, as far as known here."""
-        path = self._paths.get(site)
+    def use(self, site: SiteId, now_s: float) -> None:
+        """Check a member from now on, until no request has wanted it for ``USED_S``."""
+        if (path := self._paths.get(site)) is None:
+            remote = self._sites[site]
+            path = self._paths[site] = _Path(remote, next_at=now_s if remote.closed else NEVER)
+        path.used_at = now_s
+
+    def changed(self, remote: RemoteSite, now_s: float) -> None:
+        """Take a member's new state; a changed address starts without history."""
+        path = self._paths.get(remote.site)
         if path is None:
-            return ""
-        return path.obstacle or ("" if path.is_open else path.remote.closed)
+            if len(self._sites) <= SMALL_CLUSTER:
+                self.use(remote.site, now_s)
+            return
+        if _address(path.remote) != _address(remote):
+            self.forget(remote.site)
+            self.use(remote.site, path.used_at)
+            return
+        if remote.closed and not path.remote.closed:
+            path.is_open, path.next_at, path.pause_s = False, now_s, RETRY_S
+        elif path.remote.closed and not remote.closed and path.obstacle:
+            # its record says that it can be called again
+            path.next_at, path.pause_s = now_s, RETRY_S
+        path.remote = remote
 
-    def obstacles(self) -> dict[SiteId, str]:
-        """Return each site that cannot be called, with the reason."""
-        return {site: reason for site in self._paths if (reason := self.obstacle(site))}
+    def forget(self, site: SiteId) -> None:
+        """Stop checking a site."""
+        self._paths.pop(site, None)
+
+    def obstacle(self, remote: RemoteSite) -> str:
+        """Why the site cannot be called; empty if it can, as far as known here."""
+        path = self._paths.get(remote.site)
+        if path is None:
+            return remote.closed
+        return path.obstacle or ("" if path.is_open else remote.closed)
+
+    def findings(self) -> dict[SiteId, str]:
+        """Return the obstacle of each checked site that has one, or whose record wrongly says so."""
+        return {
+            site: self.obstacle(path.remote)
+            for site, path in self._paths.items()
+            if path.obstacle or path.remote.closed
+        }
 
     # --- schedule --------------------------------------------------------------------------------
     def wake_at(self) -> float:
         """Time when ``due`` may return a site; ``NEVER`` if there are no others."""
-        if not self._paths:
+        if not self._paths and not 0 < len(self._sites) <= SMALL_CLUSTER:
             return NEVER
-        return min(self._routine_at, *(path.next_at for path in self._paths.values()))
+        return min([self._routine_at, *(path.next_at for path in self._paths.values())])
 
     def due(self, now_s: float) -> list[RemoteSite]:
         """Return the sites to check now; the caller reports each with ``reached`` or ``failed``."""
+        if len(self._sites) <= SMALL_CLUSTER:
+            for site in self._sites:
+                self.use(site, now_s)
+        for site in [site for site, path in self._paths.items() if now_s - path.used_at > USED_S]:
+            self.forget(site)
         waiting = [path for path in self._paths.values() if not path.is_under_way]
         under_way = len(self._paths) - len(waiting)
         urgent = sorted((p for p in waiting if p.next_at <= now_s), key=lambda p: p.next_at)
@@ -132,6 +167,8 @@ class HealthCheckSchedule:
     # --- results ---------------------------------------------------------------------------------
     def connect_failed(self, remote: RemoteSite, now_s: float) -> None:
         """A request could not connect: check the site at once."""
+        if remote.site in self._sites:
+            self.use(remote.site, now_s)
         path = self._path(remote)
         if path is not None and not path.is_under_way and not path.obstacle:
             path.next_at, path.pause_s = now_s, RETRY_S
@@ -151,7 +188,7 @@ class HealthCheckSchedule:
         path.checked_at = now_s
         path.next_at = now_s + path.pause_s * self._rng.uniform(0.8, 1.2)
         pause_s_max = METERED_RETRY_S_MAX if path.remote.is_metered else RETRY_S_MAX
-        path.pause_s = min(path.pause_s * 2, pause_s_max)
+        path.pause_s = min(path.pause_s * 2, max(pause_s_max, len(self._paths) * NEW_S))
 
     def _path(self, remote: RemoteSite) -> _Path | None:
         """The site's entry; None if it has left or moved since: what its old address did says nothing of the new one."""

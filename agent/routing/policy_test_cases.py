@@ -25,9 +25,10 @@ from agent.routing.site_eligibility import (
     check_received,
     evaluate_remote,
 )
+from agent.routing.view import View
 from agent.serving.token_authentication import LOCAL
 from agent.wire.catalog_documents import Policy
-from agent.wire.gateway_control_messages import KnownModel, RemoteSite, View, model_key
+from agent.wire.gateway_control_messages import KnownModel, RemoteSite, ViewChange, model_key
 from agent.wire.residency_matching import GROUPS_MAX, MEMBERS_MAX, Group
 
 CASES_MAX: Final = 10_000
@@ -144,6 +145,5 @@ def _view(
     groups: tuple[Group, ...], site: SiteId, name: str, jurisdiction: str, *others: RemoteSite
 ) -> View:
     return View(
-        site=site, name=name, jurisdiction=jurisdiction, is_draining=False,
-        local=(), known=(), sites=others, blobs=(), revoked=(), groups=groups,
-    )  # fmt: skip
+        ViewChange(site, name, jurisdiction, is_draining=False, sites=others, groups=groups)
+    )

@@ -1,17 +1,21 @@
 """Predicted completion time of a request at each eligible site; the earliest wins.
 
 completion = round trip (measured, else estimated from coordinates) + queue + run time of the model at that
-site. Requests that this site has sent there and that are unanswered count as queue, because gossiped load is
-some seconds old. A suspect member comes last: it may be dead.
+site. Requests that this site has sent there and that are unanswered count as queue, because its load was
+heard some time ago. A suspect member comes last: it may be dead.
 """
 
+import math
 from dataclasses import dataclass
 
 from agent.routing.site_eligibility import Eligibility
 from agent.serving.admission import SERVICE_US_UNKNOWN
+from agent.wire.gateway_control_messages import LoadKnown
 
 QUEUE_AT_FULL = 8
 """Queue length assumed at load 1; the default number of slots."""
+LOAD_FADE_S, LOAD_FADE_S_MAX = 1.0, 30.0
+"""A reported queue fades in the time that it takes to run, within these limits: a site that is avoided reports no new one."""
 TEXTS_AT_ONCE = 4
 """Requests that a language model answers together; each one more delays the others a little."""
 SUSPECT_PENALTY_MS = 1000.0
@@ -38,20 +42,27 @@ class Prediction:
         return self.rtt_ms + self.service_ms
 
 
-def predict(site: Eligibility, *, local_wait_ms: float, in_flight: int) -> Prediction:
+def predict(
+    site: Eligibility, *, local_wait_ms: float, in_flight: int, heard: LoadKnown | None = None
+) -> Prediction:
     """Predict the completion time at one site.
 
     Args:
         site: the site and its typical run time.
         local_wait_ms: expected wait in this site's own queue.
         in_flight: unanswered requests from here to that site.
+        heard: what that site has said about the model's queue; with age it fades into what the view says.
     """
     service_ms = (site.service_us or SERVICE_US_UNKNOWN) / 1000
     if site.remote is None:
         return Prediction(0.0, local_wait_ms + (site.wait_us or 0) / 1000, service_ms, 0.0)
     if site.wait_us is None:
-        queue_ms = (site.remote.load * QUEUE_AT_FULL + in_flight) * service_ms
+        wait_ms, own_ms = site.remote.load * QUEUE_AT_FULL * service_ms, in_flight * service_ms
     else:
-        queue_ms = site.wait_us / 1000 + in_flight * service_ms / TEXTS_AT_ONCE
+        wait_ms, own_ms = site.wait_us / 1000, in_flight * service_ms / TEXTS_AT_ONCE
+    if heard is not None and (heard.key or site.wait_us is None):
+        heard_ms = heard.amount if heard.key else heard.amount * QUEUE_AT_FULL * service_ms
+        fade_s = min(max(heard_ms / 1000, LOAD_FADE_S), LOAD_FADE_S_MAX)
+        wait_ms += (heard_ms - wait_ms) * math.exp(-heard.age_s / fade_s)
     penalty_ms = SUSPECT_PENALTY_MS if site.remote.status == "suspect" else 0.0
-    return Prediction(site.remote.rtt_ms, queue_ms, service_ms, penalty_ms)
+    return Prediction(site.remote.rtt_ms, wait_ms + own_ms, service_ms, penalty_ms)

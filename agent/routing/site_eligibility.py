@@ -15,9 +15,10 @@ from agent.foundation.errors import Busy, NotFound, Refused, UsageError
 from agent.foundation.ids import SiteId
 from agent.routing.policy_residency_labels import PolicyLabel, RequestOrigin
 from agent.routing.text_length import TextLength
+from agent.routing.view import View
 from agent.serving.admission import SERVICE_US_UNKNOWN
 from agent.serving.token_cost import TokenTimes, assumed_times
-from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, View
+from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite
 from agent.wire.membership_records import Served
 from agent.wire.residency_matching import is_within
 
@@ -123,36 +124,13 @@ def parse_residency(text: str | None) -> tuple[str, ...]:
     return names
 
 
-class _VersionsByName:
-    """Cache of the catalog's versions grouped by model name.
-
-    Searching 10,000 versions for each request would take longer than many models run.
-    """
-
-    def __init__(self) -> None:
-        self._known: tuple[KnownModel, ...] = ()
-        self._found: dict[str, list[KnownModel]] = {}
-
-    def group(self, known: tuple[KnownModel, ...]) -> dict[str, list[KnownModel]]:
-        """Return the versions in ``known`` by model name, in their order."""
-        if known is not self._known:
-            found: dict[str, list[KnownModel]] = {}
-            for model in known:
-                found.setdefault(model.name, []).append(model)
-            self._known, self._found = known, found
-        return self._found
-
-
-_BY_NAME = _VersionsByName()
-
-
 def resolve(view: View, name: str, version: str | None) -> KnownModel:
     """Return the requested version, or the deployed one if ``version`` is None.
 
     Raises:
         NotFound: no such model or version in the catalog.
     """
-    versions = _BY_NAME.group(view.known).get(name)
+    versions = view.versions(name)
     if not versions:
         raise NotFound(
             f"Request for unknown model {name!r}",
@@ -173,13 +151,8 @@ def resolve(view: View, name: str, version: str | None) -> KnownModel:
         if model.is_default:
             return model
     if len(versions) == 1:
-        return versions[0]
+        return next(iter(versions))
     raise NotFound(f"model {name!r} has no deployed version", mend="name a version")
-
-
-def local_model(view: View, key: bytes) -> LocalModel | None:
-    """Return the model if this site serves it."""
-    return next((model for model in view.local if model.key == key), None)
 
 
 def check_received(view: View, request: RoutingRequest, caller: SiteId) -> None:
@@ -215,20 +188,20 @@ def evaluate_sites(
 ) -> list[Eligibility]:
     """Evaluate this site and then all others.
 
-    ``obstacles``: why sites cannot be called from here (``routing.health_check_schedule``).
+    ``obstacles``: what health checks have found (``HealthCheckSchedule.findings``); of other sites, their records tell.
     """
     return [
         evaluate_local(view, request, is_worker_up=is_worker_up),
         *(
-            evaluate_remote(view, request, remote, obstacles.get(remote.site, ""))
-            for remote in view.sites
+            evaluate_remote(view, request, remote, obstacles.get(remote.site, remote.closed))
+            for remote in view.sites.values()
         ),
     ]
 
 
 def evaluate_local(view: View, request: RoutingRequest, *, is_worker_up: bool) -> Eligibility:
     """Evaluate this site."""
-    model = local_model(view, request.model.key)
+    model = view.local.get(request.model.key)
     removed = _check_residency(view, view.jurisdiction, request)
     if not removed:
         if view.site in request.excluded:
@@ -288,6 +261,12 @@ def evaluate_remote(
         remote=remote,
         service_us=served.service_us if served is not None else 0,
     ).with_text(request.text, served)
+
+
+def is_allowed_in(view: View, jurisdiction: str, request: RoutingRequest) -> bool:
+    """Whether all labels allow the request to be answered in a jurisdiction."""
+    labels = request.model.residency, request.residency, *(one.label for one in request.bounds)
+    return all(is_within(jurisdiction, label, view.groups) for label in labels)
 
 
 def _check_residency(view: View, jurisdiction: str, request: RoutingRequest) -> Removal:

@@ -2,8 +2,10 @@
 
 Pure: time (monotonic seconds) and randomness are passed in.
 
+- **Load** of a site: it comes with each answer and health check, and fades (``score``). Of a site that was not used
+  lately nothing is known, so it counts as idle, and the first answer tells.
 - **Lateness** of a site and model: the time that answers took beyond round trip and run time. While the
-  measurement is fresh it replaces the gossiped queue, then fades back into it: gossip carries a site's own
+  measurement is fresh it replaces the reported queue, then fades back into it: a report is a site's own
   estimate, this is what a request experienced. The minimum of the last ``LATE_IN_A_ROW`` answers counts,
   because a single late answer may be a lost packet; with 1 % packet loss, Finagle's peak EWMA would keep
   senders away from the right site. Time spent behind this sender's own requests is subtracted, since ``score``
@@ -13,7 +15,7 @@ Pure: time (monotonic seconds) and randomness are passed in.
   each time for longer; then half-open: one request tries the site. A site whose breaker is not closed is tried
   last, not never: it may be the only one that may answer.
 - **Two choices**: of the sites that are nearly as good as the best, two are drawn and the better one is used
-  (Mitzenmacher 2001), so that not all senders choose the same site from the same old gossip.
+  (Mitzenmacher 2001), so that not all senders choose the same site from the same old reports.
 - **Home first**: this site answers unless another one is better by ``AWAY_SHARE`` and ``AWAY_MS``. Once
   requests for a model are forwarded, they return only when this site is no slower (hysteresis).
 - **Conversations stay**: a site that has read most of a prompt before answers it unless another one is better by as much.
@@ -21,22 +23,29 @@ Pure: time (monotonic seconds) and randomness are passed in.
 """
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from itertools import islice
 from typing import Final, Literal
 
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
-from agent.routing.score import Prediction, predict
+from agent.routing.score import LOAD_FADE_S_MAX, QUEUE_AT_FULL, Prediction, predict
 from agent.routing.site_eligibility import Eligibility
-from agent.wire.gateway_control_messages import KNOWN_MAX, PairKnown, PeerKnown
+from agent.wire.gateway_control_messages import KNOWN_MAX, LoadKnown, PairKnown, PeerKnown
 
+FEW: Final = 5
+"""Sites that are compared at least, if so many may answer."""
+COMPARED_MAX: Final = 256
+"""Sites that are compared at most, which takes a millisecond. If so many have a queue, the cluster is overloaded."""
+LOADS_MAX: Final = 1024
+"""Queues of other sites whose load is remembered; the one heard longest ago is dropped."""
 LATENESS_MAX: Final = 4096
 """Measured pairs of site and model; the least recently used is dropped."""
 BREAKERS_MAX: Final = 1024
 """Sites with a breaker state; the least recently used is dropped."""
 FADE_S: Final = 10.0
-"""Time constant with which lateness fades: Finagle's default. A few rounds of gossip bring fresh loads by then."""
+"""Time constant with which lateness fades: Finagle's default."""
 LATE_IN_A_ROW: Final = 3
 FAILURES_MAX: Final = 5
 OPEN_S: Final = 5.0
@@ -142,14 +151,20 @@ def expected(site: Eligibility, own_in_flight: int) -> Expected:
     return Expected(plain.idle_ms, plain.service_ms, own_in_flight)
 
 
-def predict_late(site: Eligibility, in_flight: int, late: Late, weight: float) -> Prediction:
+def predict_late(
+    site: Eligibility, in_flight: int, late: Late, weight: float, heard: LoadKnown | None = None
+) -> Prediction:
     """Predict the completion time with measured lateness; ``weight``: 1 if just measured, towards 0 with age."""
-    plain = predict(site, local_wait_ms=0.0, in_flight=in_flight)
+    plain = predict(site, local_wait_ms=0.0, in_flight=in_flight, heard=heard)
     own_ms = in_flight * plain.service_ms
-    gossiped_ms = plain.queue_ms - own_ms
-    queue_ms = gossiped_ms + weight * (late.against(plain.service_ms) - gossiped_ms)
+    reported_ms = plain.queue_ms - own_ms
+    queue_ms = reported_ms + weight * (late.against(plain.service_ms) - reported_ms)
     rtt_ms = max(plain.rtt_ms + min(queue_ms, 0.0), 0.0)  # the round trip is shorter than estimated
     return Prediction(rtt_ms, max(queue_ms, 0.0) + own_ms, plain.service_ms, plain.penalty_ms)
+
+
+def _near_ms(best_ms: float) -> float:
+    return best_ms * (1 + NEAR_SHARE) + NEAR_MS
 
 
 def is_clear_gain(home_ms: float, best_ms: float) -> bool:
@@ -188,6 +203,8 @@ class SiteLatency:
         self._rng = rng
         self._lateness: dict[tuple[SiteId, bytes], _Lateness] = {}
         self._breakers: dict[SiteId, _BreakerState] = {}
+        self._loads: dict[tuple[SiteId, bytes], tuple[float, float]] = {}
+        """``LoadKnown.amount`` by site and queue, and when it was heard."""
         self._away: set[bytes] = set()
         """Models whose last request was forwarded by choice."""
 
@@ -195,16 +212,36 @@ class SiteLatency:
     def order(
         self,
         key: bytes,
-        sites: Sequence[Eligibility],
+        sites: Iterable[Eligibility],
         in_flight: Mapping[SiteId, int],
         now_s: float,
+        also: Iterable[Eligibility] = (),
     ) -> list[tuple[Eligibility, Prediction]]:
-        """Return the other eligible sites in the order in which to try them."""
+        """Return the best of the other eligible sites, in the order in which to try them.
+
+        ``sites``: by round trip plus run time; they are read only until no further one can be better.
+        ``also``: further sites to compare.
+        """
         scored = [
             (one, self.predict(key, one, in_flight.get(one.site, 0), now_s))
-            for one in sites
-            if not one.removed and not one.is_local
+            for one in also
+            if not one.removed
         ]
+        compared, resting, best_ms = 0, 0, math.inf
+        for one in sites:
+            if one.removed or one.is_local:
+                continue
+            is_last = self._is_last(one.site, now_s)
+            resting += is_last
+            if is_last and resting > FEW:
+                continue
+            prediction = self.predict(key, one, in_flight.get(one.site, 0), now_s)
+            scored.append((one, prediction))
+            if not is_last:
+                compared, best_ms = compared + 1, min(best_ms, prediction.total_ms)
+                is_enough = compared >= FEW and best_ms <= _near_ms(prediction.idle_ms)
+                if is_enough or compared >= COMPARED_MAX:
+                    break
         scored.sort(
             key=lambda pair: (self._is_last(pair[0].site, now_s), pair[1].total_ms, pair[0].site)
         )
@@ -216,11 +253,18 @@ class SiteLatency:
         return scored
 
     def predict(self, key: bytes, site: Eligibility, in_flight: int, now_s: float) -> Prediction:
-        """As ``score.predict``, with the measured lateness."""
+        """As ``score.predict``, with the reported load and the measured lateness."""
         found = self._lateness.get((site.site, key))
+        heard = self._heard(site.site, key, now_s)
         if found is None:
-            return predict(site, local_wait_ms=0.0, in_flight=in_flight)
-        return predict_late(site, in_flight, found.late, found.weight(now_s))
+            return predict(site, local_wait_ms=0.0, in_flight=in_flight, heard=heard)
+        return predict_late(site, in_flight, found.late, found.weight(now_s), heard)
+
+    def _heard(self, site: SiteId, key: bytes, now_s: float) -> LoadKnown | None:
+        for queue in (key, b""):
+            if (found := self._loads.get((site, queue))) is not None:
+                return LoadKnown(site, queue, found[0], now_s - found[1])
+        return None
 
     def is_better_away(self, key: bytes, home_ms: float, best_ms: float | None) -> bool:
         """Decide whether to forward a request that this site could answer.
@@ -288,10 +332,18 @@ class SiteLatency:
                 min(found.late.service_ms, KNOWN_MS_MAX),
                 found.late.runs,
             )
-            for (site, key), found in self._lateness.items()
+            for (site, key), found in islice(reversed(self._lateness.items()), KNOWN_MAX)
             if found.weight(now_s) >= REPORTED_WEIGHT_MIN
         ]
-        return tuple(pairs[-KNOWN_MAX:])
+        return tuple(reversed(pairs))
+
+    def loads_known(self, now_s: float) -> tuple[LoadKnown, ...]:
+        """Return the newest reports of queues that are not empty, for ``routing.explain``."""
+        return tuple(
+            LoadKnown(site, queue, amount, now_s - at_s)
+            for (site, queue), (amount, at_s) in islice(reversed(self._loads.items()), KNOWN_MAX)
+            if amount and math.exp((at_s - now_s) / LOAD_FADE_S_MAX) >= REPORTED_WEIGHT_MIN
+        )
 
     # --- learning ----------------------------------------------------------------------------------
     def sent(self, site: SiteId, now_s: float) -> None:
@@ -305,6 +357,22 @@ class SiteLatency:
         """Record an answer after ``took_ms``."""
         self.reached(site)
         self._late(site, key, sent, took_ms, now_s)
+
+    def load_reported(self, site: SiteId, load: float, in_flight: int, now_s: float) -> None:
+        """Record the load in an answer; ``in_flight``: this sender's part of it, which ``score`` counts already."""
+        self._heard_of((site, b""), max(load - in_flight / QUEUE_AT_FULL, 0.0), now_s)
+
+    def wait_reported(self, site: SiteId, key: bytes, wait_ms: float, now_s: float) -> None:
+        """Record the expected wait that an answer reports for a model with a queue of its own."""
+        self._heard_of((site, key), wait_ms, now_s)
+
+    def _heard_of(self, queue: tuple[SiteId, bytes], amount: float, now_s: float) -> None:
+        if (former := self._loads.get(queue)) is not None and former[1] > now_s:
+            return  # the headers of a long answer are old when it ends
+        self._loads.pop(queue, None)
+        self._loads[queue] = amount, now_s
+        if len(self._loads) > LOADS_MAX:
+            del self._loads[next(iter(self._loads))]
 
     def reached(self, site: SiteId) -> None:
         """Close the breaker after any answer; a Retry-After stays in force."""
@@ -386,7 +454,7 @@ class SiteLatency:
         """Move one site to the front: the better of two drawn from those nearly as good as the best."""
         if not scored or self._is_last(scored[0][0].site, now_s):
             return
-        bound_ms = scored[0][1].total_ms * (1 + NEAR_SHARE) + NEAR_MS
+        bound_ms = _near_ms(scored[0][1].total_ms)
         near = [
             at
             for at, (one, prediction) in enumerate(scored)

@@ -14,7 +14,14 @@ from agent.routing.site_eligibility import ALLOWED, Eligibility
 from agent.routing.site_selection import is_text_better_away
 from agent.routing.text_length import TextLength
 from agent.serving.token_cost import TokenTimes
-from agent.simulation.routing_world import HOT_SHARE, KEY, Request, RoutingScenario, RoutingWorld
+from agent.simulation.routing_world import (
+    HOT_SHARE,
+    KEY,
+    REQUEST,
+    Request,
+    RoutingScenario,
+    RoutingWorld,
+)
 from agent.wire.membership_records import Served
 
 PROMPT_TOKEN_US, ANSWER_TOKEN_US = 3600, 16_000
@@ -39,6 +46,8 @@ class _Conversation:
 
 class ConversationWorld(RoutingWorld):
     """Each request is the next turn of a conversation."""
+
+    served = Served(KEY, TIMES.run_us(), False, PROMPT_TOKEN_US, ANSWER_TOKEN_US)
 
     def __init__(self, plan: RoutingScenario, *, is_remembered: bool) -> None:
         """``is_remembered``: senders know which site has answered a conversation."""
@@ -78,25 +87,27 @@ class ConversationWorld(RoutingWorld):
         return Request(one.home, now_s, run_us / 1e6, site)
 
     def _choose_for_text(self, now_s: float, home: int, text: TextLength) -> int:
-        sites = [
-            Eligibility(name, "", to == home, "", ALLOWED, remote, 0).with_text(
-                text, self._served(to, now_s)
-            )
-            for to, (name, remote) in enumerate(zip(self._names, self._remotes[home], strict=True))
-        ]
-        here = replace(sites[home], remote=None, wait_us=round(self._wait_s(home, now_s) * 1e6))
-        under_way = self._under_way[home]
-        best = self._latencies[home].order(KEY, sites, under_way, now_s)[0]
+        here = Eligibility(
+            self._names[home],
+            "",
+            is_local=True,
+            jurisdiction="",
+            removed=ALLOWED,
+            remote=None,
+            service_us=0,
+        )
+        here = replace(
+            here.with_text(text, self.served), wait_us=round(self._wait_s(home, now_s) * 1e6)
+        )
+        request = replace(REQUEST, text=text)
+        best = self._routers[home].candidates(request, self._under_way[home], now_s)[0]
         at_home = here, predict(here, local_wait_ms=0.0, in_flight=0)
         return self._number[best[0].site] if is_text_better_away(at_home, best) else home
 
-    def _served(self, site: int, now_s: float) -> Served:
-        """Return what a site says of the model."""
-        wait_us = round(self._gossiped_wait_s(site, now_s) * 1e6)
-        return Served(KEY, TIMES.run_us() + wait_us, False, PROMPT_TOKEN_US, ANSWER_TOKEN_US)
-
     def _learn(self, now_s: float, request: Request) -> None:
-        """Learn nothing: the time that a text takes says little about the site."""
+        """Learn only the reported wait: the time that a text takes says little about the site."""
+        latency = self._routers[request.home].latency
+        latency.wait_reported(self._names[request.site], KEY, request.wait_s * 1000, now_s)
 
 
 def mean_s(plan: RoutingScenario, *, is_remembered: bool) -> float:

@@ -1,24 +1,26 @@
-"""Compares the gateway's routing with an ideal router, for a hundred sites with skewed load and outdated gossip.
+"""Compares the gateway's routing with an ideal router, for a hundred sites with skewed load.
 
-The same ``SiteLatency`` as the gateway's decides at each site. The oracle joins the site with the least
+The same ``Router`` as the gateway's decides at each site. The oracle joins the site with the least
 true completion (round trip, queue at this moment, service). Both see the same arrivals.
 """
 
 import heapq
 from argparse import ArgumentParser, Namespace
-from dataclasses import dataclass, replace
+from collections.abc import Callable
+from dataclasses import dataclass
 from random import Random
 
 from agent.foundation.ids import SiteId
+from agent.routing.router import Router
 from agent.routing.score import QUEUE_AT_FULL
-from agent.routing.site_eligibility import ALLOWED, Eligibility
-from agent.routing.site_selection import Expected, SiteLatency
-from agent.wire.gateway_control_messages import RemoteSite
+from agent.routing.site_eligibility import RoutingRequest
+from agent.routing.site_selection import Expected
+from agent.wire.gateway_control_messages import KnownModel, RemoteSite, ViewChange
+from agent.wire.membership_records import Served
 
-KEY = bytes(32)
+KEY = bytes(8)
+REQUEST = RoutingRequest(KnownModel(KEY, "m", "1", is_default=True, residency=()))
 SERVICE_S = 0.02
-GOSSIP_S = 1.0
-"""Interval at which gossiped loads are updated, as by anti-entropy in the five-site WAN."""
 HOT_SHARE = 0.5
 """Share of requests that arrive at one tenth of the sites: five times their capacity."""
 
@@ -44,10 +46,18 @@ class Request:
     """The site that answers."""
     own_before: int = 0
     """Requests from ``home`` that were in flight to ``site`` when this one was sent."""
+    wait_s: float = 0.0
+    """The site's queue when the answer left."""
+
+
+Event = Callable[[float, Request], None]
 
 
 class RoutingWorld:
     """Event-driven simulation of sites with one runner each."""
+
+    served = Served(KEY, round(SERVICE_S * 1e6))
+    """What every site says of the model."""
 
     def __init__(self, plan: RoutingScenario, *, is_oracle: bool) -> None:
         self._plan, self._is_oracle = plan, is_oracle
@@ -60,20 +70,20 @@ class RoutingWorld:
             [0.001 + abs(a[0] - b[0]) + abs(a[1] - b[1]) if a is not b else 0.0 for b in places]
             for a in places
         ]
-        self._latencies = [SiteLatency(Random(rng.getrandbits(64))) for _ in range(count)]  # noqa: S311
+        self._routers = [self._router(at, Random(rng.getrandbits(64))) for at in range(count)]  # noqa: S311
         self._under_way: list[dict[SiteId, int]] = [{} for _ in range(count)]
         self._free_at = [0.0] * count
         """Time at which the site's queue is empty."""
-        self._gossiped = [0.0] * count
-        self._gossiped_at = [rng.random() * GOSSIP_S for _ in range(count)]
-        self._remotes = [
-            [_remote(self._names[to], self._trips_s[at][to]) for to in range(count)]
-            for at in range(count)
-        ]
-        self._candidates: dict[tuple[int, int], Eligibility] = {}
-        self._events: list[tuple[float, int, bool, Request]] = []
+        self._events: list[tuple[float, int, Event, Request]] = []
         self._pushed = 0
         self._done_s: list[float] = []
+
+    def _router(self, home: int, rng: Random) -> Router:
+        trips_s = zip(self._names, self._trips_s[home], strict=True)
+        others = tuple(_remote(site, trip_s, self.served) for site, trip_s in trips_s if trip_s)
+        router = Router(rng)
+        router.apply(ViewChange(self._names[home], "", "", is_draining=False, sites=others), 0.0)
+        return router
 
     def run(self) -> list[float]:
         """Completion times of all requests, seconds, sorted."""
@@ -94,15 +104,12 @@ class RoutingWorld:
 
     def _advance(self, until_s: float) -> None:
         while self._events and self._events[0][0] <= until_s:
-            at_s, _, is_answer, request = heapq.heappop(self._events)
-            if is_answer:
-                self._answered(at_s, request)
-            else:
-                self._arrive(at_s, request)
+            at_s, _, happen, request = heapq.heappop(self._events)
+            happen(at_s, request)
 
-    def _push(self, at_s: float, request: Request, *, is_answer: bool) -> None:
+    def _push(self, at_s: float, request: Request, happen: Event) -> None:
         self._pushed += 1
-        heapq.heappush(self._events, (at_s, self._pushed, is_answer, request))
+        heapq.heappush(self._events, (at_s, self._pushed, happen, request))
 
     def _wait_s(self, site: int, now_s: float) -> float:
         return max(self._free_at[site] - now_s, 0.0)
@@ -115,14 +122,17 @@ class RoutingWorld:
         request.own_before = under_way.get(name, 0)
         under_way[name] = request.own_before + 1
         half_s = self._trips_s[request.home][request.site] / 2
-        self._push(request.begun_s + half_s, request, is_answer=False)
+        self._push(request.begun_s + half_s, request, self._arrive)
 
     def _arrive(self, now_s: float, request: Request) -> None:
-        """Queue the request at its site, and schedule its answer."""
+        """Queue the request at its site."""
         site = request.site
         self._free_at[site] = max(self._free_at[site], now_s) + request.service_s
-        half_s = self._trips_s[request.home][site] / 2
-        self._push(self._free_at[site] + half_s, request, is_answer=True)
+        self._push(self._free_at[site], request, self._finish)
+
+    def _finish(self, now_s: float, request: Request) -> None:
+        request.wait_s = self._wait_s(request.site, now_s)
+        self._push(now_s + self._trips_s[request.home][request.site] / 2, request, self._answered)
 
     def _place(self, now_s: float, home: int, service_s: float) -> None:
         """Give the request to the site that completes it first, knowing all queues and messages."""
@@ -137,37 +147,17 @@ class RoutingWorld:
         wait_s = self._wait_s(home, now_s)
         if not wait_s:
             return home
-        eligible = [
-            self._candidate(home, to, now_s) for to in range(len(self._names)) if to != home
-        ]
-        site_latency = self._latencies[home]
-        best, prediction = site_latency.order(KEY, eligible, self._under_way[home], now_s)[0]
+        router = self._routers[home]
+        best, prediction = router.candidates(REQUEST, self._under_way[home], now_s)[0]
         home_ms = (wait_s + SERVICE_S) * 1000
-        is_away = site_latency.is_better_away(KEY, home_ms, prediction.total_ms)
+        is_away = router.latency.is_better_away(KEY, home_ms, prediction.total_ms)
         return self._number[best.site] if is_away else home
-
-    def _candidate(self, home: int, site: int, now_s: float) -> Eligibility:
-        """Return ``site`` as the gateway of ``home`` sees it; it changes only with the gossiped load."""
-        load = self._gossiped_wait_s(site, now_s) / SERVICE_S / QUEUE_AT_FULL
-        known = self._candidates.get((home, site))
-        if known is None or known.remote is None or known.remote.load != load:
-            remote = replace(self._remotes[home][site], load=load)
-            known = Eligibility(remote.site, "", False, "", ALLOWED, remote, round(SERVICE_S * 1e6))
-            self._candidates[home, site] = known
-        return known
-
-    def _gossiped_wait_s(self, site: int, now_s: float) -> float:
-        """Return the wait at a site, seconds, as gossip tells it."""
-        if now_s - self._gossiped_at[site] >= GOSSIP_S:
-            self._gossiped_at[site] = now_s
-            self._gossiped[site] = self._wait_s(site, now_s)
-        return self._gossiped[site]
 
     def _answered(self, now_s: float, request: Request) -> None:
         self._done_s.append(now_s - request.begun_s)
         if request.site != request.home:
-            self._learn(now_s, request)
             self._under_way[request.home][self._names[request.site]] -= 1
+            self._learn(now_s, request)
 
     def _learn(self, now_s: float, request: Request) -> None:
         """Have the sender take note of how long the answer took."""
@@ -175,7 +165,10 @@ class RoutingWorld:
         idle_ms = self._trips_s[home][site] * 1000 + service_ms
         sent = Expected(idle_ms, service_ms, request.own_before)
         took_ms = (now_s - request.begun_s) * 1000
-        self._latencies[home].answered(self._names[site], KEY, sent, took_ms, now_s)
+        latency, name = self._routers[home].latency, self._names[site]
+        latency.answered(name, KEY, sent, took_ms, now_s)
+        load = request.wait_s / SERVICE_S / QUEUE_AT_FULL
+        latency.load_reported(name, load, self._under_way[home][name], now_s)
 
 
 def run_world(plan: RoutingScenario, *, is_oracle: bool) -> list[float]:
@@ -188,8 +181,10 @@ def p99_s(times_s: list[float]) -> float:
     return times_s[min(len(times_s) * 99 // 100, len(times_s) - 1)]
 
 
-def _remote(site: SiteId, trip_s: float) -> RemoteSite:
-    return RemoteSite(site, "", "", "edge", "", "h", 1, "alive", False, trip_s * 1000, 0.0, ())
+def _remote(site: SiteId, trip_s: float, served: Served) -> RemoteSite:
+    return RemoteSite(
+        site, "", "", "edge", "", "h", 1, "alive", False, trip_s * 1000, 0.0, (served,)
+    )
 
 
 def add_arguments(parser: ArgumentParser) -> None:

@@ -1,7 +1,7 @@
-"""Builds the message that tells the gateway what this site knows."""
+"""Builds the entries of the gateway's view from what this site knows."""
 
 import math
-from itertools import islice
+from dataclasses import replace
 
 from agent.foundation.ids import SiteId
 from agent.hardware.load_shedding import ALL
@@ -10,15 +10,15 @@ from agent.site.inbound_reachability import closed_reason, unreachable_reason
 from agent.site.site import Site
 from agent.wire.catalog_documents import Policy
 from agent.wire.gateway_control_messages import (
-    LABELS_MAX,
-    BlobLabel,
+    GOSSIPED_LOAD_SITES_MAX,
     KnownModel,
     LocalModel,
     RemoteSite,
-    View,
+    ViewChange,
     model_key,
 )
 from agent.wire.membership_records import Closed, SiteRecord
+from agent.wire.model_inventory import pace_of, pack_inventory
 
 RTT_MS_UNKNOWN = 1000.0
 """Assumed for a member without a measured or estimated round trip, so that it sorts last."""
@@ -27,10 +27,29 @@ RTT_STEPS = 4
 view."""
 
 
-def view_of(site: Site, revoked: tuple[SiteId, ...] = ()) -> View:
-    """Build the view; the gateway replaces its former one with it."""
-    claims, watched = site.identity.claims, site.site_blobs.rollouts.counted_models()
-    local = tuple(
+def view_of(site: Site) -> ViewChange:
+    """Everything that routing needs, as one change of an empty view; for commands, as it reads all members."""
+    remotes = (remote_site(site, member) for member in sorted(site.swim.members()))
+    return replace(
+        own_state(site), local=local_models(site), known=known_models(site),
+        sites=tuple(filter(None, remotes)), revoked=revoked_sites(site), policies=policies(site),
+    )  # fmt: skip
+
+
+def own_state(site: Site) -> ViewChange:
+    """What every change says about this site."""
+    claims, throttled = site.identity.claims, site.throttled
+    return ViewChange(
+        site.me, claims.name, claims.jurisdiction, site.is_draining,
+        groups=site.trust.groups, vocabulary=site.trust.jurisdictions,
+        throttled_because=throttled.reason, refuses_all=throttled.step >= ALL,
+    )  # fmt: skip
+
+
+def local_models(site: Site) -> tuple[LocalModel, ...]:
+    """The versions that this site is to serve."""
+    watched = site.site_blobs.rollouts.counted_models()
+    return tuple(
         LocalModel(
             key, item.version.name, item.version.version, item.stage == "ready", item.reason,
             item.version.residency, item.metadata, item.service_us,
@@ -38,16 +57,16 @@ def view_of(site: Site, revoked: tuple[SiteId, ...] = ()) -> View:
         )
         for key, item in sorted(site.site_models.items.items())
     )  # fmt: skip
-    # Include blobs that are still being fetched: their chunks are already served to others.
-    # If there are too many, keep the newest.
-    labels = islice(reversed(site.labels.items()), LABELS_MAX)
-    blobs = tuple(BlobLabel(*one) for one in sorted(labels))
-    return View(
-        site.me, claims.name, claims.jurisdiction, site.is_draining, local, known_models(site),
-        _sites(site), blobs, revoked, site.trust.groups, site.trust.jurisdictions,
-        tuple(one for one in site.catalog.of_kind(Policy) if one.is_active),
-        site.throttled.reason, site.throttled.step >= ALL,
-    )  # fmt: skip
+
+
+def revoked_sites(site: Site) -> tuple[SiteId, ...]:
+    """Sites whose requests the gateway refuses."""
+    return tuple(SiteId(one) for one in sorted(site.trust.revoked() | site.identities.retired()))
+
+
+def policies(site: Site) -> tuple[Policy, ...]:
+    """The active policies."""
+    return tuple(one for one in site.catalog.of_kind(Policy) if one.is_active)
 
 
 def _rounded_rtt_ms(rtt_ms: float) -> float:
@@ -90,30 +109,31 @@ def _closed(record: SiteRecord) -> str:
     )  # it is called at its data port
 
 
-def _sites(site: Site) -> tuple[RemoteSite, ...]:
-    found: list[RemoteSite] = []
+def remote_site(site: Site, other: SiteId) -> RemoteSite | None:
+    """A member as the gateway sees it; None if it gets no requests from here."""
+    member, identity = site.swim.members().get(other), site.identities.get(other)
+    if member is None or identity is None or member.state not in ("alive", "suspect"):
+        return None
     if site.duplicates.state == "left":
-        return ()
-    for member in site.swim.members().values():
-        identity = site.identities.get(member.site)
-        if identity is None or member.state not in ("alive", "suspect"):
-            continue
-        record, claims = member.record, identity.claims
-        distance_s = site.swim.distance_s(member.site)
-        rtt_ms = RTT_MS_UNKNOWN if distance_s is None else _rounded_rtt_ms(1000.0 * distance_s)
-        homes = record.homes if is_hidden(record) else ()
-        is_unrelayed = site.planner.is_unrelayed(member.site)
-        found.append(
-            RemoteSite(
-                member.site, claims.name, claims.region, claims.tier, claims.jurisdiction,
-                record.endpoint.host, record.endpoint.data_port,
-                "suspect" if member.state == "suspect" else "alive",
-                record.status != "alive", rtt_ms, member.load,
-                () if member.inventory else record.serving, member.inventory,
-                _closed(record), record.is_metered or site.swim.is_metered, homes,
-                needs_relay=bool(homes) and is_hidden(site.swim.record),
-                is_unrelayed=is_unrelayed,
-                may_be_relayed=is_hidden(record) or not is_unrelayed,
-            )
-        )  # fmt: skip
-    return tuple(sorted(found, key=lambda remote: remote.site))
+        return None
+    record, claims = member.record, identity.claims
+    distance_s = site.swim.distance_s(other)
+    rtt_ms = RTT_MS_UNKNOWN if distance_s is None else _rounded_rtt_ms(1000.0 * distance_s)
+    homes = record.homes if is_hidden(record) else ()
+    is_unrelayed = site.planner.is_unrelayed(other)
+    is_load_fresh = len(site.swim.members()) < GOSSIPED_LOAD_SITES_MAX
+    # Packed, the models of thousands of sites are no work for the garbage collector.
+    listed = () if member.inventory else record.serving
+    paces = {one.key: pace_of(one) for one in listed if not one.answer_token_us}
+    return RemoteSite(
+        other, claims.name, claims.region, claims.tier, claims.jurisdiction,
+        record.endpoint.host, record.endpoint.data_port,
+        "suspect" if member.state == "suspect" else "alive",
+        record.status != "alive", rtt_ms, member.load if is_load_fresh else 0.0,
+        tuple(one for one in listed if one.key not in paces),
+        member.inventory or pack_inventory(paces),
+        _closed(record), record.is_metered or site.swim.is_metered, homes,
+        needs_relay=bool(homes) and is_hidden(site.swim.record),
+        is_unrelayed=is_unrelayed,
+        may_be_relayed=is_hidden(record) or not is_unrelayed,
+    )  # fmt: skip

@@ -272,7 +272,9 @@ class SiteMembership:
                     self.inventories.changed(site, now)
                     name = self._name(site)
                     was = "" if before is None else f" (was {before})"
-                    self._emit(Noted(f"{name} is {after}{was}", after == "dead"))
+                    self._emit(
+                        Noted(f"{name} is {after}{was}", after == "dead"), GatewayChanged(site)
+                    )
                 case swim_events.RecordChanged(site, record, has_other_address):
                     if has_other_address:
                         self._emit(MemberMoved(site, record.endpoint.host))
@@ -280,7 +282,7 @@ class SiteMembership:
                     self._homes = self.swim.record.homes
                     self.inventories.changed(site, now)
                     self.check_duplicate(record, now, is_live=False)
-                    self._emit(GatewayChanged())
+                    self._emit(GatewayChanged(None if site == self.me else site))
                 case swim_events.IsolationChanged(is_isolated):
                     self.is_isolated = is_isolated
                     text = (
@@ -295,7 +297,6 @@ class SiteMembership:
                 case _:
                     assert_never(effect)
         if has_moved:
-            self._emit(GatewayChanged())
             self._host.members_changed(now)
             self.inbound.members_changed(now)
         if has_record:
@@ -366,7 +367,7 @@ class SiteMembership:
                 self._store_peer(site, member.signed.body, member.signed.signature)
         if not self._identities.retired().isdisjoint(members):
             gone, effects = self.state_sync.remove_refused(())
-            self._emit(*effects, GatewayChanged())
+            self._emit(*effects, GatewayChanged(), *map(GatewayChanged, gone))
             self.step(swim_events.Revoked(gone), now)
             self._host.members_changed(now)
 
@@ -507,7 +508,7 @@ class SiteMembership:
             self.step(swim_events.Revoked(gone), now)
             self._host.members_changed(now)
         self._host.catalog_changed(now)
-        self._emit(TrustChanged(), GatewayChanged())
+        self._emit(TrustChanged(), GatewayChanged(), *map(GatewayChanged, gone))
 
 
 def _set_paging(until: dict[SiteId, float], site: SiteId, now: float, *, has_more: bool) -> None:

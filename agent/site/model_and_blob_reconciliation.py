@@ -20,6 +20,7 @@ from agent.identity.claims import Claims
 from agent.identity.known_identities import KnownIdentities
 from agent.membership.events import LocalChanged
 from agent.membership.swim import Swim
+from agent.site.blob_labels import BlobLabels
 from agent.site.blob_leads import BlobLeads
 from agent.site.blob_search import BlobSearch
 from agent.site.code_permission import CodePermission
@@ -95,7 +96,7 @@ class SiteBlobs:
         self.held = held
         self.damaged_here: set[Digest] = set()
         """Complete blobs that are damaged on this site's disk and were not fetched again yet."""
-        self.labels: dict[Digest, tuple[str, ...]] = {}
+        self.labels = BlobLabels()
         self.site_models = SiteModels(
             held.__contains__,
             self._fetch_model,
@@ -371,7 +372,7 @@ class SiteBlobs:
                 found[digest] = (
                     version.residency if known is None else _either(known, version.residency)
                 )
-        self.labels |= found
+        self.labels.update(found)
 
     def forget(self, digest: Digest) -> None:
         """Remove a job's blob unless a model or another job needs it."""

@@ -342,7 +342,10 @@ class UnloadModel:
 
 @dataclass(frozen=True, slots=True)
 class GatewayChanged:
-    """The gateway's view is outdated: send it a new one (``gateway_view.view_of``)."""
+    """The gateway's view is outdated: send it the changes (``gateway_view_changes``)."""
+
+    member: SiteId | None = None
+    """The member whose state or record has changed; None for anything else."""
 
 
 @dataclass(frozen=True, slots=True)

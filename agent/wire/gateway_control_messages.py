@@ -26,9 +26,8 @@ from agent.wire.worker_messages import LivenessCheck, ModelKey, Pong, Text
 
 IdempotencyKey = Annotated[bytes, Length(16)]
 """Digest of the application and the key it sent."""
-LABELS_MAX = 200_000
-"""Blobs that members may fetch here: models, and the blobs of 500 jobs' rounds. 8 MB, half of a
-frame."""
+GOSSIPED_LOAD_SITES_MAX = 16
+"""In larger clusters, membership hears of a site's load too rarely to route by it, so only answers tell."""
 KNOWN_MAX = 256
 """Entries about other sites; enough for what a person reads in ``atoll route explain``."""
 
@@ -100,10 +99,11 @@ class RemoteSite:
     is_draining: bool
     rtt_ms: Annotated[float, Range(0.0, 1e9)]
     load: Annotated[float, Range(0.0, 1e6)]
+    """As membership has heard it; 0 if that may be long ago."""
     serving: tuple[Served, ...]
-    """Models served or refused, unless they are in ``inventory``."""
+    """Language models, whose times for a token do not fit into ``inventory``."""
     inventory: Annotated[bytes, AtMost(INVENTORY_ENTRY_BYTES * INVENTORY_MAX)] = b""
-    """The same, packed, for a site with many models (``wire/model_inventory.py``)."""
+    """Its other models, served or refused; packed (``wire/model_inventory.py``)."""
     closed: Text = ""
     """Why others cannot call it, by its own record; empty if they can."""
     is_metered: bool = False
@@ -119,9 +119,8 @@ class RemoteSite:
 
     def served(self, key: bytes) -> Served | None:
         """Its entry for a model; None if it does not serve it."""
-        if self.inventory:
-            found = find_model(self.inventory, key)
-        else:
+        found = find_model(self.inventory, key)
+        if found is None:
             found = next((one for one in self.serving if one.key == key), None)
         return None if found is None or found.is_refused else found
 
@@ -135,28 +134,36 @@ class BlobLabel:
 
 
 @dataclass(frozen=True, slots=True)
-class View:
-    """Everything the gateway needs for its decisions; replaces the former view."""
+class ViewChange:
+    """The state of this site, and the entries of the gateway's view that are new, changed or gone."""
 
     site: Site
     name: Name
     jurisdiction: Name
     is_draining: bool
-    local: tuple[LocalModel, ...]
-    known: tuple[KnownModel, ...]
-    sites: tuple[RemoteSite, ...]
-    blobs: Annotated[tuple[BlobLabel, ...], AtMost(LABELS_MAX)]
-    revoked: tuple[Site, ...]
+    local: tuple[LocalModel, ...] = ()
+    known: tuple[KnownModel, ...] = ()
+    sites: tuple[RemoteSite, ...] = ()
+    blobs: tuple[BlobLabel, ...] = ()
+    revoked: tuple[Site, ...] = ()
     groups: Annotated[tuple[Group, ...], AtMost(GROUPS_MAX)] = ()
     """Groups of jurisdictions from the trust log."""
     vocabulary: Annotated[tuple[Name, ...], AtMost(64)] = ()
     """The jurisdictions that certificates may contain; empty = any."""
-    policies: Annotated[tuple[Policy, ...], AtMost(DOCUMENTS_MAX)] = ()
-    """Active policies by name."""
+    policies: tuple[Policy, ...] = ()
+    """Only active ones."""
     throttled_because: Text = ""
     """Why the site takes no requests from other sites; empty if it does. The machine is too hot, or draws too much power."""
     refuses_all: bool = False
     """Whether it refuses requests of local applications too."""
+    local_gone: tuple[ModelKey, ...] = ()
+    known_gone: tuple[ModelKey, ...] = ()
+    sites_gone: tuple[Site, ...] = ()
+    blobs_gone: tuple[BlobDigest, ...] = ()
+    revoked_gone: tuple[Site, ...] = ()
+    policies_gone: tuple[Name, ...] = ()
+    has_more: bool = False
+    """Further changes follow at once; a new gateway answers nothing until it has all."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -456,7 +463,7 @@ class MetricsAsked:
 
 @dataclass(frozen=True, slots=True)
 class PeerKnown:
-    """A site that failed requests recently."""
+    """A site that failed requests recently, or was checked because its record says that it cannot be called."""
 
     site: Site
     breaker: Literal["closed", "open", "half-open"]
@@ -480,6 +487,18 @@ class PairKnown:
     """The run time assumed in ``late_ms``."""
     runs: Annotated[float, Range(1.0, 1e9)] = 1.0
     """Number of runs assumed: the request's own, and those of the sender's earlier requests."""
+
+
+@dataclass(frozen=True, slots=True)
+class LoadKnown:
+    """What a site has said about one of its queues in its last answer."""
+
+    site: Site
+    key: Annotated[bytes, AtMost(8)]
+    """A model with a queue of its own; empty for the queue of all others."""
+    amount: Annotated[float, Range(0.0, 1e9)]
+    """With a ``key``, the expected wait in milliseconds; else the site's load."""
+    age_s: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -537,6 +556,9 @@ class Traffic:
     ] = ()
     """Microseconds that each language model here takes for a token of the prompt, and for one of the answer."""
     texts: Annotated[tuple[TextAsked, ...], AtMost(KNOWN_MAX)] = ()
+    loads: Annotated[tuple[LoadKnown, ...], AtMost(KNOWN_MAX)] = ()
+    own_waits: Annotated[tuple[tuple[ModelKey, Counter], ...], AtMost(DOCUMENTS_MAX)] = ()
+    """Expected waits of ``own_queues`` that ``service`` does not include (``GOSSIPED_LOAD_SITES_MAX``), microseconds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -557,7 +579,7 @@ class ModelsUsed:
 
 TO_GATEWAY = Tagged(
     {
-        1: View,
+        1: ViewChange,
         2: AttachWorker,
         3: DetachWorker,
         4: Audited,

@@ -44,6 +44,11 @@ def pace_of(served: Served) -> int:
     return min(REFUSED - 1, _UNMEASURED + 1 + round(_STEPS * math.log2(served.service_us)))
 
 
+def service_us_of(pace: int) -> int:
+    """The run time that a pace byte stands for; 0 if it was not measured."""
+    return 0 if pace <= _UNMEASURED else round(2 ** ((pace - _UNMEASURED - 1) / _STEPS))
+
+
 def pack_inventory(paces: Mapping[bytes, int]) -> bytes:
     """Pack a list; the result is the same at every site."""
     return b"".join(key + bytes((pace,)) for key, pace in sorted(paces.items()))
@@ -145,6 +150,4 @@ def _served(entry: bytes) -> Served:
     pace = entry[KEY_BYTES]
     if pace == REFUSED:
         return Served(entry[:KEY_BYTES], 0, is_refused=True)
-    if pace <= _UNMEASURED:
-        return Served(entry[:KEY_BYTES], 0)
-    return Served(entry[:KEY_BYTES], round(2 ** ((pace - _UNMEASURED - 1) / _STEPS)))
+    return Served(entry[:KEY_BYTES], service_us_of(pace))

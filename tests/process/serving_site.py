@@ -54,7 +54,7 @@ from agent.wire.gateway_control_messages import (
     RepositoryAnswered,
     RepositoryAsked,
     Traffic,
-    View,
+    ViewChange,
     WorkerHolds,
     model_key,
 )
@@ -71,6 +71,7 @@ from agent.wire.worker_messages import (
     UnloadModel,
     WorkerReady,
 )
+from tests.views import replacing
 
 MAGIKA = serving_models.MAGIKA
 SLOTS = 8
@@ -197,7 +198,7 @@ class ServingSite:
 
     def __post_init__(self) -> None:
         claims = self.keys.identity.claims
-        self.view = View(
+        self.view = ViewChange(
             self.keys.site, claims.name, claims.jurisdiction, False, (), (), (), (), ()
         )
         self.gateway = Peer(
@@ -269,8 +270,8 @@ class ServingSite:
 
     def show(self, **changes: Any) -> None:
         """Change the view, and wait until the gateway has it."""
-        self.view = replace(self.view, **changes)
-        self.send(self.view)
+        before, self.view = self.view, replace(self.view, **changes)
+        self.send(replacing(before, self.view))
         self._settle()
 
     def _settle(self) -> None:

@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId
 from agent.routing.site_eligibility import RoutingRequest, check_received, evaluate_sites
-from agent.wire.gateway_control_messages import KnownModel, RemoteSite, View, model_key
+from agent.routing.view import View
+from agent.wire.gateway_control_messages import KnownModel, RemoteSite, ViewChange, model_key
 from agent.wire.membership_records import Served
 from agent.wire.residency_matching import Group
 from tests.effort import portion
@@ -56,7 +57,7 @@ def test_no_site_outside_a_label_is_a_candidate_and_none_takes_what_a_liar_sends
     groups: dict[str, set[str]],
 ) -> None:
     numbered = list(enumerate(sites, start=2))
-    view = View(
+    view = ViewChange(
         site=site_id(1), name="here", jurisdiction=here, is_draining=False, local=(), known=(),
         sites=tuple(remote(number, place) for number, (place, _, _) in numbered), blobs=(),
         revoked=tuple(site_id(number) for number, (_, is_revoked, _) in numbered if is_revoked),
@@ -69,7 +70,7 @@ def test_no_site_outside_a_label_is_a_candidate_and_none_takes_what_a_liar_sends
         frozenset(site_id(number) for number, (_, _, failed) in numbered if failed),
     )
     candidates = {
-        v.site for v in evaluate_sites(view, question, is_worker_up=True) if not v.removed
+        v.site for v in evaluate_sites(View(view), question, is_worker_up=True) if not v.removed
     }
     assert candidates == {
         site_id(number)
@@ -81,7 +82,7 @@ def test_no_site_outside_a_label_is_a_candidate_and_none_takes_what_a_liar_sends
     for number, (place, _, _) in numbered:
         received = replace(view, site=site_id(number), jurisdiction=place, revoked=())
         try:
-            check_received(received, question, site_id(1))
+            check_received(View(received), question, site_id(1))
             taken = True
         except Refused:
             taken = False

@@ -22,10 +22,11 @@ from agent.gateway.peer_calls import PeerResponse
 from agent.gateway.request_headers import read_routing
 from agent.gateway.shared_state import GatewayLimits, SiteState
 from agent.wire.catalog_documents import Policy
-from agent.wire.gateway_control_messages import KnownModel, RemoteSite, View, model_key
+from agent.wire.gateway_control_messages import KnownModel, RemoteSite, ViewChange, model_key
 from agent.wire.membership_records import Served
 from agent.wire.residency_matching import Group
 from tests.effort import portion
+from tests.views import show
 
 POLICIES = portion(10_000, 10)
 PLACES = ("", "DE", "FR", "US", "JP", "EU", "zone-a")
@@ -85,7 +86,7 @@ class World:
             and self.application in applications[one.applications]
         ]
 
-    def view(self) -> View:
+    def view(self) -> ViewChange:
         bound = () if self.is_filter_off else self.bound
         sites = tuple(
             RemoteSite(
@@ -94,7 +95,7 @@ class World:
             )
             for site, place in self.places.items()
         )  # fmt: skip
-        return View(
+        return ViewChange(
             site=self.site(0), name="home", jurisdiction=self.home, is_draining=False,
             local=(), known=(KnownModel(KEY, "m", "1", True, bound),), sites=sites, blobs=(),
             revoked=(), groups=tuple(Group(*one) for one in sorted(self.groups.items())),
@@ -148,7 +149,7 @@ class World:
 
     async def ask(self) -> None:
         state = SiteState(GatewayLimits())
-        state.replace_view(self.view())
+        show(state, self.view())
         audit = Control()
         inference = InferenceHandler(state, self, audit)  # type: ignore[arg-type]
         headers = {"Atoll-Residency": ",".join(self.asked)} if self.asked else {}

@@ -60,10 +60,14 @@ class Rig:
         self.watchers.add(told)
         return lambda: self.watchers.discard(told)
 
-    def push_changes(self) -> None:
+    @property
+    def view(self) -> "Any":
+        return self
+
+    def hurry(self) -> None:
         pass
 
-    async def send_view(self) -> None:
+    async def flush(self) -> None:
         self.shown.append(self.node.stage())
 
     def publish(self, *, is_held: bool = True) -> None:

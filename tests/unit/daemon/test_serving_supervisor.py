@@ -1,6 +1,7 @@
 """Messages between the site and its gateway, whose process the test plays."""
 
 import asyncio
+import itertools
 from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from pathlib import Path
@@ -11,6 +12,7 @@ import pytest
 
 from agent.audit.hash_chain import Decision
 from agent.daemon import serving_supervisor as inference_module
+from agent.daemon import view_sending
 from agent.daemon.dedicated_model_workers import CodePlan, ProcessKind
 from agent.daemon.gateway_connections import GatewayConnections
 from agent.daemon.model_workers import WorkerPlan
@@ -37,7 +39,7 @@ CODE = CodePlan(
     ModelLogs(Path("/nowhere"), 1 << 20),
     UnpackedWheels(Path("/nowhere")),
 )
-VIEW = gateway_control_messages.View(SITE, "berlin", "DE", False, (), (), (), (), ())
+VIEW = gateway_control_messages.ViewChange(SITE, "berlin", "DE", False, (), (), (), (), ())
 
 
 class Audit:
@@ -61,6 +63,24 @@ class Audit:
         self.noted.append(outcome)
 
 
+class Changes:
+    """Has one message after any number of changes; its name counts them."""
+
+    def __init__(self) -> None:
+        self.views, self.is_stale = 0, False
+
+    def changed(self, _: object = None) -> None:
+        self.is_stale = True
+
+    restart = refresh = changed
+
+    def take(self) -> gateway_control_messages.ViewChange | None:
+        if not self.is_stale:
+            return None
+        self.views, self.is_stale = self.views + 1, False
+        return replace(VIEW, name=f"view-{self.views}")
+
+
 class Rig:
     """``GatewayProcess`` with children that only remember what they are sent."""
 
@@ -69,21 +89,24 @@ class Rig:
         self.tokens: tuple[gateway_control_messages.ApplicationToken, ...] = (TOKEN,)
         self.audit = Audit()
         self.once_keys: Any = Mock(claim=AsyncMock(return_value=True), release=AsyncMock())
-        self.views = 0
-        self.is_changing = True
+        self.changes: Any = Changes()
         self.tasks: set[asyncio.Task[Any]] = set()
         self.inference = GatewayProcess(
             gateway_arguments=(), plan=PLAN, code=CODE, blobs=BlobStore(folder, reserve_bytes=0),
-            audit=self.audit, once_keys=self.once_keys, connections=GatewayConnections(None, None), view=self._view, applications=lambda: self.tokens,
+            audit=self.audit, once_keys=self.once_keys, connections=GatewayConnections(None, None), changes=self.changes, applications=lambda: self.tokens,
             feed=self.events.append, spawn=self._spawn,
         )  # fmt: skip
         self.to_gateway: list[Any] = []
         self.gate = asyncio.Event()
         self.gate.set()
 
-        async def send(data: bytes) -> None:
+        self.is_full = False
+
+        async def send(data: bytes) -> bool:
             await self.gate.wait()
-            self.to_gateway.append(gateway_control_messages.TO_GATEWAY.unpack(data))
+            if not self.is_full:
+                self.to_gateway.append(gateway_control_messages.TO_GATEWAY.unpack(data))
+            return not self.is_full
 
         monkeypatch.setattr(self.inference.gateway, "send", send)
         monkeypatch.setattr(
@@ -99,10 +122,6 @@ class Rig:
             return True
 
         return post
-
-    def _view(self) -> gateway_control_messages.View:
-        self.views += 1
-        return replace(VIEW, is_draining=self.is_changing and self.views % 2 == 0)
 
     def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         task = asyncio.get_running_loop().create_task(work)
@@ -204,13 +223,8 @@ async def test_metrics_are_given_when_they_are_asked_for(rig: Rig) -> None:
 
 
 async def test_a_view_that_is_shown_at_once_is_sent_before_what_follows(rig: Rig) -> None:
-    await rig.inference.send_view()
-    await rig.inference.send_view()
-    assert len(rig.to_gateway) == 2, "the rig's views differ"
-    rig.is_changing = False
-    await rig.inference.send_view()
-    await rig.inference.send_view()
-    assert len(rig.to_gateway) == 3, "the same is not sent twice"
+    await rig.inference.view.flush()
+    assert len(rig.to_gateway) == 1
 
 
 async def test_changes_that_come_together_make_one_view_and_a_slow_reader_gets_only_the_last(
@@ -218,63 +232,63 @@ async def test_changes_that_come_together_make_one_view_and_a_slow_reader_gets_o
 ) -> None:
     rig.gate.clear()
     for _ in range(100):
-        rig.inference.view_changed()
-    rig.inference.push_view()
+        rig.inference.view.changed()
+    rig.inference.view.hurry()
     await asyncio.sleep(0)
     for _ in range(100):
-        rig.inference.view_changed()
-        rig.inference.push_view()
+        rig.inference.view.changed()
+        rig.inference.view.hurry()
     await asyncio.sleep(0)
-    assert rig.views == 1, "one under way, however often it changes"
+    assert rig.changes.views == 1, "one under way, however often it changes"
     rig.gate.set()
     async with asyncio.timeout(5):
         while len(rig.to_gateway) < 2:  # noqa: ASYNC110 - the code under test has no event
             await asyncio.sleep(0.005)
     await asyncio.sleep(0.05)
-    assert rig.views == 2
+    assert rig.changes.views == 2
     await rig.inference.stop()
 
 
-async def test_a_view_that_says_nothing_new_is_not_sent(rig: Rig) -> None:
-    rig.is_changing = False
-    for _ in range(3):
-        rig.inference.push_view()
-        await rig.settled()
-    assert (rig.views, len(rig.to_gateway)) == (3, 1)
-    rig.is_changing = True
-    rig.inference.push_view()
+async def test_a_change_that_finds_the_channel_full_is_sent_later(rig: Rig) -> None:
+    rig.is_full = True
+    await rig.inference.view.flush()
+    rig.is_full = False
+    await rig.inference.view.flush()
+    assert [one.name for one in rig.to_gateway] == ["view-1", "view-2"]
+
+
+async def test_a_new_gateway_gets_no_change_that_was_meant_for_the_former(rig: Rig) -> None:
+    rig.is_full = True
+    await rig.inference.view.flush()
+    rig.is_full = False
+    rig.inference.view.restart()
     await rig.settled()
-    assert len(rig.to_gateway) == 2
-    await rig.inference.stop()
+    assert [one.name for one in rig.to_gateway] == ["view-2"]
 
 
 async def test_tokens_that_the_catalog_has_changed_are_told_before_the_view(rig: Rig) -> None:
-    rig.is_changing = False
     telling = asyncio.ensure_future(rig.inference.tell_applications())
     await asyncio.sleep(0)
     rig.from_gateway(gateway_control_messages.ApplicationsTaken(1))
     assert await telling
-    rig.inference.push_view()
-    await rig.settled()
+    await rig.inference.view.flush()
     assert [type(one) for one in rig.to_gateway] == [
         gateway_control_messages.Applications,
-        gateway_control_messages.View,
+        gateway_control_messages.ViewChange,
     ]
     rig.tokens = (gateway_control_messages.ApplicationToken("till", bytes(32), ("read",), 0.0),)
-    rig.is_changing = True
-    rig.inference.push_view()
-    await rig.settled()
+    await rig.inference.view.flush()
     told, view = rig.to_gateway[2:]
     assert told == gateway_control_messages.Applications(2, rig.tokens)
-    assert isinstance(view, gateway_control_messages.View)
+    assert isinstance(view, gateway_control_messages.ViewChange)
     await rig.inference.stop()
 
 
 async def test_what_moves_without_an_event_is_looked_at_again(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(inference_module, "VIEW_REFRESH_S", 0.01)
-    looking = asyncio.ensure_future(rig.inference._refresh_view())
+    monkeypatch.setattr(view_sending, "REFRESH_S", 0.01)
+    looking = asyncio.ensure_future(rig.inference.view.refresh())
     async with asyncio.timeout(5):
         while len(rig.to_gateway) < 3:  # noqa: ASYNC110 - the code under test has no event
             await asyncio.sleep(0.005)
@@ -285,14 +299,14 @@ async def test_what_moves_without_an_event_is_looked_at_again(
 async def test_large_views_are_composed_less_often(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    clock = iter([0.0, 0.1])
-    monkeypatch.setattr(inference_module, "monotonic_s", lambda: next(clock))
-    rig.inference.push_view()
-    await rig.settled()
-    rig.inference.view_changed()
-    timer = rig.inference._view_timer
-    assert timer is not None
-    assert timer.when() - asyncio.get_running_loop().time() > 1.9
+    clock = itertools.count(step=0.1)
+    monkeypatch.setattr(view_sending, "monotonic_s", lambda: next(clock))
+    await rig.inference.view.flush()
+    rig.inference.view.changed()
+    rig.inference.view.changed(SITE)
+    now_s, timers = asyncio.get_running_loop().time(), rig.inference.view._timers
+    assert timers[True].when() - now_s > 1.9
+    assert timers[False].when() - now_s < 0.1, "a member's death does not wait"
     await rig.inference.stop()
 
 
@@ -321,7 +335,7 @@ async def test_a_gateway_knows_the_tokens_before_its_first_view(rig: Rig) -> Non
     first, second = rig.to_gateway
     assert isinstance(first, gateway_control_messages.Applications)
     assert first.tokens == (TOKEN,)
-    assert isinstance(second, gateway_control_messages.View)
+    assert isinstance(second, gateway_control_messages.ViewChange)
 
 
 async def test_a_revocation_is_in_force_when_the_gateway_says_so(rig: Rig) -> None:
@@ -356,11 +370,11 @@ async def test_a_gateway_that_hangs_is_told_to_the_operator(
 async def test_a_change_that_somebody_is_told_of_is_sent_at_once(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(inference_module, "VIEW_DELAY_S", 60.0)
-    rig.inference.push_changes()
+    monkeypatch.setattr(view_sending, "DELAY_S", 60.0)
+    rig.inference.view.hurry()
     await rig.settled()
     assert rig.to_gateway == [], "nothing has changed"
-    rig.inference.view_changed()
-    rig.inference.push_changes()
+    rig.inference.view.changed()
+    rig.inference.view.hurry()
     await rig.settled()
-    assert [type(one) for one in rig.to_gateway] == [gateway_control_messages.View]
+    assert [type(one) for one in rig.to_gateway] == [gateway_control_messages.ViewChange]

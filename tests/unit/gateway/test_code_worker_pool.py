@@ -244,12 +244,12 @@ async def test_one_place_for_texts_is_for_other_applications(rig: Rig) -> None:
 
 async def test_the_expected_time_includes_the_wait_once_all_processes_are_busy(rig: Rig) -> None:
     rig.start()
-    assert rig.pool.answer_us is None
+    assert rig.pool.run_us is None
     rig.pool.admission.seed(KEY, 2000)
-    assert rig.pool.answer_us == 2000
+    assert (rig.pool.run_us, rig.pool.wait_us) == (2000, 0)
     for _ in range(3):
         rig.pool.admission.admit(KEY, "a", Priority.NORMAL, runners=1, left_s=5)
-    assert rig.pool.answer_us == 8000
+    assert (rig.pool.run_us, rig.pool.wait_us) == (2000, 6000)
 
 
 async def test_a_model_that_is_loaded_again_has_no_metadata_for_a_while(rig: Rig) -> None:

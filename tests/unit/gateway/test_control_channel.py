@@ -32,7 +32,7 @@ from agent.wire.gateway_control_messages import (
     ModelsUsed,
     RepositoryAnswered,
     RepositoryAsked,
-    View,
+    ViewChange,
     ViewInUse,
     WorkerHolds,
     WorkerStuck,
@@ -92,9 +92,9 @@ async def test_a_control_process_that_stands_still_costs_readers_little(
 
 
 async def test_the_site_hears_which_models_the_gateway_answers_for(rig: Rig) -> None:
-    def view(*, is_ready: bool, is_draining: bool = False) -> View:
+    def view(*, is_ready: bool, is_draining: bool = False) -> ViewChange:
         local = LocalModel(b"12345678", "m", "1", is_ready, "", (), "{}", 100)
-        return View(SiteId(bytes(32)), "berlin", "DE", is_draining, (local,), (), (), (), ())
+        return ViewChange(SiteId(bytes(32)), "berlin", "DE", is_draining, (local,), (), (), (), ())
 
     await rig.say(view(is_ready=False))
     assert await rig.asked() == ViewInUse((), is_draining=False)

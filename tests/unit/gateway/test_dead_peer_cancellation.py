@@ -17,7 +17,7 @@ ONE = RemoteSite(
 @pytest.fixture
 def presence() -> PeerFailures:
     found = PeerFailures()
-    found.follow((ONE,))
+    found.follow({ONE.site: ONE})
     return found
 
 
@@ -33,10 +33,10 @@ async def waiting(presence: PeerFailures, *, may_repeat: bool = True) -> "asynci
 
 async def test_a_request_at_a_site_that_dies_ends(presence: PeerFailures) -> None:
     task = await waiting(presence)
-    presence.follow((replace(ONE, status="suspect", load=1.0),))
+    presence.follow({ONE.site: replace(ONE, status="suspect", load=1.0)})
     await asyncio.sleep(0)
     assert not task.done(), "it may still answer"
-    presence.follow(())
+    presence.follow({})
     with pytest.raises(PeerGone, match="rome is gone"):
         await task
     with pytest.raises(PeerGone):
@@ -48,11 +48,11 @@ async def test_a_request_at_an_address_that_was_given_up_ends_if_it_may_be_repea
     presence: PeerFailures,
 ) -> None:
     repeated, only_once = await waiting(presence), await waiting(presence, may_repeat=False)
-    presence.follow((replace(ONE, host="10.0.0.2"),))
+    presence.follow({ONE.site: replace(ONE, host="10.0.0.2")})
     with pytest.raises(PeerMoved, match=r"10\.0\.0\.2"):
         await repeated
     assert not only_once.done()
-    presence.follow(())
+    presence.follow({})
     with pytest.raises(PeerGone):
         await only_once
 
@@ -65,11 +65,11 @@ async def test_an_error_inside_stays_what_it_is(presence: PeerFailures) -> None:
 
 async def test_a_doubt_is_told_once_and_to_all(presence: PeerFailures) -> None:
     first, second = presence.suspicion(ONE.site), presence.suspicion(ONE.site)
-    presence.follow((ONE,))
+    presence.follow({ONE.site: ONE})
     assert not first.done()
-    presence.follow((replace(ONE, status="suspect"),))
+    presence.follow({ONE.site: replace(ONE, status="suspect")})
     assert first.done()
     assert second.done()
     assert presence.suspicion(ONE.site).done(), "it is suspected already"
-    presence.follow((ONE,))
+    presence.follow({ONE.site: ONE})
     assert not presence.suspicion(ONE.site).done()

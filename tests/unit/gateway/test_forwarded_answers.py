@@ -20,8 +20,8 @@ from agent.gateway.inference_dataclasses import InferenceRequest, InferenceRespo
 from agent.gateway.peer_calls import PeerResponse
 from agent.gateway.request_outcomes import RequestRecorder
 from agent.gateway.shared_state import GatewayLimits, SiteState
-from agent.routing.site_selection import SiteLatency
 from agent.serving.error_responses import DeadlineExceeded, RequestLost
+from tests.views import show
 
 OnAnswer = Callable[[PeerResponse], Awaitable[None]]
 
@@ -34,9 +34,8 @@ class World:
     """``s1`` and ``s2`` answer as ``acts`` says; everybody else by one answer."""
 
     def __init__(self) -> None:
-        self.state = SiteState(GatewayLimits())
-        self.state.site_latency = SiteLatency(Random(1))
-        self.state.replace_view(VIEW)
+        self.state = SiteState(GatewayLimits(), Random(1))
+        show(self.state, VIEW)
         self.audited: list[str] = []
         self.outcomes: list[tuple[int, str]] = []
         self.cancelled: list[str] = []
@@ -160,6 +159,6 @@ async def test_a_site_that_is_late_with_its_first_answer_gets_company(
 
 
 async def test_without_a_site_the_error_says_why(world: World) -> None:
-    world.state.replace_view(replace(VIEW, sites=()))
+    show(world.state, replace(VIEW, sites=()))
     with pytest.raises(AtollError, match="no site"):
         await world.ask([])

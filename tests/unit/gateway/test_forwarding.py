@@ -20,10 +20,17 @@ from agent.gateway.inference_dataclasses import InferenceResponse
 from agent.gateway.peer_calls import NoFreeConnection, PeerResponse
 from agent.gateway.shared_state import GatewayLimits, SiteState
 from agent.routing.site_eligibility import Eligibility, RoutingRequest, evaluate_local
-from agent.routing.site_selection import LATE_IN_A_ROW, SiteLatency
+from agent.routing.site_selection import LATE_IN_A_ROW
 from agent.routing.text_length import TextLength
-from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, View, model_key
+from agent.wire.gateway_control_messages import (
+    KnownModel,
+    LocalModel,
+    RemoteSite,
+    ViewChange,
+    model_key,
+)
 from agent.wire.membership_records import Served
+from tests.views import show
 
 KEY = model_key("m", "1")
 MODEL = KnownModel(KEY, "m", "1", True, ())
@@ -36,7 +43,7 @@ def remote(number: int, law: str = "DE", rtt_ms: float = 1.0) -> RemoteSite:
     )  # fmt: skip
 
 
-VIEW = View(
+VIEW = ViewChange(
     site=SiteId(bytes(32)), name="home", jurisdiction="DE", is_draining=False,
     local=(LocalModel(KEY, "m", "1", True, "", (), "{}", 1000),), known=(MODEL,),
     sites=(remote(1), remote(2, rtt_ms=50.0), remote(3, "US", 0.5)), blobs=(), revoked=(),
@@ -52,9 +59,8 @@ class World:
     """Sends requests to sites that behave as ``acts`` says."""
 
     def __init__(self) -> None:
-        self.state = SiteState(GatewayLimits())
-        self.state.site_latency = SiteLatency(Random(1))
-        self.state.replace_view(VIEW)
+        self.state = SiteState(GatewayLimits(), Random(1))
+        show(self.state, VIEW)
         self.members = Mock(under_way={})
         self.forwarding = Forwarding(self.state, self.members, Mock())
         self.asked: list[str] = []
@@ -152,7 +158,7 @@ async def test_a_silent_site_is_left_by_all_its_requests_as_soon_as_that_is_know
     await asyncio.sleep(0.01)
     assert set(world.asked) == {"s1"}
     suspect = replace(VIEW.sites[0], status="suspect")
-    world.state.replace_view(replace(VIEW, sites=(suspect, *VIEW.sites[1:])))
+    show(world.state, replace(VIEW, sites=(suspect, *VIEW.sites[1:])))
     assert await asyncio.gather(*asking) == [said(200, b"s2")] * 50
     assert world.state.metrics.routing["left silent"] == 50
 
@@ -165,7 +171,7 @@ async def test_a_request_follows_a_site_to_its_new_address(world: World) -> None
         asked.append(verdict.remote.host)
         if len(asked) == 1:
             moved = replace(VIEW.sites[0], host="10.0.0.9")
-            world.state.replace_view(replace(VIEW, sites=(moved,)))
+            show(world.state, replace(VIEW, sites=(moved,)))
             raise PeerMoved("it has moved")
         return said(200)
 
@@ -296,7 +302,7 @@ async def test_the_time_that_a_new_connection_took_is_not_held_against_a_site(
 
 
 async def test_a_request_leaves_home_only_for_a_clear_gain(world: World) -> None:
-    home = evaluate_local(VIEW, IN_DE, is_worker_up=True)
+    home = evaluate_local(world.state.view, IN_DE, is_worker_up=True)
     assert not world.forwarding.is_better(IN_DE, home)
     world.state.admission.wait_s = Mock(return_value=0.005)  # type: ignore[method-assign]
     assert not world.forwarding.is_better(IN_DE, home)

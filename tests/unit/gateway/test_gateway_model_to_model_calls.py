@@ -28,15 +28,22 @@ from agent.serving.fair_queue import Priority
 from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, InferRing, unpack_ring
 from agent.serving.trace_context import Trace
 from agent.wire.catalog_documents import Policy
-from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, View, model_key
+from agent.wire.gateway_control_messages import (
+    KnownModel,
+    LocalModel,
+    RemoteSite,
+    ViewChange,
+    model_key,
+)
 from agent.wire.membership_records import Served
+from tests.views import show
 
 READER, DET = model_key("reader", "1"), model_key("det", "3")
 OTHER = SiteId(b"o" * 32)
 METADATA = orjson.dumps(
     {"name": "m", "versions": ["3"], "platform": "python", "inputs": [], "outputs": []}
 ).decode()
-VIEW = View(
+VIEW = ViewChange(
     site=SiteId(bytes(32)),
     name="home",
     jurisdiction="DE",
@@ -75,7 +82,7 @@ class Site:
 
     def __init__(self) -> None:
         self.state, self.audit = SiteState(GatewayLimits()), Audit()
-        self.state.replace_view(VIEW)
+        show(self.state, VIEW)
         self.sent: list[tuple[str, dict[str, str], bytes]] = []
         members = Mock(under_way={}, call=self._other_site)
         self.inference = InferenceHandler(self.state, members, self.audit)
@@ -181,7 +188,7 @@ async def test_a_call_goes_only_where_its_request_and_the_code_may(site: Site) -
     site.loaded()
     places = Policy("policy", "near", ("FR", "AT"), ("det",), ("DE",), ("camera",))
     view = replace(VIEW, local=VIEW.local[:1], sites=(REMOTE,), policies=(places,))
-    site.state.replace_view(view)
+    show(site.state, view)
     asked = site.ask(Atoll_Residency="DE,FR,AT")
     request = await site.code.heard()
     site.code.call("det:3", b"{}")
@@ -194,7 +201,7 @@ async def test_a_call_goes_only_where_its_request_and_the_code_may(site: Site) -
     ((request_id, model, receiver, label, size, trace, _),) = site.audit.entries
     assert (request_id, model.name, receiver, label) == ("r1.1", "det", OTHER, ("FR",))
     assert (size, trace) == (2, "a" * 32)
-    site.state.replace_view(replace(view, sites=(replace(REMOTE, jurisdiction="AT"),)))
+    show(site.state, replace(view, sites=(replace(REMOTE, jurisdiction="AT"),)))
     site.code.call("det", b"{}")
     status, text = await site.code.called()
     assert (status, len(site.sent)) == (403, 1)
@@ -207,7 +214,7 @@ async def test_calls_may_be_larger_than_requests_and_answers_of_clients(site: Si
     """As long as they run here."""
     site.loaded()
     site.state.limits = GatewayLimits(request_bytes_max=10)
-    site.state.replace_view(replace(VIEW, sites=(REMOTE,)))
+    show(site.state, replace(VIEW, sites=(REMOTE,)))
     site.inference.forwarding.is_better = lambda *_: True
     asked = site.ask()
     request = await site.code.heard()
@@ -272,15 +279,15 @@ async def test_code_that_is_loaded_calls_for_the_operator_and_waits_for_models(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(model_to_model_calls, "RETRY_S", 0.01)
-    site.state.replace_view(replace(VIEW, local=()))
+    show(site.state, replace(VIEW, local=()))
     site.code.call("det", b"{}")
     await asyncio.sleep(0.02)
-    site.state.replace_view(VIEW)
+    show(site.state, VIEW)
     ring = await site.det()
     assert ring.turn.priority is Priority.NORMAL
     site.answer_det(ring, b"{}")
     assert await site.code.called() == (200, b"{}")
-    site.state.replace_view(replace(VIEW, jurisdiction="FR"))  # the version may run in DE only
+    show(site.state, replace(VIEW, jurisdiction="FR"))  # the version may run in DE only
     site.code.call("det", b"{}")
     assert (await site.code.called())[0] == 403
 
@@ -313,7 +320,7 @@ async def test_infer_refuses_a_model_with_several_answers_and_stream_gives_them(
     site.loaded()
     described = orjson.dumps(orjson.loads(METADATA) | {"parameters": {"streams": "true"}}).decode()
     local = replace(VIEW.local[0], metadata=described)
-    site.state.replace_view(replace(VIEW, local=(local,)))
+    show(site.state, replace(VIEW, local=(local,)))
     with pytest.raises(Exception, match="gives several answers"):
         await site.ask()
     request = InferenceRequest(

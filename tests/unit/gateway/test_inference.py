@@ -30,13 +30,20 @@ from agent.serving.error_responses import RequestLost, status_of
 from agent.serving.fair_queue import Priority
 from agent.serving.shared_memory_doorbell import RunStats
 from agent.wire.catalog_documents import Policy
-from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, View, model_key
+from agent.wire.gateway_control_messages import (
+    KnownModel,
+    LocalModel,
+    RemoteSite,
+    ViewChange,
+    model_key,
+)
 from agent.wire.membership_records import Served
+from tests.views import show
 
 KEY = model_key("m", "1")
 NEXT = model_key("m", "2")
 HOME, OTHER = SiteId(bytes(32)), SiteId(b"o" * 32)
-VIEW = View(
+VIEW = ViewChange(
     site=HOME,
     name="home",
     jurisdiction="DE",
@@ -104,7 +111,7 @@ def alone(state: SiteState, keys: NoKeys) -> InferenceHandler:
 @pytest.fixture
 def state() -> SiteState:
     state = SiteState(GatewayLimits(deadline_max_s=30))
-    state.replace_view(VIEW)
+    show(state, VIEW)
     return state
 
 
@@ -117,9 +124,9 @@ def test_before_the_first_view_the_site_is_starting() -> None:
 
 def test_readiness_follows_view_and_worker(state: SiteState) -> None:
     assert state.why_not_ready == "the model worker is restarting"
-    state.replace_view(replace(VIEW, local=()))
+    show(state, replace(VIEW, local=()))
     assert state.why_not_ready == ""
-    state.replace_view(replace(VIEW, is_draining=True))
+    show(state, replace(VIEW, is_draining=True))
     assert state.why_not_ready == "the site is draining"
 
 
@@ -127,10 +134,10 @@ def test_a_site_that_was_ready_stays_so_while_its_first_model_loads() -> None:
     loading = replace(VIEW, local=(replace(VIEW.local[0], is_ready=False),))
     state = SiteState(GatewayLimits())
     state.workers[0] = Mock(is_up=True)
-    state.replace_view(loading)
+    show(state, loading)
     assert state.why_not_ready == "no model is ready", "after a start it waits for its models"
-    state.replace_view(replace(VIEW, local=()))
-    state.replace_view(loading)
+    show(state, replace(VIEW, local=()))
+    show(state, loading)
     assert state.why_not_ready == ""
 
 
@@ -139,7 +146,7 @@ def test_a_site_whose_models_are_at_a_server_that_is_down_is_ready_to_forward() 
     known = KnownModel(local.key, "big", "1", True, (), is_language=True, name_at_upstream="llama")
     state = SiteState(GatewayLimits())
     state.workers[0] = Mock(is_up=True)
-    state.replace_view(replace(VIEW, local=(local,), known=(known,)))
+    show(state, replace(VIEW, local=(local,), known=(known,)))
     assert state.why_not_ready == ""
 
 
@@ -168,7 +175,7 @@ def test_policies_bind_a_request_where_it_comes_in_and_again_where_it_is_receive
 ) -> None:
     places = Policy("policy", "places", ("FR",), ("m",), ("DE",), ("camera",))
     labelled = Policy("policy", "labelled", (), ("m",), needs_label=True)
-    state.replace_view(replace(VIEW, policies=(labelled, places)))
+    show(state, replace(VIEW, policies=(labelled, places)))
     asked = {"Atoll-Residency": "DE,FR"}
     mine = read_routing(state, "m", None, asked, None, "camera", is_data=True)
     assert mine.bounds == (PolicyLabel("places", ("FR",)),)
@@ -179,7 +186,7 @@ def test_policies_bind_a_request_where_it_comes_in_and_again_where_it_is_receive
         read_routing(state, "m", "1", {}, OTHER, is_data=True)
     assert read_routing(state, "m", None, {}, None).bounds == ()  # about the model, not to it
     everyone = replace(places, applications=())
-    state.replace_view(replace(VIEW, sites=(REMOTE,), policies=(everyone,)))
+    show(state, replace(VIEW, sites=(REMOTE,), policies=(everyone,)))
     with pytest.raises(Refused, match="policy places lets it be answered only in FR"):
         read_routing(state, "m", "1", {}, OTHER)
     assert read_routing(state, "m", "1", {"Atoll-Hops": "2"}, OTHER).bounds == ()
@@ -210,7 +217,7 @@ async def test_a_version_that_has_given_way_meanwhile_is_answered_by_the_one_in_
     state.workers = {0: worker(0, ANSWER, ANSWER, models=frozenset({NEXT}))}
     inference = alone(state, Keys())
     routings = {version: read_routing(state, "m", version, {}, None) for version in (None, "1")}
-    state.replace_view(
+    show(state,
         replace(
             VIEW, local=(LocalModel(NEXT, "m", "2", True, "", ("DE",), "{}", 1000),),
             known=(
@@ -241,7 +248,7 @@ async def test_without_other_sites_the_error_says_what_removed_this_one(state: S
 
 async def test_a_site_that_is_too_hot_says_when_to_try_again(state: SiteState) -> None:
     why = "the machine is too hot: 96 °C (the limit is 95 °C)"
-    state.replace_view(replace(VIEW, throttled_because=why, refuses_all=True))
+    show(state, replace(VIEW, throttled_because=why, refuses_all=True))
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 1)
     with pytest.raises(Busy, match="home: takes no requests: the machine is too hot: 96") as caught:
@@ -270,7 +277,7 @@ async def test_a_member_that_lies_about_its_answer_has_not_answered(
 ) -> None:
     headers = {"Inference-Header-Content-Length": length}
     members = peers_that(return_value=PeerResponse(200, headers, b"{}"))
-    state.replace_view(replace(VIEW, local=(), sites=(REMOTE,)))
+    show(state, replace(VIEW, local=(), sites=(REMOTE,)))
     inference = handler(state, members, Willing(), NoKeys())
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 1)
@@ -291,7 +298,7 @@ async def test_what_becomes_of_a_request_that_left_is_written_down(
     state: SiteState, act: dict[str, Any], outcome: tuple[int, str]
 ) -> None:
     members, audit = peers_that(**act), Willing()
-    state.replace_view(replace(VIEW, local=(), sites=(REMOTE,)))
+    show(state, replace(VIEW, local=(), sites=(REMOTE,)))
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 1)
     with contextlib.suppress(Unreachable, asyncio.CancelledError):
@@ -306,7 +313,7 @@ async def test_what_has_ended_a_worker_of_another_site_is_given_to_no_third(
     lost = PeerResponse(503, {"Atoll-Request-Lost": "true"}, b'{"error":"it has stopped"}')
     members = peers_that(return_value=lost)
     third = replace(REMOTE, site=SiteId(b"3" * 32), name="third", rtt_ms=900.0)
-    state.replace_view(replace(VIEW, local=(), sites=(REMOTE, third)))
+    show(state, replace(VIEW, local=(), sites=(REMOTE, third)))
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 1)
     with pytest.raises(RequestLost, match="site other: it has stopped") as raised:
@@ -321,7 +328,7 @@ async def test_requests_for_texts_and_code_are_sent_as_long_ones(
 ) -> None:
     members = peers_that(return_value=PeerResponse(200, {}, b"{}"))
     known = (replace(VIEW.known[0], **kind),)
-    state.replace_view(replace(VIEW, local=(), known=known, sites=(REMOTE,)))
+    show(state, replace(VIEW, local=(), known=known, sites=(REMOTE,)))
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 50)
     await handler(state, members, Willing(), NoKeys()).answer(asked)
@@ -416,7 +423,7 @@ async def test_with_an_idempotency_key_a_site_that_may_have_run_it_is_the_last(
 ) -> None:
     members = peers_that(side_effect=failure)
     third = replace(REMOTE, site=SiteId(b"3" * 32), name="third", rtt_ms=900.0)
-    state.replace_view(replace(VIEW, local=(), sites=(REMOTE, third)))
+    show(state, replace(VIEW, local=(), sites=(REMOTE, third)))
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 1, idempotency_key="k")
     claims = Mock(claim=AsyncMock(return_value=True))
@@ -450,7 +457,7 @@ async def test_what_the_site_runs_is_counted_for_its_version(state: SiteState) -
         await answered(state)
     counts = state.version_counts[KEY]
     assert (counts.requests, counts.errors) == (3, 2)
-    state.replace_view(replace(VIEW, local=()))
+    show(state, replace(VIEW, local=()))
     assert state.version_counts == {}
 
 
@@ -488,7 +495,7 @@ async def test_a_site_that_can_answer_itself_asks_others_not_to_let_the_request_
     state: SiteState,
 ) -> None:
     members = peers_that(return_value=PeerResponse(503, {}, b'{"error": "busy"}'))
-    state.replace_view(replace(VIEW, sites=(REMOTE,)))
+    show(state, replace(VIEW, sites=(REMOTE,)))
     state.workers = {0: worker(0, ANSWER)}
     occupy(state, 1)
     routing = read_routing(state, "m", None, {}, None)
@@ -501,7 +508,7 @@ async def test_a_text_goes_to_another_site_until_the_models_process_is_connected
     state: SiteState,
 ) -> None:
     model = replace(VIEW.known[0], is_language=True)
-    state.replace_view(replace(VIEW, known=(model,), sites=(REMOTE,)))
+    show(state, replace(VIEW, known=(model,), sites=(REMOTE,)))
     state.workers = {0: worker(0)}  # of other models
     members = peers_that(return_value=PeerResponse(200, {}, b"{}"))
     inference = handler(state, members, Willing(), NoKeys())
@@ -513,7 +520,7 @@ async def test_a_text_goes_to_another_site_until_the_models_process_is_connected
 
 async def test_a_thousand_requests_wait_for_the_one_process_of_a_model(state: SiteState) -> None:
     script, inference = CodeProcessScript(1000), alone(state, NoKeys())
-    state.replace_view(replace(VIEW, local=(replace(VIEW.local[0], metadata=""),)))
+    show(state, replace(VIEW, local=(replace(VIEW.local[0], metadata=""),)))
     state.code.attach(script.process)
     state.hold(1000, frozenset({KEY}))
     routing = read_routing(state, "m", None, {}, None)

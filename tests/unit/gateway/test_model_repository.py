@@ -8,7 +8,8 @@ from agent.foundation.errors import NotFound, Refused, UsageError
 from agent.foundation.ids import SiteId
 from agent.gateway.model_repository import Repository, read_parameters
 from agent.gateway.shared_state import GatewayLimits, SiteState
-from agent.wire.gateway_control_messages import KnownModel, View, model_key
+from agent.wire.gateway_control_messages import KnownModel, ViewChange, model_key
+from tests.views import show
 
 ME = SiteId(b"\1" * 32)
 
@@ -30,7 +31,7 @@ def control() -> Control:
 def repository(control: Control) -> Repository:
     state = SiteState(GatewayLimits())
     known = KnownModel(model_key("m", "1"), "m", "1", True, ())
-    state.replace_view(View(ME, "a", "DE", False, (), (known,), (), (), ()))
+    show(state, ViewChange(ME, "a", "DE", False, (), (known,), (), (), ()))
     return Repository(state, control)
 
 

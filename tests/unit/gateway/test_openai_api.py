@@ -15,9 +15,10 @@ from agent.gateway.inference_dataclasses import InferenceRequest, InferenceRespo
 from agent.gateway.openai_api import OpenAiApi
 from agent.gateway.request_outcomes import RequestOutcome
 from agent.routing.site_eligibility import RoutingRequest
+from agent.routing.view import View
 from agent.serving.openai_response_bodies import openai_error
 from agent.serving.token_authentication import Application
-from agent.wire.gateway_control_messages import KnownModel, model_key
+from agent.wire.gateway_control_messages import KnownModel, ViewChange, model_key
 
 MODEL = KnownModel(model_key("smol", "1"), "smol", "1", True, (), is_language=True)
 CODE = KnownModel(model_key("ears", "1"), "ears", "1", True, (), is_code=True)
@@ -31,7 +32,9 @@ class Site:
         self.pieces, self.status = pieces, status
         self.asked: list[InferenceRequest] = []
         self.key: str | None = None
-        state = SimpleNamespace(view=SimpleNamespace(known=(MODEL, CODE)))
+        state = SimpleNamespace(
+            view=View(ViewChange(bytes(32), "a", "DE", False, known=(MODEL, CODE)))
+        )
         self.api = OpenAiApi(state, self, self, AsyncMock(), self, Mock())
 
     @asynccontextmanager

@@ -15,8 +15,15 @@ from agent.gateway.shared_state import GatewayLimits, SiteState
 from agent.routing.site_eligibility import RoutingRequest, evaluate_local
 from agent.serving.admission import Admission
 from agent.serving.language_model_interface import language_signature
-from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, View, model_key
+from agent.wire.gateway_control_messages import (
+    KnownModel,
+    LocalModel,
+    RemoteSite,
+    ViewChange,
+    model_key,
+)
 from agent.wire.membership_records import Served
+from tests.views import show
 
 KEY = model_key("smol", "1")
 MODEL = KnownModel(KEY, "smol", "1", True, (), is_language=True)
@@ -35,7 +42,7 @@ def remote(number: int, *, times_faster: int) -> RemoteSite:
 
 
 LOCAL = LocalModel(KEY, "smol", "1", True, "", (), METADATA, STANDARD_US)
-VIEW = View(bytes(32), "home", "DE", False, (LOCAL,), (MODEL,), (), (), ())
+VIEW = ViewChange(bytes(32), "home", "DE", False, (LOCAL,), (MODEL,), (), (), ())
 
 
 class Site:
@@ -49,7 +56,7 @@ class Site:
         sites = tuple(
             replace(one, site=bytes([number]) * 32) for number, one in enumerate(remotes, 1)
         )
-        self.state.replace_view(replace(VIEW, sites=sites))
+        show(self.state, replace(VIEW, sites=sites))
         self.texts = PrefixAwareRouting(self.state)
         self.forwarding = Forwarding(self.state, Mock(under_way={}), Mock())
 

@@ -9,6 +9,7 @@ from agent.foundation.errors import NotFound, Refused, Unreachable
 from agent.foundation.ids import SiteId
 from agent.routing.explain import explain, no_site_error, removal_reasons
 from agent.routing.site_eligibility import ALLOWED, Eligibility, Removal
+from agent.routing.view import View
 from agent.wire.gateway_control_messages import (
     KnownModel,
     LocalModel,
@@ -16,14 +17,14 @@ from agent.wire.gateway_control_messages import (
     PeerKnown,
     RemoteSite,
     TextAsked,
-    View,
+    ViewChange,
     model_key,
 )
 from agent.wire.membership_records import Served
 
 KEY = model_key("m", "1")
 MODEL = KnownModel(KEY, "m", "1", True, ("DE", "FR"))
-VIEW = View(
+VIEW = ViewChange(
     site=SiteId(bytes(32)),
     name="home",
     jurisdiction="DE",
@@ -43,7 +44,7 @@ VIEW = View(
 
 
 def test_the_whole_decision_is_told() -> None:
-    told = explain(VIEW, "m").as_dict()
+    told = explain(View(VIEW), "m").as_dict()
     assert told["chosen"] == "home"
     assert [c["name"] for c in told["candidates"]] == ["home", "paris"]
     assert told["candidates"][1]["predicted_ms"] == 7.0
@@ -63,7 +64,7 @@ def test_what_was_learned_of_other_sites_is_told() -> None:
     paris = VIEW.sites[0].site
     open_ = PeerKnown(paris, "open", 2.5)
     told = explain(
-        VIEW, "m", peers=[open_], pairs=[PairKnown(paris, KEY, 30.0, 1.0, 2.0)]
+        View(VIEW), "m", peers=[open_], pairs=[PairKnown(paris, KEY, 30.0, 1.0, 2.0)]
     ).as_dict()
     assert [one["breaker"] for one in told["candidates"]] == ["closed", "open"]
     assert told["candidates"][1]["held"] == "asked last for 2.5 s"
@@ -72,25 +73,25 @@ def test_what_was_learned_of_other_sites_is_told() -> None:
 
 def test_a_queue_at_home_sends_away_unless_the_other_has_trouble() -> None:
     paris = VIEW.sites[0].site
-    assert explain(VIEW, "m", local_wait_ms=10.0).chosen == "home"
+    assert explain(View(VIEW), "m", local_wait_ms=10.0).chosen == "home"
     own = [model_key("m", "1")]
-    assert explain(VIEW, "m", local_wait_ms=200.0, is_worker_up=False, own_queues=own).chosen == (
-        "home"
-    ), "the model workers and their queue do not matter to a model with code"
-    assert explain(VIEW, "m", local_wait_ms=200.0).chosen == "paris"
+    assert explain(
+        View(VIEW), "m", local_wait_ms=200.0, is_worker_up=False, own_queues=own
+    ).chosen == ("home"), "the model workers and their queue do not matter to a model with code"
+    assert explain(View(VIEW), "m", local_wait_ms=200.0).chosen == "paris"
     for trouble in (PeerKnown(paris, "open", 2.5), PeerKnown(paris, "half-open", 0.0)):
-        assert explain(VIEW, "m", local_wait_ms=200.0, peers=[trouble]).chosen == "home"
+        assert explain(View(VIEW), "m", local_wait_ms=200.0, peers=[trouble]).chosen == "home"
     late = PairKnown(paris, KEY, 300.0, 1.0, 2.0)
-    assert explain(VIEW, "m", local_wait_ms=200.0, pairs=[late]).chosen == "home"
+    assert explain(View(VIEW), "m", local_wait_ms=200.0, pairs=[late]).chosen == "home"
 
 
 def test_a_request_label_changes_the_choice() -> None:
-    assert explain(VIEW, "m", residency=["FR"]).chosen == "paris"
-    nowhere = explain(VIEW, "m", residency=["US"])
+    assert explain(View(VIEW), "m", residency=["FR"]).chosen == "paris"
+    nowhere = explain(View(VIEW), "m", residency=["US"])
     assert nowhere.chosen == ""
     assert len(nowhere.removed) == 3
     with pytest.raises(NotFound):
-        explain(VIEW, "n")
+        explain(View(VIEW), "n")
 
 
 def verdicts(*removed: Removal) -> list[Eligibility]:
@@ -141,12 +142,12 @@ def test_a_text_goes_where_its_conversation_was_and_the_reason_is_told() -> None
     slow = replace(VIEW.local[0], service_us=7_000_000)
     paris = replace(VIEW.sites[0], serving=(Served(KEY, 7_680_000, False, 10_000, 40_000),))
     view = replace(VIEW, known=(model,), local=(slow,), sites=(paris,))
-    told = explain(view, "m").as_dict()
+    told = explain(View(view), "m").as_dict()
     assert (told["chosen"], told["prompt_tokens"], told["answer_tokens"]) == ("home", 256, 128)
     asked = TextAsked(KEY, 1000, 10, ((paris.site, 900),))
-    told = explain(view, "m", texts=(asked,)).as_dict()
+    told = explain(View(view), "m", texts=(asked,)).as_dict()
     assert (told["chosen"], told["prompt_tokens"]) == ("paris", 1000)
     found = {one["name"]: (one["known_tokens"], one["service_ms"]) for one in told["candidates"]}
     assert found["paris"] == (900, 1400.0)
     assert found["home"][0] == 0
-    assert explain(VIEW, "m").as_dict()["prompt_tokens"] is None
+    assert explain(View(VIEW), "m").as_dict()["prompt_tokens"] is None

@@ -15,7 +15,14 @@ from agent.routing.site_eligibility import (
     resolve,
 )
 from agent.routing.text_length import TextLength
-from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, View, model_key
+from agent.routing.view import View
+from agent.wire.gateway_control_messages import (
+    KnownModel,
+    LocalModel,
+    RemoteSite,
+    ViewChange,
+    model_key,
+)
 from agent.wire.membership_records import Served
 from agent.wire.residency_matching import Group
 
@@ -43,7 +50,7 @@ def remote(site: SiteId, name: str, jurisdiction: str, **changes: Any) -> Remote
     return replace(start, **changes)
 
 
-VIEW = View(
+VIEW = ViewChange(
     site=HOME,
     name="home",
     jurisdiction="DE",
@@ -56,9 +63,9 @@ VIEW = View(
 )
 
 
-def removed(view: View = VIEW, *, up: bool = True, **question: Any) -> dict[str, str]:
+def removed(view: ViewChange = VIEW, *, up: bool = True, **question: Any) -> dict[str, str]:
     asked = RoutingRequest(question.pop("model", MODEL), **question)
-    return {v.name: v.removed.reason for v in evaluate_sites(view, asked, is_worker_up=up)}
+    return {v.name: v.removed.reason for v in evaluate_sites(View(view), asked, is_worker_up=up)}
 
 
 def test_without_labels_every_serving_site_may_answer() -> None:
@@ -121,7 +128,7 @@ def test_a_hot_site_first_leaves_requests_to_other_sites_and_then_takes_none() -
     hot = replace(VIEW, throttled_because="the machine is too hot")
     assert removed(hot)["home"] == ""
     with pytest.raises(Busy, match="too hot") as caught:
-        check_received(hot, RoutingRequest(MODEL, hops=1), PARIS)
+        check_received(View(hot), RoutingRequest(MODEL, hops=1), PARIS)
     assert caught.value.retry_after_s == 10.0
     hotter = replace(hot, refuses_all=True)
     assert removed(hotter)["home"] == "takes no requests: the machine is too hot"
@@ -157,29 +164,29 @@ def test_revoked_tried_and_far_travelled_are_out() -> None:
 
 
 def test_the_receiver_refuses_what_it_must_not_answer() -> None:
-    check_received(VIEW, RoutingRequest(MODEL, ("DE",), hops=1), PARIS)
+    check_received(View(VIEW), RoutingRequest(MODEL, ("DE",), hops=1), PARIS)
     with pytest.raises(Refused, match="only in FR"):
-        check_received(VIEW, RoutingRequest(MODEL, ("FR",), hops=1), PARIS)
+        check_received(View(VIEW), RoutingRequest(MODEL, ("FR",), hops=1), PARIS)
     with pytest.raises(Refused, match="only in FR"):
-        check_received(VIEW, RoutingRequest(replace(MODEL, residency=("FR",)), hops=1), PARIS)
+        check_received(View(VIEW), RoutingRequest(replace(MODEL, residency=("FR",)), hops=1), PARIS)
     with pytest.raises(Refused, match="passed on 3 times"):
-        check_received(VIEW, RoutingRequest(MODEL, hops=3), PARIS)
+        check_received(View(VIEW), RoutingRequest(MODEL, hops=3), PARIS)
     with pytest.raises(Refused, match="revoked"):
-        check_received(replace(VIEW, revoked=(PARIS,)), RoutingRequest(MODEL, hops=1), PARIS)
+        check_received(View(replace(VIEW, revoked=(PARIS,))), RoutingRequest(MODEL, hops=1), PARIS)
 
 
 def test_the_deployed_version_answers_unless_one_is_named() -> None:
     old = KnownModel(model_key("m", "0"), "m", "0", False, ())
     view = replace(VIEW, known=(old, MODEL))
-    assert resolve(view, "m", None) is MODEL
-    assert resolve(view, "m", "0") is old
-    assert resolve(replace(VIEW, known=(old,)), "m", None) is old
+    assert resolve(View(view), "m", None) is MODEL
+    assert resolve(View(view), "m", "0") is old
+    assert resolve(View(replace(VIEW, known=(old,))), "m", None) is old
     with pytest.raises(NotFound, match="known are 0, 1"):
-        resolve(view, "m", "2")
+        resolve(View(view), "m", "2")
     with pytest.raises(NotFound, match="unknown model 'n'"):
-        resolve(view, "n", None)
+        resolve(View(view), "n", None)
     with pytest.raises(NotFound, match="no deployed version"):
-        resolve(replace(VIEW, known=(old, replace(MODEL, is_default=False))), "m", None)
+        resolve(View(replace(VIEW, known=(old, replace(MODEL, is_default=False)))), "m", None)
 
 
 @pytest.mark.parametrize(
@@ -203,14 +210,14 @@ def test_a_group_in_a_label_is_understood_at_both_ends() -> None:
     question = RoutingRequest(MODEL, residency=("EU",))
     candidates = [
         one.jurisdiction
-        for one in evaluate_sites(view, question, is_worker_up=True)
+        for one in evaluate_sites(View(view), question, is_worker_up=True)
         if not one.removed
     ]
     assert candidates == ["DE", "FR"]
-    check_received(replace(view, jurisdiction="DE"), question, SiteId(b"c" * 32))
+    check_received(View(replace(view, jurisdiction="DE")), question, SiteId(b"c" * 32))
     for receiver in (replace(view, jurisdiction="US"), replace(view, jurisdiction="DE", groups=())):
         with pytest.raises(Refused, match="only in EU"):
-            check_received(receiver, question, SiteId(b"c" * 32))
+            check_received(View(receiver), question, SiteId(b"c" * 32))
 
 
 def test_a_name_that_the_cluster_does_not_know_is_told() -> None:
@@ -220,13 +227,13 @@ def test_a_name_that_the_cluster_does_not_know_is_told() -> None:
     with pytest.raises(
         Refused, match=r"XX: no jurisdiction or group of this cluster, see atoll trust"
     ):
-        check_received(replace(view, jurisdiction="US"), question, SiteId(b"c" * 32))
+        check_received(View(replace(view, jurisdiction="US")), question, SiteId(b"c" * 32))
 
 
 def test_a_group_that_nobody_has_defined_is_told() -> None:
     view = replace(VIEW, jurisdiction="DE", groups=(), vocabulary=())
     with pytest.raises(Refused, match="atoll trust group EU"):
-        check_received(view, RoutingRequest(MODEL, residency=("EU",)), SiteId(b"c" * 32))
+        check_received(View(view), RoutingRequest(MODEL, residency=("EU",)), SiteId(b"c" * 32))
 
 
 def test_a_text_takes_as_long_as_its_tokens_at_each_site() -> None:
@@ -238,6 +245,6 @@ def test_a_text_takes_as_long_as_its_tokens_at_each_site() -> None:
     )
     text = TextLength(1000, 10, {PARIS: 600})
     asked = RoutingRequest(MODEL, text=text)
-    _, paris, boston = evaluate_sites(replace(VIEW, sites=sites), asked, is_worker_up=True)
+    _, paris, boston = evaluate_sites(View(replace(VIEW, sites=sites)), asked, is_worker_up=True)
     assert (paris.service_us, paris.wait_us, paris.knows_prompt) == (44_000, wait_us, True)
     assert (boston.service_us, boston.wait_us, boston.knows_prompt) == (104_000, 0, False)

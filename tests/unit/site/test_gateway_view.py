@@ -4,36 +4,29 @@ import pytest
 import sites_of_one_cluster
 from sites_of_one_cluster import World, deployment, model
 
-from agent.drivers.blocking_channel import FRAME_BYTES_MAX
-from agent.foundation.ids import Digest, SiteId
 from agent.gateway.shared_state import GatewayLimits, SiteState
 from agent.membership.coordinates import Coordinate
 from agent.membership.round_trip import RoundTrip
-from agent.site import gateway_view as view_module
 from agent.site.gateway_view import RTT_MS_UNKNOWN, _rounded_rtt_ms, view_of
 from agent.site.site_events_and_effects import BlobStored, ModelReady
 from agent.wire.gateway_control_messages import TO_GATEWAY, model_key
+from tests.views import show
 
 
-def test_the_view_names_models_sites_and_labels_and_can_be_sent() -> None:
+def test_the_view_names_models_and_sites_and_can_be_sent() -> None:
     world = World()
     one, other = world.add(), world.add("FR")
     world.meet(one, other)
     world.feed(one, BlobStored(model(residency=("DE", "FR")).manifest))
     world.submit(one, model(residency=("DE", "FR")), deployment(sites=("site-2",)))
     world.run(5)
-    revoked = (SiteId(b"\7" * 32),)
-    view = view_of(one.site, revoked)
+    view = view_of(one.site)
     assert [(known.name, known.version, known.is_default) for known in view.known] == [
         ("m", "1", True)
     ]
     (remote,) = view.sites
     assert (remote.site, remote.jurisdiction) == (other.site.me, "FR")
-    assert [served.key for served in remote.serving] == [view.known[0].key]
-    assert [(blob.manifest, blob.residency) for blob in view.blobs] == [
-        (model().manifest, ("DE", "FR"))
-    ]
-    assert view.revoked == revoked
+    assert remote.served(view.known[0].key) is not None
     assert TO_GATEWAY.unpack(TO_GATEWAY.pack(view)) == view
 
 
@@ -58,7 +51,7 @@ def test_a_restarted_gateway_lets_clients_wait_until_the_model_is_loaded(monkeyp
     settled = []
 
     def ready(*given):
-        state.replace_view(view_of(one.site))  # the worker has been told to load it
+        show(state, view_of(one.site))  # the worker has been told to load it
         settled.append(state.is_settled)
         return ModelReady(*given)
 
@@ -66,7 +59,7 @@ def test_a_restarted_gateway_lets_clients_wait_until_the_model_is_loaded(monkeyp
     world.feed(one, BlobStored(model().manifest))
     world.submit(one, model(), deployment())
     world.run(5)
-    state.replace_view(view_of(one.site))
+    show(state, view_of(one.site))
     assert [*settled, state.is_settled] == [False, True]
 
 
@@ -90,23 +83,3 @@ def test_the_jitter_of_a_round_trip_changes_no_view() -> None:
     for rtt_ms in (0.15, 0.4, 3.0, 250.0):
         assert _rounded_rtt_ms(rtt_ms) == pytest.approx(rtt_ms, rel=0.1)
     assert _rounded_rtt_ms(0.0) == _rounded_rtt_ms(0.1)
-
-
-def test_of_more_labels_than_a_message_holds_the_newest_are_told(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(view_module, "LABELS_MAX", 2)
-    one = World().add()
-    digests = [Digest(bytes([n]) * 32) for n in (3, 1, 2)]
-    one.site.labels.update(dict.fromkeys(digests, ("DE",)))
-    assert [blob.manifest for blob in view_of(one.site).blobs] == sorted(digests[1:])
-
-
-@pytest.mark.slow
-def test_a_site_that_holds_the_blobs_of_a_thousand_rounds_of_many_jobs_has_a_gateway() -> None:
-    one = World().add()
-    number_max = 100_000
-    one.site.labels.update((Digest(n.to_bytes(32)), ()) for n in range(number_max))
-    packed = TO_GATEWAY.pack(view_of(one.site))
-    assert len(packed) < FRAME_BYTES_MAX
-    assert len(TO_GATEWAY.unpack(packed, FRAME_BYTES_MAX).blobs) == number_max

@@ -10,6 +10,7 @@ from agent.foundation.database_write_requests import Put, Scalar, Write
 from agent.foundation.errors import Busy, NotFound, Refused
 from agent.routing.explain import no_site_error
 from agent.routing.site_eligibility import RoutingRequest, evaluate_sites, resolve
+from agent.routing.view import View
 from agent.site.gateway_view import view_of
 from agent.site.model_load_overrides import ALL, OVERRIDES_MAX, ModelOverride, ModelOverrides
 from agent.site.site_events_and_effects import BlobStored, ModelFailed, ModelOverridden, UnloadModel
@@ -134,14 +135,16 @@ def test_an_unloaded_model_is_gone_here_and_comes_back_when_it_is_loaded() -> No
     assert UnloadModel(model_key("m", "1")) in node.others
     assert node.site.swim.record.serving == ()
     view = view_of(node.site)
-    known = resolve(view, "m", None)
+    known = resolve(View(view), "m", None)
     assert known.unloaded == f"unloaded by the operator at {NOW:%Y-%m-%d %H:%M:%S} UTC"
-    error = no_site_error(known, evaluate_sites(view, RoutingRequest(known), is_worker_up=True))
+    error = no_site_error(
+        known, evaluate_sites(View(view), RoutingRequest(known), is_worker_up=True)
+    )
     assert isinstance(error, NotFound)
     assert "unloaded by the operator at" in str(error)
     decide(world, node, ALL, is_served=True)
     assert node.stage() == "ready"
-    assert resolve(view_of(node.site), "m", None).unloaded == ""
+    assert resolve(View(view_of(node.site)), "m", None).unloaded == ""
 
 
 def test_a_new_version_of_an_unloaded_model_is_not_served_either() -> None:
@@ -170,15 +173,15 @@ def test_two_versions_are_served_at_once_when_the_former_is_loaded_besides() -> 
     decide(world, node, "1", is_served=True)
     assert (node.stage("1"), node.stage("2")) == ("ready", "ready")
     view = view_of(node.site)
-    assert resolve(view, "m", None).version == "2"
-    assert resolve(view, "m", "1").version == "1"
+    assert resolve(View(view), "m", None).version == "2"
+    assert resolve(View(view), "m", "1").version == "1"
 
 
 def test_while_the_version_that_is_meant_is_unloaded_the_other_one_answers() -> None:
     world, node = serving(versions=("1", "2"))
     decide(world, node, "1", is_served=True)
     decide(world, node, "2", is_served=False)
-    assert resolve(view_of(node.site), "m", None).version == "1"
+    assert resolve(View(view_of(node.site)), "m", None).version == "1"
 
 
 def test_a_model_planned_elsewhere_is_served_here_too_once_it_is_loaded() -> None:

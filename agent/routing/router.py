@@ -1,0 +1,192 @@
+"""Chooses the other sites for a request, at a cost that does not depend on the size of the cluster.
+
+Labels and policies select sites from the index, which yields them by round trip plus run time. ``SiteLatency.order``
+reads that list only as far as a site can still be the best, so sites that are unreachable, full or slow are passed over
+however many they are.
+
+Pure: time (monotonic seconds) and randomness are passed in.
+"""
+
+from collections.abc import Iterator, Mapping
+from itertools import islice
+from typing import Final
+
+from agent.foundation.errors import AtollError
+from agent.foundation.ids import SiteId
+from agent.foundation.randomness import Rng
+from agent.routing.explain import REMOVED_IN_TEXT_MAX, no_site_error
+from agent.routing.health_check_schedule import HealthCheckSchedule
+from agent.routing.policy_residency_labels import PolicyLabel
+from agent.routing.score import Prediction
+from agent.routing.site_eligibility import (
+    HOPS_MAX,
+    Eligibility,
+    RoutingRequest,
+    evaluate_local,
+    evaluate_remote,
+    is_allowed_in,
+)
+from agent.routing.site_index import SiteIndex
+from agent.routing.site_selection import FEW, SiteLatency
+from agent.routing.view import View
+from agent.wire.gateway_control_messages import RemoteSite, ViewChange
+
+CACHED_MAX: Final = 256
+"""Labels and rankings that are kept; callers may invent labels, and a ranking takes only tens of microseconds."""
+WATCHED: Final = 2
+"""Candidates of a request that get health checks: the one that gets it, and the one that would take over."""
+
+_Labels = tuple[tuple[str, ...], tuple[str, ...], tuple[PolicyLabel, ...]]
+"""Of the model, the request and policies."""
+
+
+class _Ranking:
+    """The sites for one model and its labels, as far as any request has read them."""
+
+    def __init__(self, sites: Iterator[RemoteSite], request: RoutingRequest) -> None:
+        self._rest, self._read = sites, list[RemoteSite]()
+        self._request = RoutingRequest(request.model, request.residency, bounds=request.bounds)
+        self._evaluated: dict[SiteId, Eligibility] = {}
+
+    def __iter__(self) -> Iterator[RemoteSite]:
+        yield from self._read
+        for remote in self._rest:
+            self._read.append(remote)
+            yield remote
+
+    def evaluated(self, view: View, remote: RemoteSite) -> Eligibility:
+        """Check the site by the same rules as ``explain``; the index only proposes it."""
+        if (found := self._evaluated.get(remote.site)) is None:
+            found = self._evaluated[remote.site] = evaluate_remote(view, self._request, remote)
+        return found
+
+
+class Router:
+    """One gateway's view, and what it has learned about other sites."""
+
+    def __init__(self, rng: Rng) -> None:
+        """Start with an empty view."""
+        self.view = View(ViewChange(SiteId(bytes(32)), "", "", is_draining=False))
+        self.latency = SiteLatency(rng)
+        self.checks = HealthCheckSchedule(self.view.sites, rng)
+        self._index = SiteIndex(rng.random())
+        self._allowed: dict[_Labels, dict[str, bool]] = {}
+        """Whether labels allow a jurisdiction."""
+        self._rankings: dict[tuple[bytes, _Labels], _Ranking] = {}
+
+    def apply(self, change: ViewChange, now_s: float) -> None:
+        """Take a change of the view."""
+        if change.groups != self.view.groups:
+            self._allowed.clear()
+        self._rankings.clear()
+        self.view.apply(change)
+        for site in change.sites_gone:
+            self._index.remove(site)
+            self.checks.forget(site)
+        for remote in change.sites:
+            self._index.put(remote)
+            self.checks.changed(remote, now_s)
+
+    def candidates(
+        self, request: RoutingRequest, in_flight: Mapping[SiteId, int], now_s: float
+    ) -> list[tuple[Eligibility, Prediction]]:
+        """Return the best few other sites that may answer, the best first.
+
+        ``in_flight``: unanswered requests from here, by site.
+        """
+        familiar = list(self._familiar(request))
+        others = self._eligible(request, {one.site for one in familiar}, now_s)
+        found = self.latency.order(request.model.key, others, in_flight, now_s, familiar)
+        for one, _ in found[:WATCHED]:
+            self.checks.use(one.site, now_s)
+        return found
+
+    def can_answer(self, request: RoutingRequest, now_s: float) -> bool:
+        """Whether any other site may answer."""
+        return next(self._eligible(request, set(), now_s), None) is not None
+
+    def serving(self, key: bytes) -> Iterator[RemoteSite]:
+        """Yield the other sites that serve a model."""
+        return self._index.members(self._index.serving(key))
+
+    def no_site_error(self, request: RoutingRequest, *, is_worker_up: bool) -> AtollError:
+        """Return the error for a request without candidates; it gives the reasons of a few sites of each kind."""
+        view, index = self.view, self._index
+        everyone, serving = (
+            index.located_in(index.by_jurisdiction),
+            index.serving(request.model.key),
+        )
+        allowed = self._allowed_sites(request) & ~index.of(view.revoked)
+        forbidden = everyone ^ allowed
+        kinds = (allowed & serving, forbidden & serving, forbidden & ~serving, allowed & ~serving)
+        sites = [evaluate_local(view, request, is_worker_up=is_worker_up)]
+        for kind in kinds:
+            some = sorted(
+                islice(index.members(kind), REMOVED_IN_TEXT_MAX), key=lambda one: one.site
+            )
+            sites += (
+                evaluate_remote(view, request, one, self.checks.obstacle(one)) for one in some
+            )
+        return no_site_error(request.model, sites, unlisted=len(view.sites) + 1 - len(sites))
+
+    def _familiar(self, request: RoutingRequest) -> Iterator[Eligibility]:
+        """Yield the sites that have read a part of the prompt: they may be the best, however far they are."""
+        for site in () if request.text is None else request.text.known:
+            if (remote := self.view.sites.get(site)) is not None:
+                yield evaluate_remote(self.view, request, remote, self.checks.obstacle(remote))
+
+    def _eligible(
+        self, request: RoutingRequest, skipped: set[SiteId], now_s: float
+    ) -> Iterator[Eligibility]:
+        """Yield the sites that may answer, by round trip plus run time."""
+        if request.hops >= HOPS_MAX:
+            return
+        ranking, checks = self._ranking(request), self.checks
+        unchecked: list[RemoteSite] = []
+        has_found = False
+        for remote in ranking:
+            site = remote.site
+            if site in request.excluded or site in skipped:
+                continue
+            if not checks.obstacle(remote):
+                if not (found := ranking.evaluated(self.view, remote)).removed:
+                    has_found = True
+                    yield _with_text(found, request)
+            elif site in checks:
+                checks.use(site, now_s)  # requests are to return to it when it answers again
+            elif len(unchecked) < FEW:
+                checks.use(site, now_s)
+                unchecked.append(remote)
+        # They say that they cannot be called, but may be in the same network as this site.
+        for remote in () if has_found else unchecked:
+            if not (found := ranking.evaluated(self.view, remote)).removed:
+                yield _with_text(found, request)
+
+    def _ranking(self, request: RoutingRequest) -> _Ranking:
+        name = request.model.key, _labels(request)
+        if (found := self._rankings.get(name)) is None:
+            if len(self._rankings) >= CACHED_MAX:
+                del self._rankings[next(iter(self._rankings))]
+            among = self._allowed_sites(request) & ~self._index.draining
+            sites = self._index.quickest(request.model.key, among)
+            found = self._rankings[name] = _Ranking(sites, request)
+        return found
+
+    def _allowed_sites(self, request: RoutingRequest) -> int:
+        labels, places = _labels(request), self._index.by_jurisdiction
+        if labels not in self._allowed and len(self._allowed) >= CACHED_MAX:
+            del self._allowed[next(iter(self._allowed))]
+        allowed = self._allowed.setdefault(labels, {})
+        for place in places.keys() - allowed.keys():
+            allowed[place] = is_allowed_in(self.view, place, request)
+        return self._index.located_in(filter(allowed.get, places))
+
+
+def _labels(request: RoutingRequest) -> _Labels:
+    return request.model.residency, request.residency, request.bounds
+
+
+def _with_text(site: Eligibility, request: RoutingRequest) -> Eligibility:
+    if request.text is None or site.remote is None:
+        return site
+    return site.with_text(request.text, site.remote.served(request.model.key))

@@ -1,0 +1,198 @@
+"""Finds out what has changed since the gateway was told last, and cuts that into small messages.
+
+Changes that fit into one message take effect together. Larger ones are ordered so that each state between them is
+safe: restrictions come first, a version becomes the default after the sites that serve it, and removals come last.
+"""
+
+from collections import Counter, defaultdict, deque
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from typing import Any, Final
+
+from agent.foundation.ids import Digest, SiteId
+from agent.membership.member_addresses import is_hidden
+from agent.site.gateway_view import (
+    known_models,
+    local_models,
+    own_state,
+    policies,
+    remote_site,
+    revoked_sites,
+)
+from agent.site.site import Site
+from agent.wire.catalog_documents import Policy
+from agent.wire.gateway_control_messages import (
+    BlobLabel,
+    KnownModel,
+    LocalModel,
+    RemoteSite,
+    ViewChange,
+)
+from agent.wire.membership_records import INVENTORY_ENTRY_BYTES
+
+PIECE_COST_MAX: Final = 1000
+"""Work that one message causes in either process, in about microseconds (``_cost``); requests run between messages."""
+SWEPT: Final = 32
+"""Members that each ``refresh`` looks at in turn, besides those in use."""
+USED_MAX: Final = 32
+"""Members that count as in use: the last ones to which the gateway has connected."""
+
+_Entry = tuple[str, Any]
+"""A field of ``ViewChange``, and one of its elements."""
+
+
+class ViewChanges:
+    """Remembers what one gateway was told."""
+
+    def __init__(self, site: Site) -> None:
+        """The first changes hold everything."""
+        self._site = site
+        self._used: dict[SiteId, None] = {}
+        self._sweep: deque[SiteId] = deque()
+        site.labels.on_change = self.blob_changed
+        self.restart()
+
+    def restart(self) -> None:
+        """A new gateway knows nothing."""
+        self._told: defaultdict[str, dict[Any, Any]] = defaultdict(dict)
+        """By field of ``ViewChange``, and key."""
+        self._told_own: ViewChange | None = None
+        self._told_position: tuple[bool, ...] = ()
+        self._ready_at: dict[SiteId, frozenset[bytes]] = {}
+        self._replicas = Counter[bytes]()
+        """How many living members serve each version."""
+        self._is_own_stale = self._are_defaults_stale = True
+        self._members: set[SiteId] = set()
+        self._blobs = set(self._site.labels)
+        self._pieces: Iterator[ViewChange] = iter(())
+
+    def changed(self, member: SiteId | None = None) -> None:
+        """Note that a member may have changed; None: this site, its models, the catalog or the trust log."""
+        if member is None:
+            self._is_own_stale = True
+        else:
+            self._members.add(member)
+
+    def blob_changed(self, digest: Digest) -> None:
+        """Note that the label of a blob has changed."""
+        self._blobs.add(digest)
+
+    def used(self, member: SiteId) -> None:
+        """Note that the gateway has connected to a member, which may have changed the way to it."""
+        self._used.pop(member, None)
+        self._used[member] = None
+        if len(self._used) > USED_MAX:
+            del self._used[next(iter(self._used))]
+        self._members.add(member)
+
+    def refresh(self) -> None:
+        """Look at some members again, as round trips change without an event; to be called every second."""
+        if not self._sweep:
+            self._sweep.extend(self._told["sites"])
+        self._members.update(self._sweep.popleft() for _ in range(min(SWEPT, len(self._sweep))))
+        self._members.update(self._used)
+
+    def take(self) -> ViewChange | None:
+        """Return the next message, which must reach the gateway; None if it knows everything."""
+        if (piece := next(self._pieces, None)) is None:
+            self._pieces = self._cut(self._entries())
+            piece = next(self._pieces, None)
+        return piece
+
+    def _cut(self, entries: Iterator[_Entry]) -> Iterator[ViewChange]:
+        fields: defaultdict[str, list[Any]] = defaultdict(list)
+        cost, has_begun = 0, False
+        for name, element in entries:
+            fields[name].append(element)
+            cost += _cost(element)
+            if cost >= PIECE_COST_MAX:
+                yield self._piece(fields, has_more=True)
+                fields.clear()
+                cost, has_begun = 0, True
+        if fields or has_begun or own_state(self._site) != self._told_own:
+            yield self._piece(fields, has_more=False)
+
+    def _piece(self, fields: Mapping[str, list[Any]], *, has_more: bool) -> ViewChange:
+        self._told_own = own_state(self._site)
+        elements: dict[str, Any] = {name: tuple(some) for name, some in fields.items()}
+        return replace(self._told_own, has_more=has_more, **elements)
+
+    def _entries(self) -> Iterator[_Entry]:
+        """Yield what has changed until now; members and labels are read only when their turn comes."""
+        site, gone = self._site, list[_Entry]()
+        is_own_stale, self._is_own_stale = self._is_own_stale, False
+        if is_own_stale:
+            yield from self._compare("revoked", {one: one for one in revoked_sites(site)}, gone)
+            yield from self._compare("policies", {one.name: one for one in policies(site)}, gone)
+            yield from self._compare("local", {one.key: one for one in local_models(site)}, gone)
+        yield from self._member_entries()
+        if is_own_stale or self._are_defaults_stale:
+            self._are_defaults_stale = False
+            # For a moment, a model may have two default versions, but never none.
+            known = sorted(known_models(site), key=lambda one: not one.is_default)
+            yield from self._compare("known", {one.key: one for one in known}, gone)
+        blobs, self._blobs = self._blobs, set()
+        for digest in blobs:
+            label = site.labels.get(digest)
+            yield ("blobs_gone", digest) if label is None else ("blobs", BlobLabel(digest, label))
+        yield from gone
+
+    def _compare(self, name: str, table: dict[Any, Any], gone: list[_Entry]) -> Iterator[_Entry]:
+        told, self._told[name] = self._told[name], table
+        gone += ((f"{name}_gone", key) for key in told if key not in table)
+        return ((name, element) for key, element in table.items() if told.get(key) != element)
+
+    def _member_entries(self) -> Iterator[_Entry]:
+        site, told = self._site, self._told["sites"]
+        position = (
+            site.swim.is_metered,
+            is_hidden(site.swim.record),
+            site.duplicates.state == "left",
+        )
+        if position != self._told_position:  # it is a part of every member's entry
+            self._told_position = position
+            self._members.update(site.swim.members())
+        members, self._members = self._members, set()
+        for member in sorted(members):
+            self._count_replicas(member)
+            remote = remote_site(site, member)
+            if remote is None:
+                if told.pop(member, None) is not None:
+                    yield "sites_gone", member
+            elif remote != told.get(member):
+                told[member] = remote
+                yield "sites", remote
+
+    def _count_replicas(self, site: SiteId) -> None:
+        """Default versions depend on whether any member serves a version, not on who does."""
+        member = self._site.swim.members().get(site)
+        before = self._ready_at.pop(site, frozenset())
+        ready = frozenset[bytes]()
+        if member is not None and member.state == "alive":
+            ready = self._ready_at[site] = member.ready
+        if ready is before:
+            return
+        versions = len(self._replicas)
+        self._replicas.update(ready - before)
+        self._are_defaults_stale |= len(self._replicas) != versions
+        for key in before - ready:
+            self._replicas[key] -= 1
+            if not self._replicas[key]:
+                del self._replicas[key]
+                self._are_defaults_stale = True
+
+
+def _cost(element: object) -> int:
+    match element:
+        case RemoteSite():
+            return 40 + 5 * len(element.serving) + len(element.inventory) // INVENTORY_ENTRY_BYTES
+        case LocalModel():
+            return 20 + len(element.residency) + len(element.metadata) // 256
+        case KnownModel():
+            return 10 + len(element.residency)
+        case BlobLabel():
+            return 3 + len(element.residency)
+        case Policy():
+            return 50
+        case _:
+            return 10
