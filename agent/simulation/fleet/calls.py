@@ -133,7 +133,9 @@ class Calls:
         if via is not None:
             legs += [(caller.host, via), (target, via)][: 1 + (way.kind == "relayed")]
         for host in (one for leg in legs for one in leg):
-            host.sent[exchange.purpose] += HANDSHAKE_BYTES
+            host.sent["relayed" if host is via and host is not target else exchange.purpose] += (
+                HANDSHAKE_BYTES
+            )
             if host.process is not None:
                 host.process.do(HANDSHAKE_S, lambda: None)
         self.handshakes += len(legs)
@@ -172,7 +174,7 @@ class Calls:
         if (relay := connection.relay) is None:
             takes_s = links.stream_s(sender, receiver)
         else:
-            relay.sent[exchange.purpose] += sent
+            relay.sent["relayed"] += sent
             takes_s = links.stream_s(sender, relay) + links.stream_s(relay, receiver)
         at = self._clock.now + takes_s + size / links.plan.uplink_bytes_per_s
         cpu_s = CALL_S + size * DECODED_BYTE_S
@@ -204,7 +206,7 @@ class Calls:
     def _keep_alive(self, exchange: Exchange, silent_s: float) -> None:
         assert exchange.target is not None, "connected"
         for host in (exchange.caller.host, exchange.target):
-            host.sent[exchange.purpose] += int(silent_s // 3 * 3 * KEEPALIVE_BYTES_PER_S)
+            host.sent["keepalive"] += int(silent_s // 3 * 3 * KEEPALIVE_BYTES_PER_S)
 
     def _fail(self, exchange: Exchange) -> None:
         if exchange in self._open:

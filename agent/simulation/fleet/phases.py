@@ -1,16 +1,18 @@
 """What happens to a simulated fleet, one phase after the other, and what each one measures."""
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
 from hashlib import sha256
 from statistics import fmean
 from typing import Final
 
 from agent.foundation.ids import Digest, JobId
+from agent.foundation.state_machine_interface import NEVER
 from agent.membership.member_addresses import is_hidden
 from agent.simulation.fleet.host import Host, Process
 from agent.simulation.fleet.scenario import EVENT_S
+from agent.simulation.fleet.work import BLOB_BYTES
 from agent.simulation.fleet.world import DATASET, Fleet
 from agent.site.site_events_and_effects import BlobStored, CallReceived
 from agent.wire.catalog_documents import Body, Deployment, Job, ModelVersion, Rollout
@@ -79,9 +81,13 @@ def _serves(name: str, version: str) -> Callable[[Process], bool]:
     return lambda one: any(served.key == key for served in one.site.swim.record.serving)
 
 
+def _serves_all(process: Process) -> bool:
+    return len(process.site.swim.record.serving) >= len(process.site.site_models.items)
+
+
 def _push(fleet: Fleet, origin: Process, name: str, version: str, *others: Body) -> ModelVersion:
     digest = Digest(sha256(f"{name}:{version}".encode()).digest())
-    model = ModelVersion(name, version, digest, 1_000_000, "onnx", ())
+    model = ModelVersion(name, version, digest, BLOB_BYTES, "onnx", (), origin=origin.host.id)
     origin.host.blobs.add(digest)
     origin.do(EVENT_S, origin.feed, BlobStored(digest))
     fleet.submit(origin, model, *others)
@@ -193,12 +199,7 @@ def power(fleet: Fleet) -> Figures:
     fleet.run(10.0)
     meter = _Meter(fleet)
     fleet.power_on(fleet.hosts, 5.0)
-    has_model = _agrees(fleet)
-    agreed_s = 5.0 + fleet.wait(
-        lambda one: one.site.site_models.items == {} or bool(one.site.swim.record.serving),
-        PATIENCE_S,
-    )
-    agreed_s += fleet.wait(has_model, PATIENCE_S)
+    agreed_s = 5.0 + fleet.wait(_serves_all, PATIENCE_S) + fleet.wait(_agrees(fleet), PATIENCE_S)
     return {"views agree s": agreed_s, "sent kB": meter.mean_kb()}
 
 
@@ -209,19 +210,38 @@ def _job(fleet: Fleet, rounds: int) -> Job:
     return Job(name, "mnist-2nn", DATASET, committee, rounds, 1, 8, 0.1, 1, 2, 60.0, "", ())
 
 
-def _committed(
-    fleet: Fleet, the_job: Job, test: Callable[[int], bool]
-) -> Callable[[Process], bool]:
-    """Whether a member of the committee knows a value of the register, whose round passes the test."""
-    members = [fleet.links.hosts[one].process for one in the_job.committee]
-
-    def values() -> Iterator[int]:
+def _wait_for(fleet: Fleet, the_job: Job, rounds: int) -> float:
+    """Seconds until an aggregator has committed so many rounds; 0: until one is elected."""
+    began = fleet.now
+    while fleet.now - began <= PATIENCE_S:
         for one in fleet.running():
             machine = one.site.site_jobs.machines.get(the_job.id)
-            if machine is not None and machine.aggregation is not None:
-                yield 0 if machine.value is None else machine.value.round
+            if machine is None or machine.aggregation is None:
+                continue
+            if rounds <= (0 if machine.value is None else machine.value.round):
+                return fleet.now - began
+        fleet.run(0.1)
+    return NEVER
 
-    return lambda one: one is not members[0] or any(map(test, values()))
+
+def sampling(fleet: Fleet) -> Figures:
+    """A job samples a tenth of the sites for each round; its second round is measured."""
+    the_job = replace(_job(fleet, 100), sites_per_round=max(2, len(fleet.hosts) // 10))
+    origin = _any_site(fleet)
+    fleet.submit(origin, the_job)
+    first_s, meter = _wait_for(fleet, the_job, 1), _Meter(fleet)
+    round_s = _wait_for(fleet, the_job, 2)
+    trained = fleet.work.trained
+    involved = {one.id for n in (1, 2, 3) for one in trained.get((the_job.id, n), ())}
+    others = [one for one in fleet.hosts if one.id not in {*involved, *the_job.committee}]
+    figures = {
+        "first round s": first_s, "round s": round_s, "sites that train": len(trained.get((the_job.id, 2), ())),
+        "sent by the others kB": sum(meter.kb(one, "jobs") + meter.kb(one, "blobs") for one in others),
+        "most content sent MB": max(meter.kb(one, "content") for one in fleet.hosts) / 1e3,
+    }  # fmt: skip
+    fleet.submit(origin, replace(the_job, is_cancelled=True))
+    fleet.run(REST_S)
+    return figures
 
 
 def election(fleet: Fleet) -> Figures:
@@ -230,7 +250,7 @@ def election(fleet: Fleet) -> Figures:
     usual = plan.rtt_s, plan.commit_s
     plan.rtt_s, plan.commit_s = (SLOW_RTT_S, SLOW_RTT_S), SLOW_COMMIT_S
     fleet.submit(origin, the_job)
-    elected_s = fleet.wait(_committed(fleet, the_job, lambda _: True), PATIENCE_S, 0.1)
+    elected_s = _wait_for(fleet, the_job, 0)
     plan.rtt_s, plan.commit_s = usual
     fleet.submit(origin, replace(the_job, is_cancelled=True))
     return {"elected s": elected_s}
@@ -249,6 +269,7 @@ PHASES: Final[dict[str, Callable[[Fleet], Figures]]] = {
         deaths,
         partition,
         power,
+        sampling,
         election,
     )
 }

@@ -7,7 +7,7 @@ from typing import Final, Literal
 EVENT_S: Final = 0.0001
 PACKET_S: Final = 0.0002
 CALL_S: Final = 0.0006
-HANDSHAKE_S: Final = 0.003
+HANDSHAKE_S: Final = 0.0052
 SIGNATURE_S: Final = 0.00015
 PASSPORT_S: Final = 0.0007
 DECODED_BYTE_S: Final = 2e-8
@@ -15,8 +15,8 @@ DECODED_BYTE_S: Final = 2e-8
 # Bytes that one side sends, with the headers of IP, UDP or TCP, TLS and HTTP.
 PACKET_BYTES: Final = 65
 SEGMENT_BYTES: Final = 130
-CALL_BYTES: Final = 290
-HANDSHAKE_BYTES: Final = 2600
+CALL_BYTES: Final = 276
+HANDSHAKE_BYTES: Final = 2150
 KEEPALIVE_BYTES_PER_S: Final = 52 / 3
 STREAM_FACTOR: Final = 1.07
 
@@ -35,7 +35,7 @@ class FleetScenario:
     regions: int = 8
     hidden_share: float = 0.3
     """Sites behind a router of their own, which translates addresses."""
-    data_share: float = 1.0
+    data_share: float = 0.8
     """Sites that hold the data set of the jobs."""
     rtt_s: tuple[float, float] = (0.02, 0.3)
     """Round trip between the nearest and between the farthest two sites."""

@@ -36,6 +36,7 @@ class _Fetch:
     asked: int = 0
     failed: int = 0
     is_found: bool = False
+    ends_at: float = 0.0
 
 
 class Work:
@@ -75,7 +76,7 @@ class Work:
 
     # --- fetching --------------------------------------------------------------------------------
     def fetch(self, process: Process, effect: FetchBlob) -> None:
-        """Ask the sources one by one; the first that offers the blob sends all of it."""
+        """Ask the sources one by one; the first that offers the blob sends all of it, perhaps while it fetches it."""
         digest = effect.digest
         if digest in process.host.blobs:
             process.feed(BlobStored(digest))
@@ -103,7 +104,9 @@ class Work:
             one.process.feed(BlobFailed(one.digest, "no source has it"))
 
     def _offer(self, digest: Digest, source: Process, exchange: Exchange) -> None:
-        is_offered = digest in source.host.blobs and digest in source.site.labels
+        fetch = self._fetches.get((source, digest))
+        has_chunks = digest in source.host.blobs or (fetch is not None and fetch.is_found)
+        is_offered = has_chunks and digest in source.site.labels
         self._calls.answer(exchange, source if is_offered else None, 0)
 
     def _offered(self, one: _Fetch, source: object) -> None:
@@ -122,7 +125,11 @@ class Work:
                 sender.uplink_free_at - now + self._links.stream_s(sender, one.process.host, 4)
             )
             self.transfer_s[one.process.host.id, one.digest] = sending_s
-            one.process.later(takes_s + self._links.plan.commit_s, self._arrived, one, source)
+            one.ends_at = now + takes_s + self._links.plan.commit_s
+            if (upstream := self._fetches.get((source, one.digest))) is not None:
+                last_chunk_s = self._links.stream_s(sender, one.process.host, 3)
+                one.ends_at = max(one.ends_at, upstream.ends_at + last_chunk_s)
+            one.process.later(one.ends_at - now, self._arrived, one, source)
 
     def _arrived(self, one: _Fetch, source: Process) -> None:
         del self._fetches[one.process, one.digest]
