@@ -4,8 +4,8 @@ There is no coordinator: each site evaluates the same deployments. A site outsid
 never holds it, whatever a deployment says (fail-closed: an unknown model or label means no).
 """
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
 from typing import Protocol
 
 from agent.catalog.replica_placement import ReplicaCandidate, holders
@@ -52,8 +52,6 @@ class PlacementCandidate:
     capacity: float
     is_taking: bool
     """Alive and not draining."""
-    serves: frozenset[bytes] = frozenset()
-    """Keys of models that are ready there."""
     refuses: frozenset[bytes] = frozenset()
     """Keys of models that it cannot serve, so that other sites replace it."""
 
@@ -73,6 +71,10 @@ class Placement:
     """Why this site cannot serve it; then another site is chosen."""
 
 
+Rivals = Callable[[Deployment, ModelVersion], Sequence[PlacementCandidate]]
+"""Gives the other sites, or at least those that rank highest for a deployment's replicas."""
+
+
 class ModelCatalog(Protocol):
     """The part of the catalog that placement needs."""
 
@@ -88,13 +90,13 @@ class ModelCatalog(Protocol):
 def placements(
     catalog: ModelCatalog,
     me: PlacementCandidate,
-    others: Sequence[PlacementCandidate] = (),
+    rivals: Rivals = lambda *_: (),
     abilities: Abilities = Abilities(),
     groups: Sequence[Group] = (),
 ) -> list[Placement]:
     """Evaluate all deployments for this site, by model name."""
     return [
-        _evaluate(deployment, catalog, me, others, abilities, groups)
+        _evaluate(deployment, catalog, me, rivals, abilities, groups)
         for deployment in catalog.of_kind(Deployment)
     ]
 
@@ -124,7 +126,7 @@ def _evaluate(
     deployment: Deployment,
     catalog: ModelCatalog,
     me: PlacementCandidate,
-    others: Sequence[PlacementCandidate],
+    rivals: Rivals,
     abilities: Abilities,
     groups: Sequence[Group],
 ) -> Placement:
@@ -141,7 +143,10 @@ def _evaluate(
     lacking = _lacking(deployment, model, abilities)
     if not deployment.replicas:
         return Placement(deployment, None if lacking else model, lacking)
-    chosen = tuple(_chosen(deployment, model, me, others, groups))
+    others = rivals(deployment, model)
+    chosen = tuple(
+        chosen_among(deployment, model, (replace(me, refuses=frozenset()), *others), groups)
+    )
     if me.site in chosen:
         return Placement(deployment, model, "", chosen, lacking)
     names = {one.site: one.place.name for one in others}
@@ -150,23 +155,21 @@ def _evaluate(
     return Placement(deployment, None, reason, chosen, lacking)
 
 
-def _chosen(
+def chosen_among(
     deployment: Deployment,
     model: ModelVersion,
-    me: PlacementCandidate,
-    others: Sequence[PlacementCandidate],
+    sites: Iterable[PlacementCandidate],
     groups: Sequence[Group],
 ) -> list[SiteId]:
     """Choose the sites for the replicas. A chosen site that lacks resources reports a refusal and is skipped."""
     key = model_key(model.name, model.version)
-    matching = [
-        one
-        for one in (me, *others)
+    candidates = [
+        ReplicaCandidate(one.site, one.place.tier, one.capacity)
+        for one in sites
         if one.is_taking
-        and (one is me or key not in one.refuses)
+        and key not in one.refuses
         and selects(deployment, model.residency, one.place, groups)
     ]
-    candidates = [ReplicaCandidate(one.site, one.place.tier, one.capacity) for one in matching]
     return holders(deployment.model, deployment.replicas, candidates)
 
 

@@ -6,7 +6,7 @@ judged by its own gates alone: a failure elsewhere stops those that have not beg
 """
 
 import hashlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
@@ -58,6 +58,8 @@ class ReleasePart(SiteRollout):
     """Whether the site has restarted with the version and serves again."""
     held_back = ""
     """Why it must not restart now."""
+    has_turn = False
+    """Whether its wave has begun."""
 
     @property
     def trial(self) -> RolloutProgress:
@@ -79,12 +81,14 @@ class ReleasePart(SiteRollout):
             return f"at {name} it was refused or is not healthy: `atoll status {name}` says why"
         return super()._failed_at(name, gate)
 
-    def _vouching(self, planned: list[list[SiteId]], mine: int) -> list[SiteId]:
+    def _vouching(self, planned: list[list[RolloutPeer]], mine: int) -> list[RolloutPeer]:
         # A site may be back weeks later, when the few sites of the wave before it are gone.
-        return [site for wave in planned[mine - 1 :] for site in wave if site != self.me]
+        return [one for wave in planned[mine - 1 :] for one in wave]
 
-    def _why_not_yet(self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer]) -> str:
-        return super()._why_not_yet(terms, peers) or self.held_back
+    def _why_not_yet(self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], now: float) -> str:
+        why = super()._why_not_yet(terms, peers, now)
+        self.has_turn = not why
+        return why if why or self.state.stage is Stage.PASSED else self.held_back
 
     def _gate(self, terms: Rollout, here: LocalVersion) -> tuple[Gate, str]:
         if self.state.stage is Stage.PASSED:
@@ -120,22 +124,69 @@ class Neighbour:
 
 def why_needed(served: frozenset[bytes], others: Iterable[Neighbour]) -> str:
     """Return why a site that serves these models may not restart now; empty: it may."""
+    sharing = _sharing(served, others)
+    if first := _in_the_way(sharing):
+        verb = "restarts" if first[0].state == "restarting" else "has its turn first"
+        return f"{first[0].name} {verb}"
+    alive = frozenset[bytes]().union(*{one.serves for one in sharing if one.state == "alive"})
+    for one in sharing:
+        if one.state == "away" and one.away_s < AWAY_S_MAX and one.serves & served - alive:
+            return f"{one.name} is away, and no other site serves the same models"
+    return ""
+
+
+def _sharing(served: frozenset[bytes], others: Iterable[Neighbour]) -> list[Neighbour]:
     # A site that has just started serves nothing yet.
-    sharing = [
+    return [
         one
         for one in others
-        if one.serves & served or (one.state == "restarting" and not one.serves)
+        if not served.isdisjoint(one.serves) or (one.state == "restarting" and not one.serves)
     ]
+
+
+def _in_the_way(sharing: Sequence[Neighbour]) -> list[Neighbour]:
+    """Those that restart or do so first, if they are too many for another one."""
     first = [
         one
         for one in sharing
         if one.state == "restarting" or (one.is_before and one.state == "alive")
     ]
-    if len(first) >= max(1, int(SHARE_DOWN_MAX * len(sharing))):
-        verb = "restarts" if first[0].state == "restarting" else "has its turn first"
-        return f"{first[0].name} {verb}"
-    alive = frozenset[bytes]().union(*(one.serves for one in sharing if one.state == "alive"))
-    for one in sharing:
-        if one.state == "away" and one.away_s < AWAY_S_MAX and one.serves & served - alive:
-            return f"{one.name} is away, and no other site serves the same models"
-    return ""
+    return first if len(first) >= max(1, int(SHARE_DOWN_MAX * len(sharing))) else []
+
+
+class Overtaking:
+    """Lets a site go ahead of a neighbour that does not take its turn, or does not come back from its restart.
+
+    Only the foremost is overtaken each time, so that the sites behind it keep their order.
+    """
+
+    def __init__(self) -> None:
+        self._overtaken: set[tuple[str, str]] = set()
+        self._in_the_way: Sequence[tuple[str, str]] = []
+        self._since = 0.0
+
+    def reset(self) -> None:
+        """The site's wave has not begun, so nobody in it is slow."""
+        self._in_the_way = []
+
+    def why_needed(
+        self, served: frozenset[bytes], others: Sequence[Neighbour], passed: int, patience_s: float, now: float
+    ) -> str:  # fmt: skip
+        """As the function, with ``others`` in the order of their turns; ``passed``: sites where the version works.
+
+        A site that does not come back may be the version's fault, so those are overtaken only while more have passed.
+        """
+        remaining = [self._as_counted(one) for one in others]
+        first = [(one.name, one.state) for one in _in_the_way(_sharing(served, remaining))]
+        if first != self._in_the_way:
+            self._in_the_way, self._since = first, now
+        elif first and patience_s and now >= self._since + patience_s:
+            lost = sum(one.state == "restarting" for one in others)
+            if first[0][1] != "restarting" or passed > lost:
+                self._overtaken.add(first[0])
+        return why_needed(served, remaining)
+
+    def _as_counted(self, one: Neighbour) -> Neighbour:
+        if (one.name, one.state) not in self._overtaken:
+            return one
+        return replace(one, is_before=False, state="alive" if one.state == "alive" else "away")

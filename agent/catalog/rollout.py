@@ -6,6 +6,10 @@ starts when all live sites of the earlier waves have passed, at least one of the
 A site passes when it has served the new version for ``observe_s`` without a failed gate
 (``catalog/rollout_gates.py``). The evidence is each site's own signed record; there is no coordinator.
 
+Slow sites are *late* when no further site of their wave has passed for ``observe_s + patience_s``. The rollout goes on
+without them if they are one site or less than half of the wave, and they follow when they can. If a late site is alone in
+its wave, the next site in the order stands in for it, once. Each site measures that time itself.
+
 Without evidence there is no progress, and a single reported failure makes all sites go back. A site that fails,
 or learns of a failure, stores that before it acts and never starts again in the same attempt. So a partition,
 restart or late message can stop a rollout but not start one. A site that restarts while it observes starts its
@@ -17,7 +21,7 @@ Availability affects only the progress of a rollout, never which sites may hold 
 
 import hashlib
 import math
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Final, Literal
@@ -34,6 +38,11 @@ TABLE = "rollouts"
 REASON_CHARS_MAX = 400
 PLACES_REMEMBERED_MAX: Final = 65_536
 """Cache size: a thousand sites with sixty rollouts. A hash takes a microsecond."""
+LIVE_COUNTS_SITES_MAX = 32
+"""In larger rollouts, a site reports its numbers only when its stage changes: each report reaches all sites."""
+NAMES_SHOWN = 3
+_BEGUN = (Stage.TRYING, Stage.PASSED, Stage.ENDED)
+_UNFINISHED = (Stage.WAITING, Stage.TRYING)
 GONE_BACK = (Stage.FAILED, Stage.STOPPED, Stage.ALONE)
 GONE_ON = (Stage.PASSED, Stage.ENDED)
 _DURABLE_STAGES = (*GONE_BACK, *GONE_ON)
@@ -178,6 +187,11 @@ class SiteRollout:
     """Start of the observation (monotonic); None while the version is not ready here."""
     counts: RequestCounts = field(default=NO_COUNTS, init=False)
     """Counters of the new version since the observation started."""
+    waits_until: float = field(default=NEVER, init=False)
+    """When it stops waiting for slow sites (monotonic); ``NEVER`` if it waits for something else, or for too many."""
+    _deadlines: dict[int, tuple[int, float]] = field(default_factory=dict, init=False)
+    """For each wave that was waited for: the most sites that had passed, and since when."""
+    _reported: RequestCounts = field(default=NO_COUNTS, init=False)
     _base: RequestCounts = field(default=NO_COUNTS, init=False)
     _wake_at: float = field(default=NEVER, init=False)
 
@@ -195,12 +209,18 @@ class SiteRollout:
         before = self.state
         self._measure(here)
         self.why_waiting = ""
-        self._wake_at = NEVER
+        self._wake_at = self.waits_until = NEVER
         self.state = self._next_state(terms, peers, here, now)
+        if (
+            self.state != before
+            or len(peers) < LIVE_COUNTS_SITES_MAX
+            or self._is_count_awaited(terms, peers)
+        ):
+            self._reported = self.counts
         return self.state != before
 
     def wake_at(self) -> float:
-        """Return the end of the observation."""
+        """Return the end of the observation, or of the patience with slow sites."""
         return self._wake_at
 
     @property
@@ -220,9 +240,17 @@ class SiteRollout:
         if state.stage in (Stage.ENDED, Stage.UNABLE, Stage.STOPPED):
             return RolloutProgress(self.id, state.stage)
         return RolloutProgress(
-            self.id, state.stage, rounded(self.counts.requests), rounded(self.counts.errors),
-            rounded(self.counts.p99_ms), state.gate,
+            self.id, state.stage, rounded(self._reported.requests), rounded(self._reported.errors),
+            rounded(self._reported.p99_ms), state.gate,
         )  # fmt: skip
+
+    def as_peer(self, name: str) -> RolloutPeer:
+        """Return this site as the others see it."""
+        return RolloutPeer(self.me, name, "alive", self.trial)
+
+    def patience_left_s(self, now: float) -> float | None:
+        """Return for how long it still waits for slow sites; None if no deadline ends its wait."""
+        return None if self.waits_until == NEVER else max(0.0, round(self.waits_until - now))
 
     def row(self, model: str) -> Put:
         """Return the database row."""
@@ -249,7 +277,7 @@ class SiteRollout:
             self.why_waiting = here.reason
             return RolloutState(Stage.UNABLE)
         if self.state.stage in (Stage.WAITING, Stage.UNABLE):
-            self.why_waiting = self._why_not_yet(terms, peers)
+            self.why_waiting = self._why_not_yet(terms, peers, now)
             return RolloutState(Stage.WAITING if self.why_waiting else Stage.TRYING)
         return self._next_after_start(terms, peers, here, now)
 
@@ -276,8 +304,9 @@ class SiteRollout:
             return RolloutState(failed, gate, reason[:REASON_CHARS_MAX])
         if self.state.stage is Stage.TRYING:
             return self._next_while_trying(terms, here, now)
-        living = [peer for peer in peers.values() if _is_awaited(peer)]
-        return RolloutState(Stage.ENDED) if all(p.stage in GONE_ON for p in living) else self.state
+        if any(_is_awaited(p) and p.stage not in GONE_ON for p in peers.values()):
+            self.why_waiting = self._why_not_yet(terms, peers, now)
+        return self.state if self.why_waiting else RolloutState(Stage.ENDED)
 
     def _next_while_trying(self, terms: Rollout, here: LocalVersion, now: float) -> RolloutState:
         if here.state != "ready":
@@ -295,6 +324,16 @@ class SiteRollout:
         if self.observed_since is not None:
             self.counts = here.tried.minus(self._base)
 
+    def _is_count_awaited(self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer]) -> bool:
+        """Whether this site has passed, and its wave has reported too few requests for the next."""
+        answered = rounded(self._reported.requests)
+        if self.state.stage is not Stage.PASSED or answered >= terms.requests_min:
+            return False
+        able = [site for site, one in peers.items() if one.stage is not Stage.UNABLE]
+        mine = next(one for one in waves(terms, self.version, [self.me, *able]) if self.me in one)
+        trials = (peers[site].trial for site in mine if site != self.me)
+        return answered + sum(one.requests for one in trials if one) < terms.requests_min
+
     def _gate(self, terms: Rollout, here: LocalVersion) -> tuple[Gate, str]:
         if here.state == "refused":
             return Gate.REFUSED, here.reason
@@ -304,34 +343,100 @@ class SiteRollout:
             return Gate.NONE, ""
         return evaluate_gates(terms, self.counts, here.former)
 
-    def _vouching(self, planned: list[list[SiteId]], mine: int) -> list[SiteId]:
+    def _vouching(self, planned: list[list[RolloutPeer]], mine: int) -> list[RolloutPeer]:
         """The sites of which one must be alive and have passed before wave ``mine`` starts."""
         return planned[mine - 1]
 
-    def _why_not_yet(self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer]) -> str:
-        """Return why this site has to wait; empty if it may start."""
+    def _why_not_yet(self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], now: float) -> str:
+        """Return why this site may not start yet or, once it has passed, why the rollout has not ended."""
         if terms.is_paused:
+            self._deadlines.clear()
             return "the rollout is paused"
-        taking_part = [p.site for p in peers.values() if p.stage is not Stage.UNABLE]
-        planned = waves(terms, self.version, [self.me, *taking_part])
-        mine = next(number for number, wave in enumerate(planned) if self.me in wave)
-        if mine == 0:
+        me = self.as_peer("this site")
+        sites = {site: one for site, one in peers.items() if one.stage is not Stage.UNABLE}
+        sites[self.me] = me
+        planned = [[sites[site] for site in wave] for wave in waves(terms, self.version, sites)]
+        is_before_start = me.stage is not Stage.PASSED
+        mine = next(at for at, wave in enumerate(planned) if any(one is me for one in wave))
+        named = f"wave {mine + 1} of {len(planned)}" if is_before_start else "the rollout"
+        for number, wave in enumerate(planned):
+            is_mine = is_before_start and any(one is me for one in wave)
+            why = "" if is_mine else self._why_unfinished(terms, planned, number, now)
+            if is_mine or (is_before_start and wave[-1] is me):  # it has become the stand-in
+                return self._lacking_evidence(terms, planned, number)
+            if why:
+                return f"{named} {why}"
+        return ""
+
+    def _why_unfinished(
+        self, terms: Rollout, planned: list[list[RolloutPeer]], number: int, now: float
+    ) -> str:
+        """Return for whom a wave waits; empty if the next may follow. Adds a stand-in to ``planned`` if one is due."""
+        awaited = [one for one in planned[number] if _is_awaited(one)]
+        slow = [one for one in awaited if one.stage not in GONE_ON]
+        if not slow:
             return ""
-        earlier = [peers[site] for wave in planned[:mine] for site in wave]
-        if late := [p.name for p in earlier if _is_awaited(p) and p.stage not in GONE_ON]:
-            more = f" and {len(late) - 3} more" if len(late) > 3 else ""  # noqa: PLR2004 - a line
-            return f"wave {mine + 1} of {len(planned)} waits for {', '.join(late[:3])}{more}"
-        before = [peers[site] for site in planned[mine - 1]]
-        vouching = [peers[site] for site in self._vouching(planned, mine)]
-        if not any(p.presence == "alive" and p.stage in GONE_ON for p in vouching):
-            names = ", ".join(peer.name for peer in before[:3])
-            return f"nobody of wave {mine} is alive: {names}"
+        has_begun = any(one.stage is not Stage.WAITING for one in planned[number])
+        if terms.patience_s and (has_begun or not self._lacking_evidence(terms, planned, number)):
+            deadline = self._deadline(terms, number, len(awaited) - len(slow), now)
+            is_tolerable = len(slow) <= max(1, (len(awaited) - 1) // 2)
+            if now < deadline:
+                self._wake_at = deadline
+                self.waits_until = deadline if is_tolerable else NEVER
+            elif len(awaited) == 1 and slow[0].presence == "alive" and _stand_in(planned, number):
+                return self._why_unfinished(terms, planned, number, now)
+            elif is_tolerable:
+                return ""
+        more = f" and {len(slow) - NAMES_SHOWN} more" if len(slow) > NAMES_SHOWN else ""
+        return f"waits for {', '.join(one.name for one in slow[:NAMES_SHOWN])}{more}"
+
+    def _deadline(self, terms: Rollout, number: int, passed: int, now: float) -> float:
+        """Return when the slow sites of a wave are late. Until then, each site that passes gives them more time."""
+        most, since = self._deadlines.get(number, (-1, now))
+        if passed > most and now < since + terms.observe_s + terms.patience_s:
+            _, since = self._deadlines[number] = passed, now
+        return since + terms.observe_s + terms.patience_s
+
+    def _lacking_evidence(
+        self, terms: Rollout, planned: list[list[RolloutPeer]], number: int
+    ) -> str:
+        """Return what the waves before have not shown, apart from sites that are awaited; empty: nothing."""
+        if number == 0:
+            return ""
+        before = planned[number - 1]
+        if not any(
+            p.presence == "alive" and p.stage in GONE_ON for p in self._vouching(planned, number)
+        ):
+            names = ", ".join(peer.name for peer in before[:NAMES_SHOWN])
+            return f"nobody of wave {number} is alive: {names}"
         answered = sum(p.trial.requests for p in before if p.trial is not None)
         # A site that has ended reports no numbers.
         is_over = any(p.stage is Stage.ENDED for p in before)
         if answered < terms.requests_min and not is_over:
-            return f"wave {mine} has answered {answered} requests of {terms.requests_min}"
+            return f"wave {number} has answered {answered} requests of {terms.requests_min}"
         return ""
+
+
+def _stand_in(planned: list[list[RolloutPeer]], number: int) -> bool:
+    """Move the first living site of the next wave to this one; returns whether there is any."""
+    following = planned[number + 1] if number + 1 < len(planned) else []
+    if (found := next(filter(_is_awaited, following), None)) is None:
+        return False
+    following.remove(found)
+    planned[number].append(found)
+    if not following:
+        del planned[number + 1]
+    return True
+
+
+def late_sites(planned: Sequence[Sequence[RolloutPeer]]) -> list[RolloutPeer]:
+    """The living sites that have not passed although a later wave has begun or the rollout has ended."""
+    begun = [at for at, wave in enumerate(planned) if any(p.stage in _BEGUN for p in wave)]
+    has_ended = any(one.stage is Stage.ENDED for wave in planned for one in wave)
+    overtaken = planned if has_ended else planned[: max(begun, default=0)]
+    return [
+        one for wave in overtaken for one in wave if _is_awaited(one) and one.stage in _UNFINISHED
+    ]
 
 
 def restored(id_: bytes, stored: Mapping[bytes, RolloutState]) -> RolloutState:
@@ -340,9 +445,8 @@ def restored(id_: bytes, stored: Mapping[bytes, RolloutState]) -> RolloutState:
     return found if found.stage in _DURABLE_STAGES else RolloutState()
 
 
-def has_ended_elsewhere(trials: Iterable[RolloutProgress]) -> bool:
+def has_ended_elsewhere(stages: set[Stage]) -> bool:
     """Whether the rollout has succeeded at other sites, so that a site outside of it can use the new version."""
-    stages = {trial.stage for trial in trials}
     return Stage.ENDED in stages and not stages & {Stage.FAILED, Stage.STOPPED}
 
 

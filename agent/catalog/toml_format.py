@@ -32,6 +32,7 @@ from agent.foundation.ids import Digest
 from agent.foundation.toml_reading import Between, Each, Keys, LengthLimit, Matches, read_toml
 from agent.foundation.valid_name_patterns import JURISDICTION, MODEL, NAME, SCOPE
 from agent.wire.catalog_documents import (
+    PATIENCE_S,
     Body,
     Deployment,
     Job,
@@ -131,6 +132,7 @@ class RolloutTable:
     is_paused: bool = False
     accuracy_min: Annotated[float, Between(0.0, 1.0)] = 0.0
     holdout: Annotated[str, _IS_NAME_OR_EMPTY] = ""
+    patience_s: Annotated[float, Between(0.0, 604_800.0)] = PATIENCE_S
 
 
 @dataclass(frozen=True, slots=True)

@@ -349,6 +349,7 @@ upgrade  upgrade:upgrade  Upgrade Atoll at sites that were installed from the De
   --sites A,B  names alone =()  at these sites
   --waves 10,50  waves =5,25  percentage of sites that are upgraded after each wave; a last wave takes the rest (5,25)
   --observe TIME  seconds =5m  how long each site must run without problems before the next wave begins (5m)
+  --patience TIME  seconds =10m  how much longer a wave waits for a few slow sites, which then follow later; 0: without limit (10m)
   --again  flag  with resume, after a failure: try the version again
   @admin-key
 demo  lifecycle:demo  Run a demo cluster on this machine.

@@ -10,7 +10,8 @@ from agent.catalog.rollout import continued, is_rollout
 from agent.cli.catalog_document_submission import find_body, load_signer, submit_bodies
 from agent.cli.client import AdminClient
 from agent.cli.config_lookup import admin_client
-from agent.cli.output import clean, print_json, print_table, span
+from agent.cli.output import clean, print_json, span
+from agent.cli.wave_tables import print_progress
 from agent.foundation.errors import NotFound, UsageError
 from agent.wire.catalog_documents import ATTEMPT_BITS, Body, Deployment, Key, Rollout
 
@@ -103,25 +104,18 @@ def _change(args: argparse.Namespace, *, is_paused: bool) -> int:
 
 
 def _print_rollout(row: Mapping[str, Any]) -> None:
-    terms, here = row["terms"], row["here"]
+    terms = row["terms"]
     paused = ", paused" if terms["is_paused"] else ""
     version, previous = clean(row["version"]), clean(row["previous"])
     print(f"{clean(row['model'])}: version {version} in place of {previous}{paused}")
     print(f"  each site tries it for {span(terms['observe_s'])}; conditions: {_conditions(terms)}")
-    why = here["reason"] or here["waiting"]
-    print(f"  this site: {here['stage']}{f' - {clean(why)}' if why else ''}")
-    print_table(
-        ("wave", "site", "state", "stage", "requests", "errors", "p99", "failed condition"),
-        [
-            (
-                number, clean(site["name"]), site["presence"], site["stage"],
-                f"{site['requests']}", f"{site['errors']}",
-                f"{site['p99_ms']} ms" if site["p99_ms"] else "-", site["gate"] or "-",
-            )
-            for number, wave in enumerate(row["waves"], start=1)
-            for site in wave
-        ],
-        nothing="  no site takes part",
+    print_progress(
+        row,
+        ("stage", "requests", "errors", "p99", "failed condition"),
+        lambda site: (
+            site["stage"], f"{site['requests']}", f"{site['errors']}",
+            f"{site['p99_ms']} ms" if site["p99_ms"] else "-", site["gate"] or "-",
+        ),
     )  # fmt: skip
 
 

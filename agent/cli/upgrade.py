@@ -15,13 +15,14 @@ from agent.cli.catalog_document_submission import load_signer, submit_bodies
 from agent.cli.client import AdminClient
 from agent.cli.config_lookup import admin_client
 from agent.cli.debian_package_reader import DebianPackage
-from agent.cli.output import clean, print_json, print_table, size, span
+from agent.cli.output import clean, print_json, size, span
 from agent.cli.text_files import unreadable
 from agent.cli.verified_release_lookup import newest_release
+from agent.cli.wave_tables import print_progress
 from agent.distribution.manifest import build, digest_of, encode
 from agent.distribution.release_archive import write_archive
 from agent.foundation.errors import NotFound, UsageError
-from agent.wire.catalog_documents import ATTEMPT_BITS, RELEASE, Build, Release, Rollout
+from agent.wire.catalog_documents import ATTEMPT_BITS, RELEASE, WAIT_S_MAX, Build, Release, Rollout
 from agent.wire.limits import CHUNK_BYTES
 
 P99_RATIO_MAX = 2.0
@@ -49,6 +50,8 @@ def upgrade(args: argparse.Namespace) -> int:
 
 def publish(args: argparse.Namespace) -> int:
     """Upload the packages, and sign which sites install them."""
+    if max(args.observe, args.patience) > WAIT_S_MAX:
+        raise UsageError("--observe and --patience may be 7d at most", mend="give a shorter time")
     signer, client = load_signer(args), admin_client(args)
     here = client.get("/1/status")
     sites = () if args.all else args.sites or (here["name"],)
@@ -69,7 +72,7 @@ def publish(args: argparse.Namespace) -> int:
     (version,) = versions
     terms = Rollout(
         attempt=secrets.randbits(ATTEMPT_BITS), waves=args.waves, observe_s=max(1.0, args.observe),
-        p99_ratio_max=P99_RATIO_MAX,
+        p99_ratio_max=P99_RATIO_MAX, patience_s=args.patience,
     )  # fmt: skip
     source = bytes.fromhex(here["site"])
     release = Release(RELEASE, "atoll", version, tuple(builds), sites, terms, source)
@@ -142,22 +145,14 @@ def status(args: argparse.Namespace) -> int:
 
 
 def _print_release(release: Mapping[str, Any]) -> None:
-    here, version = release["here"], clean(release["version"])
+    version = clean(release["version"])
     what = f"back from {version}" if release["is_withdrawn"] else f"upgrade to {version}"
     states = [word for word in ("paused", "stopped") if release[f"is_{word}"]]
     print(
         f"{what}{''.join(f', {word}' for word in states)}; each site is observed for {span(release['observe_s'])}"
     )
-    why = here["reason"] or here["waiting"]
-    print(f"  this site: {here['stage']}{f' - {clean(why)}' if why else ''}")
-    print_table(
-        ("wave", "site", "state", "stage", "failed condition"),
-        [
-            (number, clean(site["name"]), site["presence"], _stage(site), site["gate"] or "-")
-            for number, wave in enumerate(release["waves"], start=1)
-            for site in wave
-        ],
-        nothing="  no site takes part",
+    print_progress(
+        release, ("stage", "failed condition"), lambda site: (_stage(site), site["gate"] or "-")
     )
     if release["is_stopped"]:
         print("next       publish a corrected version, or: atoll upgrade resume --again")

@@ -5,8 +5,9 @@ from dataclasses import fields
 from aiohttp import web
 
 from agent.admin_api.json_bodies import Json, answer
-from agent.catalog.rollout import GONE_BACK, RolloutPeer, SiteRollout
+from agent.catalog.rollout import GONE_BACK, RolloutPeer, SiteRollout, late_sites
 from agent.catalog.toml_format import RolloutTable
+from agent.drivers.clock import monotonic_s
 from agent.drivers.prometheus_format import metric_family
 from agent.site.site import Site
 from agent.wire.catalog_documents import Deployment
@@ -28,7 +29,8 @@ class AdminRollouts:
         Keys: model, version, previous, established (the version that serves until the new one has
         proved itself), is_stopped (it has failed, here or elsewhere), terms (as in a catalog file),
         waves [[{name, presence, stage, requests, errors, p99_ms, gate}]] as each site tells of itself,
-        and here {stage, reason, waiting, requests, errors, p99_ms} as this site knows itself.
+        late (names of slow sites that are no longer waited for), and here {stage, reason, waiting, patience_left_s,
+        requests, errors, p99_ms} as this site knows itself.
         """
         running = self._site.site_blobs.rollouts.running()
         return [self._row(one) for one in running if model in ("", one.model)]
@@ -52,14 +54,18 @@ class AdminRollouts:
             stages.add(part.state.stage)
         is_stopped = bool(stages & {Stage.FAILED, Stage.STOPPED})
         has_ended = Stage.ENDED in stages and not is_stopped
+        planned = rollouts.planned_waves(deployment)
+        own = {} if part is None else {part.me: part.as_peer(self._site.identity.claims.name)}
+        sites = others | own
         return {
+            "late": [one.name for one in late_sites([[sites[s] for s in wave] for wave in planned])],
             "model": deployment.model, "version": deployment.version, "previous": terms.previous,
             "established": deployment.version if has_ended else terms.previous,
             "is_stopped": is_stopped,
             "terms": {one.name: getattr(terms, one.name) for one in fields(RolloutTable)},
             "waves": [
                 [self._site_row(part, others.get(site)) for site in wave]
-                for wave in rollouts.planned_waves(deployment)
+                for wave in planned
             ],
             "here": _own_row(part),
         }  # fmt: skip
@@ -92,11 +98,12 @@ def _own_row(part: SiteRollout | None) -> Json:
     if part is None:
         return {
             "stage": "outside", "reason": "", "waiting": "it is not meant by the deployment",
-            "requests": 0, "errors": 0, "p99_ms": 0.0,
+            "requests": 0, "errors": 0, "p99_ms": 0.0, "patience_left_s": None,
         }  # fmt: skip
     state, counts = part.state, part.counts
     waiting = "" if state.stage in GONE_BACK else part.why_waiting
     return {
         "stage": state.stage.name.lower(), "reason": state.reason, "waiting": waiting,
         "requests": counts.requests, "errors": counts.errors, "p99_ms": counts.p99_ms,
+        "patience_left_s": part.patience_left_s(monotonic_s()),
     }  # fmt: skip

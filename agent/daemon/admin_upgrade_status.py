@@ -3,6 +3,7 @@
 from aiohttp import web
 
 from agent.admin_api.json_bodies import Json, answer
+from agent.catalog.rollout import late_sites
 from agent.drivers.clock import monotonic_s
 from agent.site.site import Site
 from agent.wire.membership_records import Gate, RolloutProgress, Stage
@@ -18,7 +19,8 @@ class AdminUpgrade:
         """The version that runs here, and the newest release.
 
         Keys: version; release: None, or {version, is_withdrawn, is_paused, is_stopped, waves_percent, observe_s,
-        waves [[{name, presence, stage, is_up, gate}]], here {stage, reason, waiting}}.
+        patience_s, waves [[{name, presence, stage, is_up, gate}]], late (names of slow sites that are no longer waited
+        for), here {stage, reason, waiting, patience_left_s}}.
         """
         upgrade = self._site.upgrade
         if (release := upgrade.newest()) is None:
@@ -26,16 +28,21 @@ class AdminUpgrade:
         part, terms, own = upgrade.part, release.rollout, self._site.identity.claims.name
         peers = upgrade.peers_of(release, monotonic_s())
         rows = {site: _row(peer.name, peer.presence, peer.trial) for site, peer in peers.items()}
-        here = {"stage": "outside", "reason": "", "waiting": "it is not among the sites"}
+        here: Json = {
+            "stage": "outside",
+            "reason": "",
+            "waiting": "it is not among the sites",
+            "patience_left_s": None,
+        }
+        planned, sites = upgrade.planned_waves(release, peers), dict(peers)
         if part is not None:
             rows[self._site.me] = _row(own, "this site", part.trial)
             here = {
                 "stage": part.state.stage.name.lower(), "reason": part.state.reason,
-                "waiting": part.why_waiting,
+                "waiting": part.why_waiting, "patience_left_s": part.patience_left_s(monotonic_s()),
             }  # fmt: skip
-        waves = [
-            [rows.pop(site) for site in wave] for wave in upgrade.planned_waves(release, peers)
-        ]
+            sites[part.me] = part.as_peer(own)
+        waves = [[rows.pop(site) for site in wave] for wave in planned]
         if rows:  # they take no part
             waves = [*waves[:-1], [*(waves[-1] if waves else ()), *rows.values()]]
         stages = {row["stage"] for wave in waves for row in wave}
@@ -45,7 +52,8 @@ class AdminUpgrade:
                 "version": release.version, "is_withdrawn": release.is_withdrawn,
                 "is_paused": terms.is_paused, "is_stopped": bool(stages & {"failed", "stopped"}),
                 "waves_percent": list(terms.waves), "observe_s": terms.observe_s,
-                "waves": waves, "here": here,
+                "patience_s": terms.patience_s, "waves": waves, "here": here,
+                "late": [one.name for one in late_sites([[sites[s] for s in wave] for wave in planned])],
             },
         }  # fmt: skip
 

@@ -6,6 +6,7 @@ decides is told at once and durable a little later; a crash loses what was not d
 What the version is like (``RolloutScenario.version``) and what happens to sites and network follows from the seed.
 """
 
+import math
 from argparse import ArgumentParser, Namespace
 from collections import Counter
 from dataclasses import dataclass, field
@@ -59,6 +60,9 @@ class RolloutScenario:
     crash_every_s: float = 6.0
     """Mean time between crashes of any site; 0: none."""
     cut_every_s: float = 15.0
+    slow: tuple[int, ...] = ()
+    """Places in the order of the sites that are alive, but load the version only at ``slow_until_s``."""
+    slow_until_s: float = math.inf
 
 
 def calm(version: Version) -> RolloutScenario:
@@ -106,6 +110,8 @@ class RolloutWorld:
         self.waves = waves(scenario.terms, VERSION, ids)
         self.wave_of = {s: number for number, wave in enumerate(self.waves) for s in wave}
         self.odd = self.waves[1][0] if len(self.waves) > 1 else None
+        order = [one for wave in self.waves for one in wave]
+        self.slow = {order[place] for place in scenario.slow}
         self.sites = {one: RolloutSite(one, part(one, ID, VERSION)) for one in ids}
         for site in self.sites.values():
             site.known = {one: Rumor(0, None, 0.0) for one in ids if one != site.id}
@@ -141,7 +147,10 @@ class RolloutWorld:
                 self._start(site.id)
         self._changed_at = network.now
         until = scenario.trouble_s + scenario.patience_s
-        while network.now < min(until, self._changed_at + SETTLED_S):
+        settled_s = SETTLED_S + (scenario.terms.patience_s if self.slow else 0.0)
+        if scenario.slow_until_s < until:
+            settled_s = max(settled_s, scenario.slow_until_s)
+        while network.now < min(until, self._changed_at + settled_s):
             network.run_until(network.now + 1.0)
         self._judge()
         return self
@@ -225,7 +234,8 @@ class RolloutWorld:
     def _here(self, site: RolloutSite) -> LocalVersion:
         if site.loading_since is None:
             return LocalVersion("absent", tried=site.counts)
-        if self.network.now < site.loading_since + LOAD_S:
+        is_slow = site.id in self.slow and self.network.now < self.scenario.slow_until_s
+        if is_slow or self.network.now < site.loading_since + LOAD_S:
             return LocalVersion("loading", tried=site.counts)
         if self.scenario.version == "refused":
             return LocalVersion("refused", "it is broken")
@@ -282,10 +292,22 @@ class RolloutWorld:
         name = f"site {site.id.hex()[:4]} of wave {wave + 1}"
         if before.stage in GONE_BACK or (site.id in self._back and stage not in GONE_BACK):
             self.broken.append(f"{name} had gone back and is {stage.name}")
-        if stage is Stage.TRYING and wave and not self.passed.intersection(self.waves[wave - 1]):
+        if stage is not Stage.TRYING or not wave:
+            return
+        earlier, terms = self.waves[wave - 1], self.scenario.terms
+        if len(earlier) == 1 and earlier[0] in self.slow:
+            is_late = self.network.now >= terms.observe_s + terms.patience_s
+            # It stands in. Sites that seem to be away let another one take itself for the next.
+            if is_late and (site.id == self.waves[wave][0] or self.scenario.trouble_s):
+                return
+            earlier = self.waves[wave]
+        if not self.passed.intersection(earlier):
             self.broken.append(f"{name} began and nobody of the wave before had passed")
-        if stage is Stage.TRYING and self.scenario.version not in ("good", "odd") and wave:
+        if self.scenario.version not in ("good", "odd"):
             self.broken.append(f"{name} began a version that is {self.scenario.version}")
+        is_half_slow = len(earlier) > 2 and 2 * len(self.slow.intersection(earlier)) >= len(earlier)  # noqa: PLR2004 - one may always be late
+        if is_half_slow and self.network.now < self.scenario.slow_until_s:
+            self.broken.append(f"{name} began although half of the wave before is slow")
 
     def _judge(self) -> None:
         """Check the rules that hold at the end."""
@@ -293,7 +315,8 @@ class RolloutWorld:
         serving = sum(site.part.serves_new for site in self.sites.values())
         summary = ", ".join(f"{number} {stage.name}" for stage, number in counted.items())
         if self.scenario.version == "good":
-            if counted[Stage.ENDED] != len(self.sites):
+            never = self.slow if self.scenario.slow_until_s > self.network.now else set()
+            if counted[Stage.ENDED] != len(self.sites) - len(never):
                 self.broken.append(f"a good version has not reached all: {summary}")
         elif self.scenario.version == "odd":
             is_alone = counted[Stage.ALONE] == 1 and counted[Stage.ENDED] == len(self.sites) - 1

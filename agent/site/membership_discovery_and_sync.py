@@ -100,6 +100,9 @@ class MembersHost(Protocol):
     def catalog_changed(self, now: float) -> None:
         """Announce the digest of catalog and trust log, and update the wanted models."""
 
+    def member_changed(self, site: SiteId) -> None:
+        """A site's state or record changed; ``members_changed`` or ``records_changed`` follows, once for many."""
+
     def members_changed(self, now: float) -> None:
         """A member joined, left, died or came back."""
 
@@ -269,6 +272,7 @@ class SiteMembership:
                     self._store_peer(site, signed.body, signed.signature)
                 case swim_events.MemberChanged(site, before, after):
                     has_moved = True
+                    self._host.member_changed(site)
                     self.inventories.changed(site, now)
                     name = self._name(site)
                     was = "" if before is None else f" (was {before})"
@@ -280,6 +284,7 @@ class SiteMembership:
                         self._emit(MemberMoved(site, record.endpoint.host))
                     has_record = has_record or site != self.me or record.homes != self._homes
                     self._homes = self.swim.record.homes
+                    self._host.member_changed(site)
                     self.inventories.changed(site, now)
                     self.check_duplicate(record, now, is_live=False)
                     self._emit(GatewayChanged(None if site == self.me else site))

@@ -25,6 +25,7 @@ from agent.site.blob_leads import BlobLeads
 from agent.site.blob_search import BlobSearch
 from agent.site.code_permission import CodePermission
 from agent.site.jobs import SiteJobs
+from agent.site.member_index import MemberIndex
 from agent.site.model_lifecycle import SiteModels
 from agent.site.model_load_overrides import (
     ALL,
@@ -54,8 +55,7 @@ from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.membership_records import Served
 
 LOOK_INTERVAL_S = 1.0
-"""Least time between two placements: 100 deployments among 1,000 sites take tens of milliseconds,
-and many members change at once when a cluster is in trouble."""
+"""Least time between two placements: many members change at once when a cluster is in trouble."""
 
 
 def _either(one: tuple[str, ...], other: tuple[str, ...]) -> tuple[str, ...]:
@@ -106,8 +106,9 @@ class SiteBlobs:
             transfers,
         )
         self._place, self.overrides = claims.jurisdiction, overrides
+        self.index = MemberIndex(swim)
         self.rollouts = Rollouts(
-            claims, catalog, self.site_models, swim, overrides, identities, rollouts
+            claims, catalog, self.site_models, swim, overrides, identities, rollouts, self.index
         )
         self.versions = ModelVersions(
             claims,
@@ -119,6 +120,7 @@ class SiteBlobs:
             identities,
             abilities,
             self.rollouts,
+            self.index,
         )
         self.search = BlobSearch(swim, identities, rng, emit, ask)
         self.leads = BlobLeads(catalog, swim, identities, site_jobs, self.versions)
@@ -168,16 +170,21 @@ class SiteBlobs:
         return bool(writes)
 
     def members_changed(self, now: float) -> None:
-        """Members or their models changed, so replicas may have to move here."""
-        self.schedule_rollout_check(now)
-        if self.versions.is_awaiting_successor:
+        """Members changed as ``index`` was told: do again only what depends on that."""
+        news = self.index.take_news()
+        if news.is_for_rollouts:
+            self.schedule_rollout_check(now)
+        if news.is_first_or_last and self.versions.is_awaiting_successor:
             self.update_models(now)
-        elif self.versions.has_replicas:
+        elif (news.is_first_or_last and self.rollouts.is_outside_of_any()) or (
+            news.is_for_replicas and self.versions.has_replicas
+        ):
             self.schedule_update(now)
 
     def woke(self, now: float) -> None:
         """Do what is due."""
         self.search.woke(now)
+        self.members_changed(now)  # this site's own record may just have been published
         is_due = now >= min(self._rollouts_at, self.rollouts.wake_at())
         if now >= self._placement_at() or (is_due and self._check_rollouts(now)):
             self.update_models(now)

@@ -5,7 +5,7 @@ site serves that version, the former one stays loaded, so a broken new version n
 one away.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 
 from agent.catalog.catalog import Catalog
 from agent.catalog.deployment_site_matching import (
@@ -19,16 +19,16 @@ from agent.catalog.replica_placement import Lingering
 from agent.foundation.ids import SiteId
 from agent.identity.claims import Claims
 from agent.identity.known_identities import KnownIdentities
-from agent.membership.member_addresses import has_older, is_reachable
 from agent.membership.swim import Swim
 from agent.site.jobs import SiteJobs
+from agent.site.member_index import MemberIndex
 from agent.site.model_lifecycle import SiteModels
 from agent.site.model_load_overrides import ModelOverrides
+from agent.site.replica_shortlists import ReplicaShortlists
 from agent.site.rollouts import RolloutCatalog, Rollouts
 from agent.site.trained_model_versions import Published, newest, published, stamp_of
 from agent.wire.catalog_documents import Deployment, Key, ModelVersion, Stamp
 from agent.wire.gateway_control_messages import model_key
-from agent.wire.membership_records import SiteRecord
 from agent.wire.residency_matching import is_within
 
 
@@ -46,11 +46,13 @@ class ModelVersions:
         identities: KnownIdentities,
         abilities: Abilities,
         rollouts: Rollouts,
+        index: MemberIndex,
     ) -> None:
         """``claims`` are those of this site's certificate."""
         self._claims, self._catalog, self._site_jobs = claims, catalog, site_jobs
         self._site_models, self._swim, self._overrides = site_models, swim, overrides
         self._identities, self._rollouts = identities, rollouts
+        self._index, self._shortlists = index, ReplicaShortlists(swim, identities, index)
         self.abilities = abilities
         """What this machine can do now."""
         self._lingering = Lingering()
@@ -101,12 +103,10 @@ class ModelVersions:
         ``as_written``: use the deployment's version even if its rollout has not reached this site.
         """
         record = self._swim.record
-        is_mixed = self.has_replicas and self._is_mixed()
-        is_taking = _takes_replicas(record, is_mixed=is_mixed)
+        is_taking = self._shortlists.takes_replicas(record)
         me = PlacementCandidate(record.site, place_of(self._claims), record.capacity, is_taking)
-        others = list(self._others()) if self.has_replicas else []
         catalog = self._catalog if as_written else RolloutCatalog(self._catalog, self._rollouts)
-        return placements(catalog, me, others, self.abilities, self._identities.groups)
+        return placements(catalog, me, self._shortlists.of, self.abilities, self._identities.groups)
 
     @property
     def has_replicas(self) -> bool:
@@ -116,22 +116,6 @@ class ModelVersions:
     def wake_at(self) -> float:
         """When to check versions again that are kept until other replicas are ready."""
         return self._lingering.wake_at()
-
-    def _is_mixed(self) -> bool:
-        """Older sites place no replicas at hidden ones, and all sites must compute the same placement."""
-        return has_older(self._swim.members().values())
-
-    def _others(self) -> Iterator[PlacementCandidate]:
-        is_mixed = self._is_mixed()
-        for member in self._swim.members().values():
-            identity, record = self._identities.get(member.site), member.record
-            if identity is None or member.state not in ("alive", "suspect"):
-                continue
-            is_taking = _takes_replicas(record, is_mixed=is_mixed)
-            yield PlacementCandidate(
-                member.site, place_of(identity.claims), record.capacity, is_taking,
-                member.ready, member.refused,
-            )  # fmt: skip
 
     def _planned(self, placed: Sequence[Placement]) -> list[ModelVersion]:
         versions = [one.model for one in placed if one.model is not None]
@@ -191,7 +175,7 @@ class ModelVersions:
     ) -> list[ModelVersion]:
         """Versions that moved to other sites and stay here until those have them ready."""
         present = {(v.name, v.version) for v in chosen}
-        serves = {one.site: one.serves for one in self._others()} if self.has_replicas else {}
+        members = self._swim.members()
         outside: dict[bytes, ModelVersion] = {}
         missing: dict[bytes, list[SiteId]] = {}
         for one in placed:
@@ -210,7 +194,9 @@ class ModelVersions:
                 and item.stage == "ready"
             ):
                 outside[key] = version
-                missing[key] = [s for s in one.holders if key not in serves.get(s, ())]
+                missing[key] = [
+                    s for s in one.holders if s not in members or key not in members[s].ready
+                ]
         kept = self._lingering.update(outside, missing, now)
         return [outside[key] for key in sorted(kept)]
 
@@ -242,8 +228,7 @@ class ModelVersions:
     def _ready(self) -> set[bytes]:
         """Keys of the versions that this site or a living member serves."""
         found = {key for key, item in self._site_models.items.items() if item.stage == "ready"}
-        alive = (one for one in self._swim.members().values() if one.state == "alive")
-        return found.union(*{member.ready for member in alive})
+        return found.union(self._index.ready)
 
     def defaults(self, versions: Iterable[ModelVersion]) -> dict[str, str]:
         """The version that answers by default, by model: the deployed one, else the newest that is served."""
@@ -260,7 +245,3 @@ class ModelVersions:
             is_served = not numbers or any(one == number for _, one in numbers)
             found[name] = number if is_served else max(numbers)[1]
         return found
-
-
-def _takes_replicas(record: SiteRecord, *, is_mixed: bool) -> bool:
-    return record.status == "alive" and (not record.closed if is_mixed else is_reachable(record))

@@ -33,6 +33,7 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.identity.claims import Claims
 from agent.identity.known_identities import KnownIdentities
 from agent.membership.swim import Swim
+from agent.site.member_index import MemberIndex
 from agent.site.model_lifecycle import SiteModels
 from agent.site.model_load_overrides import ModelOverrides
 from agent.wire.catalog_documents import Deployment, ModelVersion
@@ -42,14 +43,14 @@ from agent.wire.membership_records import RolloutProgress, Stage
 
 LOOK_INTERVAL_S = 0.5
 """Many members change at once when a cluster is in trouble; a rollback still takes only seconds."""
-PEERS_PER_S = 10_000
-"""Checking one peer takes about 5 microseconds. Twenty rollouts among a thousand sites are then checked
-every two seconds and use 5 % of the event loop."""
+PEERS_PER_S = 2000
+"""Checking one peer takes one or two microseconds, so checks never use more than half a percent of the event loop."""
 _TRIAL_ORDER = (
     Stage.FAILED, Stage.STOPPED, Stage.TRYING, Stage.PASSED, Stage.UNABLE, Stage.ALONE, Stage.ENDED,
 )  # fmt: skip
 _FAILURES = (Stage.FAILED, Stage.STOPPED)
 _SETTLED = (*GONE_BACK, Stage.ENDED)
+_Peers = dict[SiteId, RolloutPeer]
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,12 +84,15 @@ class Rollouts:
         overrides: ModelOverrides,
         identities: KnownIdentities,
         stored: Mapping[str, tuple[bytes, RolloutState]],
+        index: MemberIndex,
     ) -> None:
         """``stored``: state from the database, by model."""
         self._place: SiteProperties = place_of(claims)
         self._catalog, self._site_models, self._swim = catalog, site_models, swim
         self._overrides, self._identities = overrides, identities
-        self._stored = dict(stored)
+        self._stored, self._index = dict(stored), index
+        self._known_peers: dict[str, tuple[object, _Peers]] = {}
+        """The other sites of each unfinished rollout as of the last check, with all else that they depend on."""
         self.parts: dict[str, SiteRollout] = {}
         """By model."""
         self._holders: dict[str, tuple[SiteId, ...]] = {}
@@ -108,6 +112,10 @@ class Rollouts:
         """The deployments that replace a version in waves."""
         return [one for one in self._catalog.of_kind(Deployment) if is_rollout(one)]
 
+    def is_outside_of_any(self) -> bool:
+        """Whether this site has no part in some rollout, so that the others' progress decides on its version."""
+        return any(one.model not in self.parts for one in self.running())
+
     def version_here(self, deployment: Deployment) -> str:
         """The version that this site serves for a deployment."""
         if not is_rollout(deployment):
@@ -117,7 +125,7 @@ class Rollouts:
         if part is not None:
             is_new = part.serves_new
         else:
-            is_new = has_ended_elsewhere(self._trials_of(rollout_id(deployment)).values())
+            is_new = has_ended_elsewhere(self._index.stages(rollout_id(deployment)))
         return deployment.version if is_new else deployment.rollout.previous
 
     def default_version(self, deployment: Deployment) -> str:
@@ -180,7 +188,10 @@ class Rollouts:
         """When to check after a change ``now``; ``NEVER`` if this site has no part in a rollout."""
         if not self.parts:
             return NEVER
-        return max(now, self._checked_at + max(LOOK_INTERVAL_S, self._peers_seen / PEERS_PER_S))
+        pause_s = max(LOOK_INTERVAL_S, self._peers_seen / PEERS_PER_S)
+        if any(self._failed(part) for part in self.parts.values()):
+            pause_s = LOOK_INTERVAL_S
+        return max(now, self._checked_at + pause_s)
 
     def planned_waves(self, deployment: Deployment) -> list[list[SiteId]]:
         """The waves for display. Sites that cannot serve the version stand at the end of the last one."""
@@ -201,8 +212,9 @@ class Rollouts:
 
     def peers(self, deployment: Deployment) -> dict[SiteId, RolloutPeer]:
         """The other sites in a rollout."""
-        trials = self._trials_of(rollout_id(deployment))
-        return self._peers(deployment, self._holders.get(deployment.model, ()), trials)
+        return self._peers(
+            deployment, self._holders.get(deployment.model, ()), self._swim.members()
+        )
 
     # --- changes ---------------------------------------------------------------------------------
     def count_requests(self, counts: Mapping[bytes, RequestCounts]) -> None:
@@ -230,7 +242,7 @@ class Rollouts:
         self._checked_at = now
         writes: list[Write] = []
         present: dict[str, SiteRollout] = {}
-        all_trials = self._all_trials()
+        followed: set[str] = set()
         self._peers_seen = 0
         for one in placed:
             deployment = one.deployment
@@ -244,12 +256,11 @@ class Rollouts:
                 continue
             present[deployment.model] = part
             self._holders[deployment.model] = one.holders
-            trials = all_trials.get(part.id, {})
-            if part.state.stage in _SETTLED:  # from then on only a failure matters
-                trials = {site: one for site, one in trials.items() if one.stage in _FAILURES}
-                peers = self._peers(deployment, one.holders, trials, trials)
+            if part.state.stage in _SETTLED:
+                peers = self._peers(deployment, one.holders, self._failed(part))
             else:
-                peers = self._peers(deployment, one.holders, trials)
+                peers = self._current_peers(deployment, one.holders)
+                followed.add(deployment.model)
             self._peers_seen += len(peers)
             while part.step(deployment.rollout, peers, self._local_version(one, part), now):
                 writes.append(part.row(deployment.model))
@@ -258,8 +269,16 @@ class Rollouts:
             self._stored.pop(model, None)
             self._holders.pop(model, None)
         self.parts = present
+        self._known_peers = {model: self._known_peers[model] for model in followed}
+        self._index.changed_for_rollouts.clear()
         self._forget_counts()
         return writes
+
+    def _failed(self, part: SiteRollout) -> list[SiteId]:
+        """The sites that report a failure, which is all that matters once this site has ended."""
+        if part.state.stage in GONE_BACK or self._index.stages(part.id).isdisjoint(_FAILURES):
+            return []
+        return [site for site, one in self._index.trials(part.id).items() if one.stage in _FAILURES]
 
     def _begin(self, deployment: Deployment) -> SiteRollout:
         id_ = rollout_id(deployment)
@@ -320,44 +339,38 @@ class Rollouts:
         meter = self._meters.get(key)
         return NO_COUNTS if meter is None else meter.total
 
-    def _trials_of(self, id_: bytes) -> dict[SiteId, RolloutProgress]:
-        """What each other site announced about a rollout, dead ones included."""
-        return {
-            member.site: trial
-            for member in self._swim.members().values()
-            for trial in member.record.trials
-            if trial.rollout == id_
-        }
-
-    def _all_trials(self) -> dict[bytes, dict[SiteId, RolloutProgress]]:
-        """The same for all rollouts, by their ids."""
-        found: dict[bytes, dict[SiteId, RolloutProgress]] = {}
-        for member in self._swim.members().values():
-            for trial in member.record.trials:
-                found.setdefault(trial.rollout, {})[member.site] = trial
+    def _current_peers(self, deployment: Deployment, holders: tuple[SiteId, ...]) -> _Peers:
+        """As ``_peers``; only the members that changed since the last check are looked at again."""
+        version = self._catalog.model(deployment.model, deployment.version)
+        basis = (deployment, version, holders, self._identities.groups)
+        known = self._known_peers.get(deployment.model)
+        if known is None or known[0] != basis:
+            found = self._peers(deployment, holders, self._swim.members())
+            self._known_peers[deployment.model] = basis, found
+            return found
+        found, changed = known[1], self._index.changed_for_rollouts
+        for site in changed:
+            found.pop(site, None)
+        found.update(self._peers(deployment, holders, sorted(changed)))
         return found
 
     def _peers(
-        self,
-        deployment: Deployment,
-        holders: Iterable[SiteId],
-        trials: Mapping[SiteId, RolloutProgress],
-        among: Collection[SiteId] | None = None,
-    ) -> dict[SiteId, RolloutPeer]:
-        """The other sites in the rollout, and any other that reports a failure.
-
-        ``among``: only these; None: all members.
-        """
+        self, deployment: Deployment, holders: Iterable[SiteId], among: Iterable[SiteId]
+    ) -> _Peers:
+        """Those of ``among`` that are in the rollout, and any other that reports a failure."""
         version = self._catalog.model(deployment.model, deployment.version)
-        chosen, members = set(holders), self._swim.members()
-        found: dict[SiteId, RolloutPeer] = {}
-        for site in members if among is None else among:
-            member, identity, trial = members[site], self._identities.get(site), trials.get(site)
-            if identity is None or member.state == "left" or version is None:
-                continue
-            is_included = selects(
-                deployment, version.residency, place_of(identity.claims), self._identities.groups
+        chosen, members, groups = set(holders), self._swim.members(), self._identities.groups
+        trials = self._index.trials(rollout_id(deployment))
+        found: _Peers = {}
+        for site in among:
+            member, identity, trial = (
+                members.get(site),
+                self._identities.get(site),
+                trials.get(site),
             )
+            if member is None or identity is None or member.state == "left" or version is None:
+                continue
+            is_included = selects(deployment, version.residency, place_of(identity.claims), groups)
             if deployment.replicas and chosen:
                 is_included = site in chosen
             if not is_included and not (trial is not None and trial.stage in _FAILURES):

@@ -437,6 +437,10 @@ class Site:
         may_detour = not isinstance(message, SyncRequest | Push | DialBack)
         self._outbox.append(Ask(call, site, endpoint, message, timeout_s, may_detour))
 
+    def member_changed(self, site: SiteId) -> None:
+        """See ``MembersHost``."""
+        self.site_blobs.index.update(site)
+
     def members_changed(self, now: float) -> None:
         """See ``MembersHost``."""
         self._job_effects(self.site_jobs.step_all(job.ViewChanged(), now), now)

@@ -14,12 +14,12 @@ from typing import Annotated, Literal
 from agent.catalog.catalog import Catalog
 from agent.catalog.release_rollout import (
     Neighbour,
+    Overtaking,
     ReleasePart,
     is_newer,
     release_id,
-    why_needed,
 )
-from agent.catalog.rollout import GONE_BACK, LocalVersion, RolloutPeer, RolloutState, waves
+from agent.catalog.rollout import GONE_BACK, GONE_ON, LocalVersion, RolloutPeer, RolloutState, waves
 from agent.catalog.rollout_gates import NO_COUNTS, RequestCounts
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Malformed
@@ -51,6 +51,8 @@ MEMORY_KEY = "upgrade"
 """The ``meta`` row with this site's ``UpgradeState``."""
 LOOK_S = 1.0
 """Pause between two looks while something is awaited."""
+MEMBERS_PER_S = 500
+"""A look takes about ten microseconds for each member, so looks never use more than half a percent of the event loop."""
 LOOK_PASSED_S = 10.0
 LOOK_UNABLE_S = 60.0
 ANNOUNCED_S = 30.0
@@ -113,6 +115,7 @@ class SiteUpgrade:
         """Since when living sites have reported nothing of the release."""
         self._journal: Journal | None = None
         """None until the installer's journal was read."""
+        self._overtaking = Overtaking()
         self._check_at = NEVER
         self._known_at = 0.0
         self._ordered_at = NEVER
@@ -233,7 +236,8 @@ class SiteUpgrade:
             self._fetch(release, now)
         self._act(part, entry.document, release, now)
         self._announce(now)
-        self._check_at = min(self._check_at, now + _pause_s(part.state.stage))
+        pause_s = max(_pause_s(part.state.stage), len(self._swim.members()) / MEMBERS_PER_S)
+        self._check_at = min(self._check_at, now + pause_s)
 
     def _part_of(self, release: Release, now: float) -> ReleasePart:
         id_ = release_id(release)
@@ -242,6 +246,7 @@ class SiteUpgrade:
             state = RolloutState(memory.stage, memory.gate, memory.reason)
             self.part = ReleasePart(self._me, id_, release.version, state)
             self._known_at, self._ordered_at, self._fetch_at = now, NEVER, now
+            self._overtaking = Overtaking()
         return self.part
 
     def _here(self, part: ReleasePart, release: Release, now: float) -> LocalVersion:
@@ -249,7 +254,7 @@ class SiteUpgrade:
         counts = self._site_blobs.rollouts.all_counts()
         is_done = (self._program.version == release.version) != release.is_withdrawn
         if part.state.stage in (Stage.WAITING, Stage.UNABLE):
-            part.held_back = "" if is_done else self._why_held_back(release, now)
+            part.held_back = "" if is_done else self._why_held_back(part, release, now)
             unable = self._why_unable(release, is_done=is_done)
             return LocalVersion("unable" if unable else "absent", unable)
         if is_done:
@@ -289,7 +294,7 @@ class SiteUpgrade:
             return ""
         return "it has no version to go back to: install the package of the former version by hand"
 
-    def _why_held_back(self, release: Release, now: float) -> str:
+    def _why_held_back(self, part: ReleasePart, release: Release, now: float) -> str:
         """Why this site does not begin although its wave has."""
         if self._journal is not None and not self._journal.is_settled:
             return f"the installer has not finished with version {self._journal.version}"
@@ -302,7 +307,16 @@ class SiteUpgrade:
             return "it fetches the package"
         if now < self._known_at + min(release.rollout.observe_s, BASELINE_S_MAX):
             return "it measures how fast the present version answers"
-        return why_needed(self._ready(), self._neighbours(release, now))
+        return self._why_needed(part, release, now)
+
+    def _why_needed(self, part: ReleasePart, release: Release, now: float) -> str:
+        """Why the sites that serve the same models cannot do without this one now."""
+        if not part.has_turn:
+            self._overtaking.reset()
+            return "it checks which other sites serve its models"
+        passed = sum(peer.stage in GONE_ON for peer in self._peers.values())
+        neighbours, patience_s = self._neighbours(release, now), release.rollout.patience_s
+        return self._overtaking.why_needed(self._ready(), neighbours, passed, patience_s, now)
 
     def _is_cut_off(self, release: Release) -> bool:
         """Whether this site cannot learn how the version does at others."""
@@ -417,9 +431,10 @@ class SiteUpgrade:
     def _neighbours(self, release: Release, now: float) -> list[Neighbour]:
         planned = self.planned_waves(release, self._peers)
         order = next((wave for wave in planned if self._me in wave), [self._me])
-        before, id_ = set(order[: order.index(self._me)]), release_id(release)
-        found = []
-        for site, member in self._swim.members().items():
+        before, id_ = dict.fromkeys(order[: order.index(self._me)]), release_id(release)
+        found, members = [], self._swim.members()
+        for site in (*(one for one in members if one not in before), *before):
+            member = members[site]
             if (identity := self._identities.get(site)) is None:
                 continue
             trial = self._trial_of(member, id_, now)

@@ -87,6 +87,10 @@ class ModelVersion:
         return (self.manifest, Digest(self.weights)) if self.weights else (self.manifest,)
 
 
+WAIT_S_MAX = 604_800.0
+"""A week."""
+PATIENCE_S = 600.0
+"""Twice the time that a site has to become healthy after an upgrade; enough for 1 GB at 15 Mbit/s."""
 ATTEMPT_BITS = 53
 """Random bits of an attempt's number: two attempts of one version never get the same, and JavaScript can read it."""
 
@@ -106,7 +110,7 @@ class Rollout:
     )
     """Per cent of the sites, cumulative and ascending. The first wave has at least one site; sites
     not covered by the last form one more."""
-    observe_s: Annotated[float, Range(1.0, 604_800.0)] = 60.0
+    observe_s: Annotated[float, Range(1.0, WAIT_S_MAX)] = 60.0
     """How long each site must serve the version without failing a gate."""
     error_rate_max: Annotated[float, Range(0.0, 1.0)] = 0.01
     """Largest share of failed requests (status 500 or 504), at each site."""
@@ -122,6 +126,8 @@ class Rollout:
     """Lowest accuracy on ``holdout``, at each site that has it; 0: not checked."""
     holdout: Name = omitted("")
     """Name of the local data set with which sites measure accuracy."""
+    patience_s: Annotated[float, Range(0.0, WAIT_S_MAX)] = omitted(PATIENCE_S)
+    """How much longer than ``observe_s`` a wave waits for its slow sites; 0: without limit, as older sites do."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,7 +3,9 @@
 Each rule is kept sharp by a mutant of the machine that must break it.
 """
 
+import math
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -101,3 +103,55 @@ class Forgetful(SiteRollout):
 def test_a_mutant_breaks_its_rule(mutant: type[SiteRollout], version: Version, told: str) -> None:
     runs = (RolloutWorld(seed, RolloutScenario(version), mutant).run() for seed in range(SEEDS))
     assert any(told in rule for world in runs for rule in world.broken)
+
+
+# --- slow sites ----------------------------------------------------------------------------------
+def with_slow(
+    scenario: RolloutScenario, *places: int, until_s: float = math.inf
+) -> RolloutScenario:
+    terms = replace(scenario.terms, patience_s=20.0)
+    return replace(scenario, terms=terms, slow=places, slow_until_s=until_s, patience_s=250.0)
+
+
+@pytest.mark.parametrize("places", [(0,), (3,), (19,), (0, 2, 3, 12, 13)])
+def test_slow_sites_hold_up_nobody_for_ever(places: tuple[int, ...]) -> None:
+    assert RolloutWorld(0, with_slow(calm("good"), *places)).run().broken == []
+    for seed in range(portion(2, 12)):
+        assert RolloutWorld(seed, with_slow(RolloutScenario(), *places)).run().broken == [], seed
+
+
+def test_without_patience_one_slow_site_holds_up_all_later_waves() -> None:
+    scenario = with_slow(calm("good"), 3)
+    world = RolloutWorld(0, replace(scenario, terms=replace(scenario.terms, patience_s=0.0))).run()
+    assert world.began_at.keys().isdisjoint(world.waves[2])
+
+
+def test_a_slow_site_catches_up_after_the_others_have_ended() -> None:
+    world = RolloutWorld(0, with_slow(calm("good"), 3, until_s=100.0)).run()
+    assert max(world.began_at.values()) < 100.0
+    assert set(world.stages().values()) == {Stage.ENDED}
+
+
+@pytest.mark.parametrize("version", ["refused", "failing", "slow"])
+def test_a_bad_version_fails_at_the_site_that_stands_in_for_a_slow_first_wave(
+    version: Version,
+) -> None:
+    world = RolloutWorld(0, with_slow(calm(version), 0)).run()
+    assert world.broken == []
+    assert world.began_at.keys() == {world.waves[0][0], world.waves[1][0]}
+
+
+class Impatient(SiteRollout):
+    """Waits for nobody once the deadline is over."""
+
+    def _why_unfinished(self, terms: Rollout, planned: Any, number: int, now: float) -> str:
+        why = super()._why_unfinished(terms, planned, number, now)
+        return why if now < 60.0 else ""
+
+
+def test_a_wave_of_which_most_are_slow_is_not_enough_evidence() -> None:
+    scenario = with_slow(calm("good"), 1, 2, 3, 4, until_s=100.0)
+    assert RolloutWorld(0, scenario).run().broken == []
+    assert any(
+        "half of the wave" in one for one in RolloutWorld(0, scenario, Impatient).run().broken
+    )

@@ -1,3 +1,4 @@
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -7,6 +8,7 @@ from agent.catalog.catalog import Catalog
 from agent.catalog.deployment_site_matching import (
     Abilities,
     PlacementCandidate,
+    Rivals,
     SiteProperties,
     placements,
     unable,
@@ -28,10 +30,14 @@ def member(number: int, jurisdiction: str = "DE", **known: Any) -> PlacementCand
     )
 
 
+def among(sites: Sequence[PlacementCandidate]) -> Rivals:
+    return lambda *_: sites
+
+
 def wanted(
     known: Catalog, me: PlacementCandidate = ME, *others: PlacementCandidate, **can: Any
 ) -> list[ModelVersion]:
-    found = placements(known, me, others, Abilities(**can))
+    found = placements(known, me, among(others), Abilities(**can))
     return [one.model for one in found if one.model is not None]
 
 
@@ -82,7 +88,7 @@ def test_a_group_in_a_label_or_a_deployment_means_its_members() -> None:
     labelled = catalog(model("m", ("EU",)), Deployment("m", "1", ()))
     meant = catalog(model("m"), Deployment("m", "1", (), jurisdictions=("EU",)))
     for known in (labelled, meant):
-        (inside,) = placements(known, ME, (), Abilities(), groups)
+        (inside,) = placements(known, ME, groups=groups)
         assert inside.model is not None
         (unknown,) = placements(known, ME)
         assert unknown.model is None
@@ -116,7 +122,9 @@ def three(**options: Any) -> Catalog:
 
 def test_each_site_finds_itself_among_the_replicas_or_not_and_all_agree() -> None:
     sites = [member(number) for number in range(1, 11)]
-    found = [placements(three(), me, [one for one in sites if one is not me])[0] for me in sites]
+    found = [
+        placements(three(), me, among([one for one in sites if one is not me]))[0] for me in sites
+    ]
     assert len({one.holders for one in found}) == 1
     assert sum(one.model is not None for one in found) == 3
     outside = next(one for one in found if one.model is None)
@@ -125,7 +133,7 @@ def test_each_site_finds_itself_among_the_replicas_or_not_and_all_agree() -> Non
 
 def test_who_is_draining_or_refuses_or_may_not_hold_it_is_passed_over() -> None:
     sites = [member(number) for number in range(1, 8)]
-    chosen = placements(three(), sites[0], sites[1:])[0].holders
+    chosen = placements(three(), sites[0], among(sites[1:]))[0].holders
     known = catalog(model("m", ("DE",)), Deployment("m", "1", (), replicas=3))
     for change in ({"is_taking": False}, {"refuses": frozenset({KEY})}, {"jurisdiction": "FR"}):
         others = [
@@ -133,7 +141,7 @@ def test_who_is_draining_or_refuses_or_may_not_hold_it_is_passed_over() -> None:
             for number, one in enumerate(sites, 1)
         ]
         me = next(one for one in others if one.site != chosen[0])
-        after = placements(known, me, [one for one in others if one is not me])[0].holders
+        after = placements(known, me, among([one for one in others if one is not me]))[0].holders
         assert chosen[0] not in after
         assert set(chosen[1:]) < set(after)
         assert len(after) == 3
@@ -148,9 +156,9 @@ def test_without_a_gpu_or_the_memory_a_chosen_site_says_that_it_is_unable() -> N
     known = three(accelerator="gpu")
     (placed,) = placements(known, ME)
     assert unable([placed]) == {KEY: "it asks for a gpu, and this site has none"}
-    assert unable(placements(known, ME, (), Abilities(accelerators=1))) == {}
+    assert unable(placements(known, ME, abilities=Abilities(accelerators=1))) == {}
     known = three(memory_bytes_min=8 << 30)
-    (placed,) = placements(known, ME, (), Abilities(memory_bytes=4 << 30))
+    (placed,) = placements(known, ME, abilities=Abilities(memory_bytes=4 << 30))
     assert "8192 MiB of memory, and this site has 4096" in placed.unable
 
 

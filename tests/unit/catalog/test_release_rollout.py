@@ -7,6 +7,7 @@ import pytest
 from agent.catalog.release_rollout import (
     AWAY_S_MAX,
     Neighbour,
+    Overtaking,
     is_newer,
     limits,
     release_id,
@@ -77,3 +78,25 @@ def test_versions_are_compared_as_numbers() -> None:
     assert is_newer("1.10.0", "1.9.0")
     assert not is_newer("1.10.0rc1", "1.10.0")
     assert not is_newer("latest", "1.0")
+
+
+@pytest.mark.parametrize(
+    ("slow", "passed", "is_overtaken"),
+    [
+        (replace(OTHER, is_before=True), 0, True),
+        (replace(OTHER, state="restarting"), 2, True),
+        (replace(OTHER, state="restarting"), 1, False),
+    ],
+)
+def test_the_foremost_slow_neighbour_is_overtaken_unless_the_version_may_have_broken_it(
+    slow: Neighbour, passed: int, *, is_overtaken: bool
+) -> None:
+    rome = replace(OTHER, name="rome")
+    for behind, last in ((rome, ""), (replace(rome, is_before=True), "rome has its turn first")):
+        overtaking = Overtaking()
+        whys = [
+            overtaking.why_needed(A, [slow, behind], passed, 60.0, now)
+            for now in (0.0, 59.0, 60.0, 61.0)
+        ]
+        assert whys[1].startswith("paris")
+        assert whys[3] == (last if is_overtaken else whys[1])

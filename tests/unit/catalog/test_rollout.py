@@ -14,6 +14,7 @@ from agent.catalog.rollout import (
     has_ended_elsewhere,
     in_order,
     is_rollout,
+    late_sites,
     restored,
     rollout_id,
     waves,
@@ -81,7 +82,9 @@ def test_a_later_wave_waits_for_everybody_alive_before_it() -> None:
     one = part(LAST)
     assert not one.step(TERMS, peers(LAST), LocalVersion("absent"), 0.0)
     assert not one.serves_new
-    assert one.why_waiting.startswith("wave 3 of 3 waits for s0, s1, s2 and 7 more")
+    assert one.why_waiting.startswith("wave 3 of 3 waits for s0")
+    one.step(TERMS, peers(LAST, {FIRST: Stage.PASSED}), LocalVersion("absent"), 0.5)
+    assert one.why_waiting == "wave 3 of 3 waits for s1, s2, s3 and 6 more"
     all_but_one: dict[SiteId, Stage] = dict.fromkeys(SITES[:9], Stage.PASSED)
     one.step(TERMS, peers(LAST, all_but_one), LocalVersion("absent"), 1.0)
     assert one.why_waiting == "wave 3 of 3 waits for s9"
@@ -254,9 +257,68 @@ def test_without_a_previous_version_there_is_nothing_to_roll_out() -> None:
 
 
 def test_a_site_outside_takes_the_new_version_for_granted_when_it_has_ended() -> None:
-    passed, ended, failed = (
-        RolloutProgress(ID, stage) for stage in (Stage.PASSED, Stage.ENDED, Stage.FAILED)
-    )
-    assert has_ended_elsewhere([passed, ended])
-    assert not has_ended_elsewhere([passed])
-    assert not has_ended_elsewhere([ended, failed])
+    assert has_ended_elsewhere({Stage.PASSED, Stage.ENDED})
+    assert not has_ended_elsewhere({Stage.PASSED})
+    assert not has_ended_elsewhere({Stage.ENDED, Stage.FAILED})
+
+
+def test_a_few_slow_sites_are_waited_for_until_nobody_has_passed_for_a_while() -> None:
+    last, stages = part(LAST), dict.fromkeys(SITES[:7], Stage.PASSED)
+    assert not last.step(TERMS, peers(LAST, stages), READY, 0.0)
+    assert (last.wake_at(), last.patience_left_s(10.0)) == (610.0, 600.0)
+    stages[SITES[7]] = Stage.PASSED
+    assert not last.step(TERMS, peers(LAST, stages), READY, 500.0)
+    assert not last.step(TERMS, peers(LAST, stages), READY, 1109.0)
+    assert last.why_waiting == "wave 3 of 3 waits for s8, s9"
+    assert last.step(TERMS, peers(LAST, stages), READY, 1110.0)
+    everybody = [*peers(LAST, stages).values(), last.as_peer("s19")]
+    late = late_sites([everybody[:1], everybody[1:10], everybody[10:]])
+    assert [one.name for one in late] == ["s8", "s9"]
+
+
+@pytest.mark.parametrize(
+    ("terms", "passed"),
+    [
+        (TERMS, 5),  # five of the second wave's nine are slow
+        (replace(TERMS, patience_s=0.0), 9),
+        (replace(TERMS, requests_min=1), 9),
+    ],
+)
+def test_no_deadline_makes_up_for_missing_evidence(terms: Rollout, passed: int) -> None:
+    last, known = part(LAST), peers(LAST, dict.fromkeys(SITES[:passed], Stage.PASSED))
+    for now in (0.0, 1e3, 1e6):
+        assert not last.step(terms, known, READY, now)
+    assert last.patience_left_s(1e6) is None
+
+
+def test_a_pause_does_not_use_up_the_patience() -> None:
+    last, known = part(LAST), peers(LAST, dict.fromkeys(SITES[:9], Stage.PASSED))
+    last.step(TERMS, known, READY, 0.0)
+    last.step(replace(TERMS, is_paused=True), known, READY, 1.0)
+    assert not last.step(TERMS, known, READY, 5000.0)
+
+
+@pytest.mark.parametrize("presence", ["alive", "suspect", "away"])
+def test_only_the_next_site_stands_in_for_a_slow_first_wave_and_only_if_that_is_alive(
+    presence: Literal["alive", "suspect", "away"],
+) -> None:
+    begun = []
+    for site in SITES[1:]:
+        one, known = part(site), peers(site, {FIRST: Stage.TRYING}, {FIRST: presence})
+        if any(one.step(TERMS, known, READY, now) for now in (0.0, 610.0, 1e6)):
+            begun.append(site)
+    assert begun == ([SECOND] if presence == "alive" else [])
+
+
+@pytest.mark.parametrize(("requests_min", "reports"), [(0, 0), (100, 8)])
+def test_a_site_of_a_large_rollout_reports_numbers_only_while_they_are_awaited(
+    requests_min: int, reports: int
+) -> None:
+    sites = in_order(VERSION, [SiteId(bytes([number]) * 32) for number in range(100)])
+    known = {site: RolloutPeer(site, "s", "alive") for site in sites[1:]}
+    first, told = part(sites[0], Stage.PASSED), set()
+    for requests in range(300):
+        here = LocalVersion("ready", tried=RequestCounts(requests))
+        first.step(replace(TERMS, requests_min=requests_min), known, here, requests)
+        told.add(first.trial)
+    assert len(told - {RolloutProgress(ID, Stage.PASSED)}) == reports

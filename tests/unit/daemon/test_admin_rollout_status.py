@@ -81,7 +81,7 @@ def test_a_failure_is_told_with_its_gate_and_reason() -> None:
     assert found["waves"][0][0]["gate"] == "errors"
     assert found["here"] == {
         "stage": "stopped", "reason": "at paris ...", "waiting": "", "requests": 0, "errors": 0,
-        "p99_ms": 0.0,
+        "p99_ms": 0.0, "patience_left_s": None,
     }  # fmt: skip
 
 

@@ -1,0 +1,153 @@
+"""What placement and rollouts need to know of all members, kept up to date one changed member at a time."""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import TypeVar
+
+from agent.foundation.ids import SiteId
+from agent.membership.member import REACHABLE, Member
+from agent.membership.member_addresses import has_one_port, is_reachable
+from agent.membership.swim import Swim
+from agent.wire.membership_records import RolloutProgress, SiteRecord, Stage
+
+K = TypeVar("K")
+_NO_KEYS = frozenset[bytes]()
+
+
+@dataclass(frozen=True, slots=True)
+class _Entry:
+    ready: frozenset[bytes] = _NO_KEYS
+    trials: tuple[RolloutProgress, ...] = ()
+    is_older: bool = False
+    presence: tuple[object, ...] = ()
+    """All that decides whether rollouts wait for it."""
+    fitness: tuple[object, ...] = ()
+    """All that decides whether it is chosen for replicas."""
+
+
+_NOBODY = _Entry()
+
+
+@dataclass(frozen=True, slots=True)
+class MemberNews:
+    """What the changed members mean for this site."""
+
+    is_for_rollouts: bool
+    is_for_replicas: bool
+    is_first_or_last: bool
+    """A model is served for the first time or no longer, or the same holds for a stage of a rollout."""
+
+
+class MemberIndex:
+    """Sums over the members; a change costs the same whatever their number."""
+
+    def __init__(self, swim: Swim) -> None:
+        """``swim`` has no members yet."""
+        self._swim, self._members = swim, swim.members()
+        self._own_fitness = _fitness(swim.record)
+        self._entries: dict[SiteId, _Entry] = {}
+        self._serving = Counter[bytes]()
+        self._trials: dict[bytes, dict[SiteId, RolloutProgress]] = {}
+        self._stages = Counter[tuple[bytes, Stage]]()
+        self._older = 0
+        self.changed_for_rollouts: set[SiteId] = set()
+        self.changed_for_replicas: set[SiteId] = set()
+        """Members that changed since the owner of rollouts or of placement last emptied the set."""
+        self._is_for_rollouts = self._is_for_replicas = self._is_first_or_last = False
+
+    @property
+    def ready(self) -> Iterable[bytes]:
+        """Keys of the versions that a living member serves."""
+        return self._serving.keys()
+
+    @property
+    def has_older(self) -> bool:
+        """See ``member_addresses.has_older``."""
+        return self._older > 0
+
+    def trials(self, rollout: bytes) -> Mapping[SiteId, RolloutProgress]:
+        """What each member announced about a rollout, dead ones included."""
+        return self._trials.get(rollout, {})
+
+    def stages(self, rollout: bytes) -> set[Stage]:
+        """The stages among these."""
+        return {stage for stage in Stage if (rollout, stage) in self._stages}
+
+    def update(self, site: SiteId) -> None:
+        """A member's state, record or model list has changed."""
+        member = self._members.get(site)
+        before, after = self._entries.get(site, _NOBODY), _entry_of(member)
+        if member is None:
+            self._entries.pop(site, None)
+        else:
+            self._entries[site] = after
+        self._older += after.is_older - before.is_older
+        if before.ready is not after.ready:
+            came, went = after.ready - before.ready, before.ready - after.ready
+            self._is_first_or_last |= _recount(self._serving, came, went)
+        if before.trials != after.trials:
+            self._move_trials(site, before.trials, after.trials)
+        if (before.presence, before.trials) != (after.presence, after.trials):
+            self.changed_for_rollouts.add(site)
+            self._is_for_rollouts = True
+        if before.fitness != after.fitness:
+            self.changed_for_replicas.add(site)
+            self._is_for_replicas = True
+
+    def take_news(self) -> MemberNews:
+        """What has changed since the last call."""
+        if len(self._entries) > len(self._members):  # revoked members go without an event
+            for site in self._entries.keys() - self._members.keys():
+                self.update(site)
+        if (own := _fitness(self._swim.record)) != self._own_fitness:
+            self._own_fitness, self._is_for_replicas = own, True
+        news = MemberNews(self._is_for_rollouts, self._is_for_replicas, self._is_first_or_last)
+        self._is_for_rollouts = self._is_for_replicas = self._is_first_or_last = False
+        return news
+
+    def _move_trials(
+        self, site: SiteId, before: Iterable[RolloutProgress], after: Iterable[RolloutProgress]
+    ) -> None:
+        old, new = {one.rollout: one for one in before}, {one.rollout: one for one in after}
+        for rollout in old.keys() - new.keys():
+            del self._trials[rollout][site]
+            if not self._trials[rollout]:
+                del self._trials[rollout]
+        for rollout, trial in new.items():
+            self._trials.setdefault(rollout, {})[site] = trial
+        self._is_first_or_last |= _recount(self._stages, _stages(new), _stages(old))
+
+
+def _stages(trials: Mapping[bytes, RolloutProgress]) -> Iterator[tuple[bytes, Stage]]:
+    return ((rollout, one.stage) for rollout, one in trials.items())
+
+
+def _recount(counts: Counter[K], came: Iterable[K], went: Iterable[K]) -> bool:
+    """Count some keys up and others down; returns whether a key is new or gone."""
+    is_news = False
+    for key in came:
+        is_news |= key not in counts
+        counts[key] += 1
+    for key in went:
+        counts[key] -= 1
+        if not counts[key]:
+            del counts[key]
+            is_news = True
+    return is_news
+
+
+def _fitness(record: SiteRecord) -> tuple[object, ...]:
+    return record.status, record.capacity, record.closed, is_reachable(record)
+
+
+def _entry_of(member: Member | None) -> _Entry:
+    if member is None:
+        return _NOBODY
+    record, is_living = member.record, member.state in REACHABLE
+    is_older = is_living and not has_one_port(record)
+    return _Entry(
+        member.ready if member.state == "alive" else _NO_KEYS, record.trials, is_older,
+        (member.state, record.status),
+        (is_living, is_older, _fitness(record), member.refused),
+    )  # fmt: skip
