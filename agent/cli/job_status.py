@@ -86,10 +86,8 @@ def show(args: argparse.Namespace) -> int:
         + (f", {left}" if (left := time_left(answer)) else "")
         + (f" ({clean(answer['reason'])})" if answer["reason"] else "")
     )
-    for line in _outcome(answer):
+    for line in (*_outcome(answer), *_settings(answer)):
         print(line)
-    if code := answer.get("code"):
-        print(f"code: {clean(code[:12])}")
     print(f"committee: {clean(answer['committee'])}")
     if answer["state"] not in ENDED:
         for line in _dates(answer):
@@ -117,6 +115,13 @@ def show(args: argparse.Namespace) -> int:
         )
         _print_participants(region["participants"])
     return 0
+
+
+def _settings(answer: dict[str, Any]) -> Iterator[str]:
+    if code := answer.get("code"):
+        yield f"code: {clean(code[:12])}"
+    if sampled := answer.get("sites_per_round"):
+        yield f"sites per round: {sampled}, drawn at random; each round's metrics come from one such sample"
 
 
 def _print_missing(answer: dict[str, Any]) -> None:

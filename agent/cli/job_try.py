@@ -101,7 +101,7 @@ async def _try(
     with tempfile.TemporaryDirectory(prefix="atoll-try-") as scratch:
         trial = JobTrial(job, bundle, base, wheels.path, sample, args.sites, Path(scratch))
         try:
-            await _train(trial, results, as_json=args.json)
+            await _train(trial, results, job.sites_per_round, as_json=args.json)
             _show_printed(trial, 0)
             results.warnings = await _warnings(trial)
             await _export(trial, results, publish=job.publish, as_json=args.json)
@@ -126,18 +126,35 @@ async def _try(
     return 1 if results.problems else 0
 
 
-async def _train(trial: JobTrial, results: _Results, *, as_json: bool) -> None:
+async def _train(
+    trial: JobTrial, results: _Results, sites_per_round: int, *, as_json: bool
+) -> None:
     results.samples = [*await trial.samples()]
     if not as_json:
         print(
             f"{len(results.samples)} sites train on {', '.join(map(str, results.samples))} samples"
         )
+        if sampled := _sampling(sites_per_round, len(results.samples)):
+            print(sampled)
     async for one in trial.rounds():
         results.rounds.append(one)
         if not as_json:
             _show_round(one, is_first=len(results.rounds) == 1)
     if trial.means and not as_json:
         print(note_on([*trial.means]))
+
+
+def _sampling(sites_per_round: int, sites: int) -> str:
+    """What ``sites_per_round`` means for this trial; empty if the job has none."""
+    if sites_per_round >= sites:
+        return (
+            f"all train in each round, as sites_per_round is {sites_per_round}; --sites adds more"
+        )
+    return (
+        f"each round samples {sites_per_round} of them, and all evaluate it"
+        if sites_per_round
+        else ""
+    )
 
 
 def _show_round(one: TriedRound, *, is_first: bool) -> None:
@@ -208,7 +225,8 @@ def _conclude(trial: JobTrial, best_by: str, results: _Results, args: argparse.N
             {
                 "samples": results.samples,
                 "rounds": [
-                    {"round": one.round, "metrics": measured(one.metrics), "took_s": one.took_s}
+                    {"round": one.round, "metrics": measured(one.metrics), "took_s": one.took_s,
+                     "sites": [site + 1 for site in one.sites]}
                     for one in results.rounds
                 ],
                 "best": None if best is None else best.round, "problems": results.problems,

@@ -20,7 +20,8 @@ from agent.drivers.training_processes import Exported, Trainers
 from agent.federation.evaluation import PERSONAL, not_reached
 from agent.federation.job_register_transitions import Evaluation, better
 from agent.federation.metric_averaging import combine_metrics, measured, pooled_counts
-from agent.foundation.ids import Digest, JobId
+from agent.federation.sampling import sampling_order
+from agent.foundation.ids import Digest, JobId, SiteId
 from agent.training.built_in_metrics import CountsPool, metrics_from
 from agent.training.code_bundle import PROCESSES_MAX, CodeBundle
 from agent.training.trainer_messages import AttemptFailed, LocalData, Metrics
@@ -39,6 +40,8 @@ class TriedRound:
     metrics: Metrics
     """Metrics of the parameters that it made, over the hold-outs of all sites."""
     took_s: float
+    sites: tuple[int, ...] = ()
+    """The sites that have trained, from 0."""
 
 
 class SiteFailed(Exception):
@@ -63,7 +66,7 @@ class JobTrial:
         """
         self._jobs = [replace(job, id=JobId(f"site-{number + 1}")) for number in range(sites)]
         self._data = [replace(sample, part=number, parts=sites) for number in range(sites)]
-        self._folder = folder
+        self._job, self._folder = job, folder
         self._code = None if code is None else JobFiles(folder / "code", base, wheels)
         if code is not None:
             (folder / "code").write_bytes(code.packed())
@@ -124,13 +127,20 @@ class JobTrial:
             if best is not self.best:
                 self.best = best
                 self._keep("best.safetensors", now.parameters)
-            yield TriedRound(number, metrics, time.monotonic() - began)
+            yield TriedRound(number, metrics, time.monotonic() - began, tuple(self.cohort(number)))
+
+    def cohort(self, round_: int) -> list[int]:
+        """The sites that train in a round, from 0."""
+        sites = {SiteId(b"%d" % number): number for number in range(len(self._jobs))}
+        order = sampling_order(self._job, round_, sites)
+        return sorted(sites[one] for one in order[: self._job.sites_per_round or None])
 
     async def _round(self, number: int, start: Aggregated) -> tuple[Aggregated, Metrics]:
         base, code, trainers = start.parameters, self._code, self._trainers
         state = start.carried if self._jobs[0].correction != "none" else None
         updates = await self._everywhere(
-            lambda job, data: trainers.train(job, data, number, base, data.part, state, code=code)
+            lambda job, data: trainers.train(job, data, number, base, data.part, state, code=code),
+            self.cohort(number),
         )
         weighted = [WeightedUpdate(one.update, one.samples) for one in updates]
         averaging = trainers.aggregation.aggregate(
@@ -178,12 +188,14 @@ class JobTrial:
         text = log.read_text(errors="replace") if log.exists() else ""
         return re.sub(rf"{re.escape(str(work))}/code[^/]*/", "", text)
 
-    async def _everywhere(self, work: Callable[[Job, LocalData], Awaitable[T]]) -> Sequence[T]:
+    async def _everywhere(
+        self, work: Callable[[Job, LocalData], Awaitable[T]], sites: Sequence[int] = ()
+    ) -> Sequence[T]:
         async def one(site: int) -> T:
             async with self._at_once:
                 return await self._at(site, work(self._jobs[site], self._data[site]))
 
-        return await asyncio.gather(*map(one, range(len(self._jobs))))
+        return await asyncio.gather(*map(one, sites or range(len(self._jobs))))
 
     async def _at(self, site: int, work: Awaitable[T]) -> T:
         try:

@@ -38,6 +38,9 @@ class JobCohorts:
         # The aggregator's list still has a site that stopped during the round; an update that has arrived counts.
         fetched = {one["name"] for one in rows if one["state"] == "fetched"}
         offline = [one for one in offline if one["name"] not in fetched]
+        if machine.job.sites_per_round:  # the round does not lack sites that were not sampled
+            needed = {one["site"] for one in rows} | {site.hex() for site in machine.committee}
+            offline = [one for one in offline if one["site"] in needed]
         names = {one["name"] for one in offline}
         return [one for one in rows if one["name"] not in names] + offline, waiting_for
 

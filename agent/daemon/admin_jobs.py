@@ -31,7 +31,7 @@ from agent.daemon.admin_job_warnings import job_warnings
 from agent.daemon.site_names import name_of
 from agent.daemon.store_queries import read_rows
 from agent.drivers.clock import monotonic_s, wall_s
-from agent.election.committee_selection import Seat, choose_committee, choose_regions
+from agent.election.committee_selection import SIZES, Seat, choose_committee, choose_regions
 from agent.federation.history import split_pooled
 from agent.federation.job_register_transitions import JobValue
 from agent.federation.job_state_machine import JobMachine
@@ -41,12 +41,16 @@ from agent.foundation.ids import JobId, SiteId
 from agent.membership.member_addresses import is_hidden, is_reachable
 from agent.site.jobs import without_data
 from agent.wire.catalog_documents import BODIES, Job
+from agent.wire.membership_records import Feature
 from agent.wire.residency_matching import is_within
 
 PROGRESS_EVERY_S = 10.0
 """Interval at which watchers of a job get this site's training progress."""
 SETTLE_S = 1.0
 """In a quick round the awaited site changes all the time, so watchers are told only of waits that last this long."""
+
+NAMED_MAX = 3
+"""Sites that a warning names."""
 
 _LAST_ROUNDS = "SELECT * FROM rounds WHERE job = ? ORDER BY round DESC LIMIT ?"
 """A negative limit is none."""
@@ -121,7 +125,7 @@ class AdminJobs:
         """One job in full; ``rounds_max``: only its last rounds.
 
         Keys: those of ``jobs()``, and committee [site name], committee_trouble (why a change of it
-        waits), recoveries, value (the register's value as a dict, or None), participants [{site, name, state, reason}],
+        waits), recoveries, sites_per_round (None: all), value (the register's value as a dict, or None), participants [{site, name, state, reason}],
         warnings [{site, name, text}] (about its columns or its GPU),
         rounds_done [{round, epoch, aggregator, parameters, committed_at,
         counted [{site, name, samples, update, and of a late one round, of a region's region and
@@ -146,6 +150,7 @@ class AdminJobs:
             "region": await self._region(machine),
             "changes_took_s": list(machine.register.took_s),
             "recoveries": 0 if value is None else value.recoveries,
+            "sites_per_round": machine.job.sites_per_round or None,
             "begin_by": machine.job.begin_by_s or None,
             "end_by": machine.job.end_by_s or None,
             "value": None if value is None else _plain(asdict(value)),
@@ -278,6 +283,10 @@ class AdminJobs:
                 "no site may be in this job's committee",
                 why=f"none that is alive is in {', '.join(spec.residency) or 'the cluster'}",
             )
+        if spec.sites_per_round:  # the committee is first to aggregate
+            older = set(self._without_sampling(spec.residency))
+            newer = [seat for seat in allowed if seat.site not in older]
+            allowed = newer if len(newer) >= min(SIZES) else allowed
         committee = choose_committee(identifier, allowed)
         job = spec.job(
             identifier=identifier, committee=committee,
@@ -287,9 +296,29 @@ class AdminJobs:
             job = replace(job, origin=self._site.me)
         return spec.dated(job, wall_s())
 
-    def without_data(self, dataset: str) -> str:
-        """What the author should know if this site has no such data set; empty if it has."""
-        return without_data(dataset, self._site.settings.datasets)
+    def _without_sampling(self, residency: tuple[str, ...]) -> list[SiteId]:
+        """Living sites within ``residency`` whose version does not know ``sites_per_round``."""
+        site = self._site
+        return [
+            member.site
+            for member in site.swim.members().values()
+            if member.state == "alive"
+            and not member.record.features & Feature.JOBS
+            and (one := site.identities.get(member.site)) is not None
+            and is_within(one.claims.jurisdiction, residency, site.identities.groups)
+        ]
+
+    def job_warning(self, job: Job) -> str:
+        """What the author of a new job should know; empty if nothing."""
+        found = [without_data(job.dataset, self._site.settings.datasets)]
+        if job.sites_per_round and (older := self._without_sampling(job.residency)):
+            names = sorted(map(self._name, older))
+            more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
+            found.append(
+                f"an older Atoll, which does not know sites_per_round, runs at {', '.join(names[:NAMED_MAX])}{more}:"
+                " such a site trains in every round, and while one aggregates, all sites are counted; upgrade it"
+            )
+        return "; ".join(filter(None, found))
 
     def _seats(self, spec: JobSpec) -> list[Seat]:
         """Living sites that may hold the register; unreachable ones only if there are no others."""
@@ -331,7 +360,7 @@ class AdminJobs:
                     "id": job.id,
                     "committee": [site.hex() for site in job.committee],
                     "body": base64.b64encode(BODIES.pack(job)).decode(),
-                    "warning": self.without_data(job.dataset),
+                    "warning": self.job_warning(job),
                 }
             )
 

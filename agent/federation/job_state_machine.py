@@ -188,7 +188,9 @@ class JobMachine:
         )
         self._volunteering = Volunteering(env)
         self._peers: tuple[SiteId, ...] = ()
-        """Sites that the last invitation named; empty once a fetch has failed."""
+        """Sites that the last invitation named."""
+        self._has_missed = False
+        """A fetch has failed since then."""
         self.committee_change = CommitteeChange(env, self.register, self._adopt)
         self._submitted = [
             kind(env, rng, self._sources_of_submitted, self._refresh)
@@ -255,7 +257,7 @@ class JobMachine:
                 for part in self._blob_listeners:
                     part.blob_arrived(digest, now)
             case BlobFailed(digest, _):
-                self._peers = ()
+                self._has_missed = True
                 for part in self._blob_listeners:
                     part.blob_missing(digest, now)
             case BlobLoaded(digest, data):
@@ -750,7 +752,7 @@ class JobMachine:
         reason = self._refusal()
         if notice.epoch and notice.evaluate is None:  # without an epoch, an operator only asks
             self._volunteering.answered(sender, notice.epoch, reason)
-            self._peers = notice.peers or self._peers
+            self._peers, self._has_missed = notice.peers or self._peers, False
             if not reason:
                 self.participant.invited(notice.round + 1, now)
         awaits_approval = bool(reason) and self._context.awaits_approval(self.job)
@@ -818,7 +820,7 @@ class JobMachine:
     def _sources(self) -> tuple[SiteId, ...]:
         """Sites that may have the job's blobs: the aggregator, the committee, then others of the round, or any."""
         first = () if self.value is None else (self.value.aggregator,)
-        if self._peers:
+        if (self._peers or self.job.sites_per_round) and not self._has_missed:
             return living_sources(
                 (*first, *self.holders, *self._peers), self._context.alive(), self._me
             )

@@ -163,6 +163,8 @@ class Feature(IntFlag):
     """Its mesh port also takes requests and blob transfers, reversed and relayed connections, and forwarded gossip."""
     RELAY = 2
     """Its operator lets it be a home and a relay."""
+    JOBS = 8
+    """It knows ``Job.sites_per_round``."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -131,6 +131,7 @@ function showJob(place, site, id) {
       [isOver ? "End" : "Waiting for", (job.waiting_for || job.reason).replace(/^waiting for /, "") || ENDS[job.state] || "nothing"],
       ["Committee", job.committee.join(", ")],
     ];
+    if (job.sites_per_round) told.push(["Sites per round", `${job.sites_per_round}, drawn at random`]);
     if (!isOver) told.splice(3, 0, ["No update yet", outstanding(job.participants)]);
     setFacts(now, told);
     const metrics = [...new Set(job.rounds_done.flatMap((one) => Object.keys(one.metrics)))];

@@ -189,3 +189,25 @@ def test_a_job_has_either_a_recipe_or_code():
         parse_job_spec({"name": "a", "dataset": "b"})
     with pytest.raises(UsageError, match="remove one of them"):
         parse_job_spec({**LEAST, "code": "a.py"})
+
+
+def test_sites_per_round_reaches_the_job() -> None:
+    spec = parse_job_spec({**LEAST, "sites_per_round": 2, "staleness_max": 1, "ranges": 2})
+    assert spec.job(identifier=JobId("d-00000001"), committee=()).sites_per_round == 2
+
+
+@pytest.mark.parametrize(
+    ("keys", "said"),
+    [
+        ({"sites_per_round": 1}, "a round needs 2 updates"),
+        ({"sites_per_round": 4, "sites_min": 5}, "a round needs 5 updates"),
+        ({"sites_per_round": 4, "regions": ["*"]}, "does not go with regions"),
+        ({"sites_per_round": 4, "correction": "scaffold"}, "does not go with correction"),
+        ({"sites_per_round": 0.1}, "sites_per_round"),
+        ({"sites_per_round": -1}, "sites_per_round"),
+        ({"sites_per_round": 4, "sites_min": "all"}, "sites_min"),
+    ],
+)
+def test_a_sample_that_cannot_work_is_refused(keys: dict[str, object], said: str) -> None:
+    with pytest.raises(UsageError, match=said):
+        parse_job_spec({**LEAST, **keys})

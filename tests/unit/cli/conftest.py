@@ -352,8 +352,8 @@ class CannedSite:
             )
         return results
 
-    def without_data(self, dataset: str) -> str:
-        return "this site has no 'wein', but 'weine'" if dataset == "wein" else ""
+    def job_warning(self, job: Job) -> str:
+        return "this site has no 'wein', but 'weine'" if job.dataset == "wein" else ""
 
     async def draft_job(self, spec: JobSpec) -> Job:
         return spec.job(identifier=JobId(f"{spec.name}-00000001"), committee=(SiteId(b"\1" * 32),))

@@ -103,8 +103,8 @@ class Site:
         self._note("submit", list(documents))
         return [{"accepted": True} for _ in documents]
 
-    def without_data(self, dataset: str) -> str:
-        return f"no {dataset} here"
+    def job_warning(self, job: Job) -> str:
+        return f"no {job.dataset} here"
 
     async def draft_job(self, spec: JobSpec) -> Job:
         self._note("draft", spec.name)

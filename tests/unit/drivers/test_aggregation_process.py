@@ -15,7 +15,7 @@ from agent.drivers.training_processes import Trainers
 from agent.training.trainer_messages import AttemptFailed, UpdatesRejected
 from agent.training.update_ranges import cut
 from agent.wire.limits import CHUNK_BYTES
-from agent.workers.parameter_files import Parameters, write
+from agent.workers.parameter_files import Parameters, parse, write
 
 pytestmark = pytest.mark.process
 
@@ -129,3 +129,25 @@ async def test_a_hostile_update_is_named_and_ends_no_process(
         await trainers.aggregation.aggregate(JOB, 1, [*honest, WeightedUpdate(evil, 5)], base)
     assert isinstance(raised.value, UpdatesRejected), raised.value
     assert [index for index, _ in raised.value.rejected] == [3]
+
+
+@pytest.mark.parametrize("is_float_mean", [False, True])
+async def test_the_mean_of_groups_is_the_weighted_mean_of_all_updates(
+    trainers: Trainers, tmp_path: Path, *, is_float_mean: bool
+) -> None:
+    job, random = replace(JOB, is_float_mean=is_float_mean), np.random.default_rng(5)
+    older, start, *values = random.standard_normal((9, 100_000)).astype(np.float32)
+    base, weights = file(tmp_path, "base", start), [3, 500, 1, 77, 20, 9000, 41]
+    updates = [WeightedUpdate(file(tmp_path, f"u{n}", values[n]), weights[n]) for n in range(7)]
+    updates[3] = replace(updates[3], started_from=file(tmp_path, "older", older))
+    values[3] += start - older
+    means = [
+        WeightedUpdate(
+            await trainers.aggregation.aggregate_range(job, 1, group, base, (0, 1)),
+            sum(one.weight for one in group),
+        )
+        for group in (updates[:1], updates[1:4], updates[4:])
+    ]
+    made = await trainers.aggregation.aggregate(job, 1, means, base)
+    wanted = np.average(np.array(values, np.float64), axis=0, weights=weights)
+    assert np.abs(parse(made.parameters.read_bytes()).tensors["w"] - wanted).max() < 1e-6
