@@ -206,7 +206,8 @@ class Calls:
     def _keep_alive(self, exchange: Exchange, silent_s: float) -> None:
         assert exchange.target is not None, "connected"
         for host in (exchange.caller.host, exchange.target):
-            host.sent["keepalive"] += int(silent_s // 3 * 3 * KEEPALIVE_BYTES_PER_S)
+            purpose = "requests" if exchange.purpose == "requests" else "keepalive"
+            host.sent[purpose] += int(silent_s // 3 * 3 * KEEPALIVE_BYTES_PER_S)
 
     def _fail(self, exchange: Exchange) -> None:
         if exchange in self._open:

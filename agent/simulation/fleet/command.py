@@ -3,8 +3,7 @@
 from argparse import ArgumentParser, Namespace
 from collections import Counter
 
-from agent.foundation.state_machine_interface import NEVER
-from agent.simulation.fleet.phases import PHASES, run_phase
+from agent.simulation.fleet.phases import PHASES, has_failed, run_phase
 from agent.simulation.fleet.scenario import FleetScenario
 from agent.simulation.fleet.world import Fleet
 
@@ -23,9 +22,9 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 
 def run(args: Namespace) -> int:
-    """Return 1 if a phase did not end, or a site was wrongly declared dead."""
+    """Return 1 if a phase has failed."""
     fleet = Fleet(FleetScenario(args.sites, args.seed, args.link, hidden_share=args.hidden))
-    has_failed = False
+    is_failed = False
     for name in ("start", *args.phases):
         began, calls = fleet.now, Counter(fleet.called)
         before = sum((one.sent for one in fleet.hosts), Counter[str]())
@@ -37,5 +36,5 @@ def run(args: Namespace) -> int:
             for unit, scale, counts in (("kB", 1e3, sent), ("calls", 1, fleet.called - calls)):
                 each = (f"{what} {n / scale / args.sites:.3g}" for what, n in counts.most_common())
                 print(f"    {unit} a site: {', '.join(each)}", flush=True)
-        has_failed = has_failed or NEVER in figures.values() or figures["wrong deaths"] > 0
-    return int(has_failed)
+        is_failed = is_failed or has_failed(figures)
+    return int(is_failed)

@@ -1,38 +1,58 @@
-"""The gateways of simulated sites: they take views, and report their load."""
+"""The gateways of simulated sites: they take views, answer requests, and report their load."""
 
 from typing import Final
 
-from agent.simulation.fleet.calls import Calls
+from agent.foundation.ids import SiteId
+from agent.simulation.fleet.calls import Calls, Exchange
 from agent.simulation.fleet.host import Process
 from agent.simulation.fleet.links import Links
+from agent.simulation.fleet.requests import Application
 from agent.site.site_events_and_effects import GatewayViewInUse, LoadMeasured
 
 VIEW_DELAY_S, REPORT_S = 0.02, 1.0
 """As in ``daemon.serving_supervisor`` and the gateway."""
-SLOTS: Final = 16
+SLOTS, SERVICE_US = 16, 10_000
+APPLICATIONS: Final = 8
+"""Sites that forward requests; each holds a second view of the whole fleet."""
 
 
 class Gateways:
     """Stands in for the gateway processes."""
-
-    service_us = 10_000
 
     def __init__(self, links: Links, calls: Calls) -> None:
         """Start without load."""
         self._links, self._calls = links, calls
         self.utilisation = 0.0
         """Share of the time in which a site's model runs for the applications of that site."""
+        self.times_s: list[float | None] = []
+        """See ``Application``."""
         self._in_use: dict[Process, GatewayViewInUse] = {}
         self._outdated: set[Process] = set()
+        self._applications: dict[Process, Application] = {}
 
     def started(self, process: Process) -> None:
         """Start the gateway of a new process."""
-        self._in_use = {one: view for one, view in self._in_use.items() if one.is_running}
         process.later(REPORT_S * self._links.rng.random(), self._report, process, None)
 
-    def view_changed(self, process: Process) -> None:
-        """Send a view soon."""
-        if process not in self._outdated:
+    def stopped(self, process: Process) -> None:
+        """Forget the gateway of a process."""
+        self._in_use.pop(process, None)
+        self._applications.pop(process, None)
+        self._outdated.discard(process)
+
+    def start_applications(self, model: str) -> None:
+        """Have some sites forward requests for a model from now on."""
+        running = [one.process for one in self._links.hosts.values() if one.process is not None]
+        for one in running[:APPLICATIONS]:
+            self._applications[one] = Application(
+                one, model, self._links, self._calls, self._serve, self.times_s
+            )
+
+    def view_changed(self, process: Process, member: SiteId | None) -> None:
+        """Send a change of the view soon."""
+        if (application := self._applications.get(process)) is not None:
+            application.changes.changed(member)
+        if member is None and process not in self._outdated:
             self._outdated.add(process)
             process.later(VIEW_DELAY_S, self._take_view, process)
 
@@ -44,15 +64,28 @@ class Gateways:
             self._in_use[process] = view
             process.feed(view)
 
+    def _queued(self) -> int:
+        """Draw the length of an M/M/1 queue."""
+        queued = 0
+        while self._links.rng.random() < self.utilisation:
+            queued += 1
+        return queued
+
+    def _serve(self, key: bytes | None, process: Process, exchange: Exchange) -> None:
+        view, queued = self._in_use.get(process), self._queued()
+        if key is None:
+            self._calls.answer(exchange, queued / SLOTS, 0)
+        elif view is None or key not in view.models:
+            self._calls.answer(exchange, False, 0)
+        else:
+            takes_s = (queued + 1) * SERVICE_US / 1e6
+            process.later(takes_s, self._calls.answer, exchange, queued / SLOTS, 0)
+
     def _report(self, process: Process, last: LoadMeasured | None) -> None:
-        """The length of the queue is that of M/M/1, and run times vary by a third."""
-        rng, queued, times = self._links.rng, 0, {}
+        """Run times vary by a third from one report to the next."""
+        rng, times = self._links.rng, {}
         if self.utilisation and (view := self._in_use.get(process)):
-            while rng.random() < self.utilisation:
-                queued += 1
-            times = {
-                key: int(self.service_us * rng.uniform(0.85, 1.2)) for key in sorted(view.models)
-            }
-        if (measured := LoadMeasured(queued / SLOTS, times)) != last:
+            times = {key: int(SERVICE_US * rng.uniform(0.85, 1.2)) for key in sorted(view.models)}
+        if (measured := LoadMeasured(self._queued() / SLOTS, times)) != last:
             process.feed(measured)
         process.later(REPORT_S, self._report, process, measured)

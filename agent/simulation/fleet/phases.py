@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 from hashlib import sha256
-from statistics import fmean
+from statistics import fmean, median
 from typing import Final
 
 from agent.foundation.ids import Digest, JobId
@@ -112,11 +112,13 @@ def start(fleet: Fleet) -> Figures:
 
 
 def deploy(fleet: Fleet) -> Figures:
-    """A model is pushed for all sites."""
+    """A model is pushed for all sites; from then on, some of them forward requests for it."""
     meter = _Meter(fleet)
     _push(fleet, _any_site(fleet), "model", "1", Deployment("model", "1", ()))
     served_s = fleet.wait(_serves("model", "1"), PATIENCE_S)
     known_s = served_s + fleet.wait(_agrees(fleet), PATIENCE_S)
+    if known_s != NEVER:
+        fleet.gateways.start_applications("model")
     return {"all serve s": served_s, "views agree s": known_s, "sent kB": meter.mean_kb()}
 
 
@@ -133,7 +135,8 @@ def load(fleet: Fleet) -> Figures:
     fleet.gateways.utilisation = 0.5
     figures = idle(fleet)
     fleet.gateways.utilisation = 0.0
-    return figures
+    times_s = [one for one in fleet.gateways.times_s if one is not None]
+    return figures | ({"forwarded request, median ms": 1000 * median(times_s)} if times_s else {})
 
 
 def change(fleet: Fleet) -> Figures:
@@ -276,6 +279,14 @@ PHASES: Final[dict[str, Callable[[Fleet], Figures]]] = {
 
 
 def run_phase(fleet: Fleet, name: str) -> Figures:
-    """Run a phase; its figures include the sites that were wrongly declared dead."""
+    """Run a phase; its figures include the failed requests, and the sites that were wrongly declared dead."""
     fleet.wrong_deaths.clear()
-    return PHASES[name](fleet) | {"wrong deaths": len(fleet.wrong_deaths)}
+    (times_s := fleet.gateways.times_s).clear()
+    return PHASES[name](fleet) | {
+        "requests": len(times_s), "failed requests": times_s.count(None), "wrong deaths": len(fleet.wrong_deaths),
+    }  # fmt: skip
+
+
+def has_failed(figures: Figures) -> bool:
+    """Whether something did not happen, a request failed, or a site was wrongly declared dead."""
+    return NEVER in figures.values() or bool(figures["failed requests"] or figures["wrong deaths"])

@@ -13,7 +13,7 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.membership.events import SendGossip
 from agent.membership.settings import Settings
 from agent.simulation.fleet.calls import Calls, Exchange
-from agent.simulation.fleet.gateways import Gateways
+from agent.simulation.fleet.gateways import SERVICE_US, Gateways
 from agent.simulation.fleet.gossip import Gossip
 from agent.simulation.fleet.host import Host, Process
 from agent.simulation.fleet.keys import BEGIN, ClusterKeys
@@ -142,6 +142,7 @@ class Fleet:
             assert host.process is not None
             members = host.process.site.swim.members().values()
             host.peers = tuple(entry(one.site, one.signed) for one in members)
+            self.gateways.stopped(host.process)
             host.process.is_running, host.process = False, None
         if self.running():
             self._missed.update(hosts)
@@ -176,8 +177,8 @@ class Fleet:
         match effect:
             case SendGossip():
                 self._gossip.send(process, effect)
-            case events.GatewayChanged():
-                self.gateways.view_changed(process)
+            case events.GatewayChanged(member):
+                self.gateways.view_changed(process, member)
             case events.Ask():
                 self._ask(process, effect)
             case events.SendReply(call, reply):
@@ -194,7 +195,7 @@ class Fleet:
             case job.ForgetBlob(digest) if digest not in process.site.held:
                 process.host.blobs.discard(digest)
             case events.LoadModel(key):
-                ready = events.ModelReady(key, ("CPU",), "{}", self.gateways.service_us)
+                ready = events.ModelReady(key, ("CPU",), "{}", SERVICE_US)
                 process.later(LOAD_S, process.feed, ready)
             case events.Resolved(_, errors):
                 assert not any(errors), errors
