@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Mapping, Sequence
+from random import SystemRandom
 from typing import Any
 
 from agent.admin_api.json_bodies import Json
@@ -118,9 +119,11 @@ class AuditWitnessing:
 
     async def run(self) -> None:
         """Send the head of this site's log to its witnesses every ``TELL_EVERY_S``, until cancelled."""
+        # Sites that start together, as after a power cut, must not all call at the same moment for ever.
+        await asyncio.sleep(TELL_EVERY_S * SystemRandom().uniform(0.3, 1.0))
         while True:
-            await asyncio.sleep(TELL_EVERY_S)
             await self.tell_now()
+            await asyncio.sleep(TELL_EVERY_S)
 
     async def tell_now(self) -> None:
         """Send the head to each witness that does not have it yet."""

@@ -5,7 +5,7 @@ import contextlib
 import logging
 import resource
 import socket
-from collections.abc import Callable, Collection, Coroutine, Iterable
+from collections.abc import Callable, Collection, Coroutine
 from random import SystemRandom
 from typing import Any, Final
 
@@ -34,6 +34,8 @@ LOOK_S: Final = 1.0
 """How often to check whether gossip passes; changes of members and connections are followed at once."""
 REST_S: Final = 0.05
 """Least time between two checks, each of which may read all members."""
+MEMBER_REST_S: Final = 0.005
+"""Pause for each member between two searches for older ones, so that their cost does not grow with the cluster."""
 OLDER_AGAIN_S: Final = 10.0
 """Delay before an older site's relay that refused this site is tried again."""
 RELAYED_MAX: Final = 8192
@@ -66,6 +68,8 @@ class MeshNetwork:
         self._selection = HomeSelection(SystemRandom(), is_metered=site.swim.is_metered)
         self._stays: dict[SiteId, asyncio.Task[None]] = {}
         self._older_stays: dict[SiteId, asyncio.Task[None]] = {}
+        self._older_relays: tuple[SiteId, ...] = ()
+        self._older_relays_until = 0.0
         self._changed = asyncio.Event()
         self.homes.on_change = self.changed
         self.home_failures: dict[SiteId, str] = {}
@@ -124,7 +128,7 @@ class MeshNetwork:
 
     def _update(self, feed: Callable[[SiteEvent], None]) -> None:
         site, now = self._site, monotonic_s()
-        record, members = site.swim.record, site.swim.members()
+        record = site.swim.record
         is_in_mesh = site.duplicates.state != "left"
         chosen, homes = self._selection.update(
             record,
@@ -138,16 +142,22 @@ class MeshNetwork:
         _keep_running(self._stays, chosen, self._stay_at)
         if homes != record.homes:
             feed(HomesChanged(homes))
-        older: Iterable[SiteId] = ()
-        if (
-            is_in_mesh
-            and record.closed & (Closed.MESH | Closed.DATA)
-            and has_older(members.values())
-        ):
-            older = relays(site.me, members, site.planner.jurisdiction)[:WAITING_RELAYS]
-        _keep_running(self._older_stays, tuple(older), self._wait_for_older)
+        is_closed = is_in_mesh and record.closed & (Closed.MESH | Closed.DATA)
+        older = self._relays_for_older(now) if is_closed else ()
+        _keep_running(self._older_stays, older, self._wait_for_older)
         self.client.close_relayed(site.planner.has_relay_failed)
         self.client.retire_relayed(site.planner.is_unrelayed)
+
+    def _relays_for_older(self, now: float) -> tuple[SiteId, ...]:
+        site, members = self._site, self._site.swim.members()
+        if now >= self._older_relays_until:
+            self._older_relays_until = now + MEMBER_REST_S * len(members)
+            self._older_relays = ()
+            if has_older(members.values()):
+                self._older_relays = relays(site.me, members, site.planner.jurisdiction)[
+                    :WAITING_RELAYS
+                ]
+        return self._older_relays
 
     async def _stay_at(self, home: SiteId) -> None:
         name = self._site.planner.name(home)

@@ -12,6 +12,7 @@ from pathlib import Path
 from types import MappingProxyType
 
 from agent.daemon.child_process import Callbacks, ChildProcess
+from agent.drivers.cpu_starvation import patient_timeout
 from agent.drivers.trainer_client import check_confined
 from agent.foundation.errors import Busy, UsageError
 from agent.training.trainer_messages import AttemptFailed
@@ -49,6 +50,7 @@ class ModelTrial:
         """
         self._connect, self._is_code, self._needs, self._mend = connect, is_code, needs, mend
         loop = asyncio.get_running_loop()
+        self._spawned: asyncio.Future[None] = loop.create_future()
         self._ready: asyncio.Future[None] = loop.create_future()
         self._answer: asyncio.Future[TrialResult] = loop.create_future()
         self._child = ChildProcess(
@@ -87,10 +89,11 @@ class ModelTrial:
         self, message: worker_messages.LoadModel, descriptors: Sequence[int]
     ) -> TrialResult:
         try:
-            async with asyncio.timeout(START_TIMEOUT_S):
+            await asyncio.wait((self._spawned, self._ready), return_when=asyncio.FIRST_COMPLETED)
+            async with patient_timeout(START_TIMEOUT_S, self._child.pid):
                 await self._ready
             self._child.post(worker_messages.TO_WORKER.pack(message), descriptors)
-            async with asyncio.timeout(TRIAL_TIMEOUT_S):
+            async with patient_timeout(TRIAL_TIMEOUT_S, self._child.pid):
                 return await self._answer
         except TimeoutError:
             raise Busy(
@@ -99,6 +102,8 @@ class ModelTrial:
             ) from None  # fmt: skip
 
     def _started(self) -> None:
+        if not self._spawned.done():
+            self._spawned.set_result(None)
         # Set it before threads start, because they inherit it.
         if (pid := self._child.pid) is not None:
             with contextlib.suppress(OSError):

@@ -87,6 +87,7 @@ from agent.drivers.audit_log import AuditLog
 from agent.drivers.blobs import BlobStore
 from agent.drivers.clock import monotonic_s, second_of_day, wall, wall_s
 from agent.drivers.code_resource_monitor import CodeLimits
+from agent.drivers.cpu_starvation import CpuWait, cpu_wait_s
 from agent.drivers.gossip_transport import GossipSocket
 from agent.drivers.hardware_detect import detect_hardware
 from agent.drivers.installed_packages import version_of, wheel_tags
@@ -101,13 +102,14 @@ from agent.drivers.systemd import Notifier
 from agent.drivers.trainer_oom_restart_limit import TrainerMemoryLimits
 from agent.drivers.training_processes import Trainers
 from agent.foundation.errors import ConfigError, StoreFault
+from agent.foundation.hang_criteria import PATIENCE_MAX
 from agent.foundation.ids import SiteId
 from agent.hardware.power_meters import why_unknown
 from agent.hardware.runtime_settings import Hardware
 from agent.identity.expired_certificate_instructions import join_commands
 from agent.identity.gossip_encryption import COUNTER_START_MAX, Sealer
 from agent.identity.known_identities import KnownIdentities, SiteSigner
-from agent.membership.events import Heard, PortRefused, SendFailed
+from agent.membership.events import Heard, LoopLagged, PortRefused, SendFailed
 from agent.membership.settings import Settings as SwimSettings
 from agent.site.duplicate_identities import MARK_BYTES
 from agent.site.gateway_view_changes import ViewChanges
@@ -129,8 +131,8 @@ STOP_S_MAX = 75.0
 sent when the site stops, because older unit files have a shorter one."""
 STOP_TIMEOUT_S = 4.0
 """After the last answer the whole site stops within 5 s."""
-GATEWAY_TIMEOUT_S = 20.0
-"""A gateway that is not up by then is reported, and started again and again."""
+GATEWAY_CHECK_S = 20.0
+"""How often a starting gateway is checked; one that has failed is reported, and started again and again."""
 SWITCH_INTERVAL_S = 0.0005
 """Longest time that a thread keeps the interpreter when another needs it (Python's default: 5 ms).
 The store's thread needs it for microseconds around each fsync, and a forwarded request waits for
@@ -415,7 +417,7 @@ class _Daemon:
             BlobScrubbing(blobs, lambda: site.site_blobs.damaged_here, driver.feed, SystemRandom()).run(),
         ):  # fmt: skip
             driver.spawn(work)
-        await self._become_ready(inference, site)
+        driver.spawn(self._become_ready(inference, site))
 
     def _addresses(self) -> tuple[Location, tuple[str, ...]]:
         """The addresses to announce, and those to bind, checked to be free."""
@@ -465,6 +467,8 @@ class _Daemon:
             port_refused=lambda target: self._soon(PortRefused(target)),
         )
 
+        site.gossip_paths.lagged(cpu_wait_s())  # after a slow start, members may be as slow
+        gossip.on_behind = lambda lag_s: self._driver.feed(LoopLagged(lag_s))
         gossip.to_link, self._network.homes.on_packet = (
             self._network.homes.send,
             gossip.take_from_link,
@@ -575,18 +579,16 @@ class _Daemon:
         return mdns
 
     async def _become_ready(self, inference: GatewayProcess, site: Site) -> None:
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(GATEWAY_TIMEOUT_S):
-                await inference.gateway_ready.wait()
+        """Wait for the gateway. The first one may take its time: it is ended if it makes no progress."""
+        while not inference.gateway.restarts and not inference.gateway_ready.is_set():
+            self._notifier.extend_timeout(2 * GATEWAY_CHECK_S)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(GATEWAY_CHECK_S):
+                    await inference.gateway_ready.wait()
         if not inference.gateway_ready.is_set():
             self._not_ready = f"the gateway is not up: {inference.gateway.state}"
             _log.error("%s; it is still being tried", self._not_ready)
-            self._driver.spawn(self._wait_for_gateway(inference, site))
-            return
-        self._ready(site)
-
-    async def _wait_for_gateway(self, inference: GatewayProcess, site: Site) -> None:
-        await inference.gateway_ready.wait()
+            await inference.gateway_ready.wait()
         self._ready(site)
 
     def _ready(self, site: Site) -> None:
@@ -609,10 +611,13 @@ class _Daemon:
             await asyncio.sleep(WALL_CHECK_S)
 
     async def _watchdog(self) -> None:
-        every_s = self._notifier.watchdog_every_s
+        every_s, wait, slowdown = self._notifier.watchdog_every_s, CpuWait(), 1.0
         while every_s:
-            self._notifier.watchdog()
+            self._notifier.watchdog(slowdown)
+            began = monotonic_s()
             await asyncio.sleep(every_s)
+            took_s = monotonic_s() - began
+            slowdown = took_s / max(took_s - wait.take_s(), took_s / PATIENCE_MAX)
 
     # --- end -------------------------------------------------------------------------------------
     async def _close(self) -> None:

@@ -14,6 +14,7 @@ from typing import Any
 from agent.daemon.effect_runner import EffectRunner
 from agent.daemon.failed_disk_writes import DiskWrite, WriteBacklog, is_promise
 from agent.drivers.clock import monotonic_s
+from agent.drivers.cpu_starvation import CpuWait
 from agent.drivers.event_loop_lag import EventLoopLag
 from agent.drivers.store import Store
 from agent.federation import events as job
@@ -31,6 +32,9 @@ from agent.site.site_events_and_effects import (
 
 LAG_REPORTED_MIN_S = 0.2
 """Shorter delays of a timer are normal on a loaded machine, and are not reported."""
+STARVED_SHARE, STARVED_CHECK_S = 0.5, 1.0
+"""A process that waits for a processor during more than this share of a second cannot keep up, even if each of its
+timers is only a little late."""
 TICK_S = 0.001
 """Shortest time between two wake-ups of the machine."""
 BACKLOG_MAX = 10_000
@@ -54,6 +58,9 @@ class Driver:
         self._write_backlog = WriteBacklog()
         self._retrying: asyncio.TimerHandle | None = None
         self._is_stopped = False
+        self._cpu_wait, self._cpu_checked_at = CpuWait(), monotonic_s()
+        self._reported_s = 0.0
+        """Lag that the machine was told of since the last check."""
         self.lag = EventLoopLag(
             "atoll_control_loop_lag_seconds", "Delay of the control process's timers"
         )
@@ -174,6 +181,7 @@ class Driver:
         # Read first: once told of a lag, the machine may want to wait longer.
         due_at = self.site.wake_at()
         self._report_lag(monotonic_s())
+        self._report_starvation(monotonic_s())
         self._timer = None
         now = monotonic_s()
         is_early = now < due_at <= now + TICK_S  # the loop rounds its timers
@@ -193,7 +201,21 @@ class Driver:
         self._timer.cancel()  # it is due; the caller sets the next one
         self._timer = None
         self.lag.note(lag_s)
+        self._lagged(lag_s, now)
+
+    def _report_starvation(self, now: float) -> None:
+        """Tell the machine of the time that was lost waiting for a processor, as if it had been one stall."""
+        since_s = now - self._cpu_checked_at
+        if since_s < STARVED_CHECK_S:
+            return
+        waited_s = self._cpu_wait.take_s()
+        if waited_s > STARVED_SHARE * since_s:
+            self._lagged(waited_s - self._reported_s, now)
+        self._cpu_checked_at, self._reported_s = now, 0.0
+
+    def _lagged(self, lag_s: float, now: float) -> None:
         if lag_s > LAG_REPORTED_MIN_S:
+            self._reported_s += lag_s
             self._take(self.site.step(LoopLagged(lag_s), now))
 
     # --- tasks and watchers ----------------------------------------------------------------------

@@ -39,6 +39,9 @@ COPIES_MAX: Final = 2
 SOURCES_MAX: Final = 32
 """More sources do not make a fetch faster."""
 
+CHUNKS_PER_SOURCE, SPARE_SOURCE_S = 4, 1.0
+"""Each source costs two connections, so a small blob begins with few. One more is used for each second that it takes."""
+
 ASK_INTERVALS_S: Final = (0.1, 0.2, 0.4, 1.0)
 """Intervals between questions to a source that is still fetching; the last one repeats. Short at first, because
 sites that fetch a blob often start together."""
@@ -208,7 +211,7 @@ class Fetch:
         self._stall_s = stall_s
         self._arrived_at = self._fed_at = now
         """Time of the last chunk, and of the last one from a partial source."""
-        self._stepped_at = now
+        self._stepped_at = self._began_at = now
         self._rng = rng
         self.is_over = False
 
@@ -226,7 +229,7 @@ class Fetch:
         match event:
             case SourceAdded():
                 if event.source not in self._sources and len(self._sources) < SOURCES_MAX:
-                    self._sources[event.source] = _Source(event.source, self._all, now)
+                    self._add(event.source, now)
             case AvailabilityReceived():
                 self._availability_received(event, now)
             case AvailabilityFailed():
@@ -258,6 +261,12 @@ class Fetch:
         return min(at)
 
     # --- what happened ---------------------------------------------------------------------------
+    def _add(self, name: str, now: float) -> None:
+        is_small = self._chunks < SHARED_CHUNKS_MIN
+        spare = len(self._sources) - (self.missing - 1) // CHUNKS_PER_SOURCE
+        begin_at = self._began_at + spare * SPARE_SOURCE_S if spare > 0 and is_small else -inf
+        self._sources[name] = _Source(name, self._all, now, retry_at=begin_at)
+
     def _availability_received(self, event: AvailabilityReceived, now: float) -> None:
         source = self._sources.get(event.source)
         if source is None:

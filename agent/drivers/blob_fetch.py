@@ -24,6 +24,7 @@ from agent.distribution.fetch_schedule import (
     SourceAdded,
 )
 from agent.distribution.manifest import Manifest, parse
+from agent.drivers.cpu_starvation import patient_timeout
 from agent.foundation.errors import (
     AtollError,
     Corruption,
@@ -42,7 +43,7 @@ MANIFEST_TIMEOUT_S: Final = 15.0
 """A manifest of 2 MiB at 1.1 Mbit/s; the usual one has a few KiB."""
 
 MANIFEST_STAGGER_S: Final = 0.5
-"""Time after which the next source is also asked for the manifest."""
+"""Time after which the next source is also asked for the manifest, for each one that has not answered yet."""
 
 
 class ChunkSource(Protocol):
@@ -111,6 +112,9 @@ class BlobFetch:
         self._task: asyncio.Task[None] | None = None
         self._on_end: Callable[[], object] = lambda: None
         self._waiting = 0
+        self._has_manifest = False
+        self._answered = ""
+        """The source of the manifest."""
 
     def start(self, on_end: Callable[[], object]) -> None:
         """Begin in the running loop; ``on_end`` is called when no more callers may join."""
@@ -129,7 +133,8 @@ class BlobFetch:
         for source in sources:
             if source.name not in self._sources and len(self._sources) < SOURCES_MAX:
                 self._sources[source.name] = source
-                self._events.put_nowait(SourceAdded(source.name))
+                if self._has_manifest:
+                    self._events.put_nowait(SourceAdded(source.name))
 
     async def wait(self) -> None:
         """Wait until the blob is complete. When the last waiter is cancelled, the fetch ends."""
@@ -156,6 +161,9 @@ class BlobFetch:
                     why=f"at most {self._bytes_max} are allowed here",
                 )
             held = await asyncio.to_thread(self._sink.open, encoded, manifest)
+            self._has_manifest = True
+            for name in sorted(self._sources, key=lambda one: one != self._answered):
+                self._events.put_nowait(SourceAdded(name))
             await self._chunks(manifest, held)
             await asyncio.to_thread(self._sink.publish)
         finally:
@@ -181,11 +189,14 @@ class BlobFetch:
                     asked.add(fresh)
                     under_way[asyncio.create_task(self._one_manifest(fresh))] = fresh
                 done, _ = await asyncio.wait(
-                    under_way, timeout=MANIFEST_STAGGER_S, return_when=asyncio.FIRST_COMPLETED
+                    under_way,
+                    timeout=MANIFEST_STAGGER_S * len(under_way),
+                    return_when=asyncio.FIRST_COMPLETED,
                 )
                 for task in done:
                     name = under_way.pop(task)
                     if (error := task.exception()) is None:
+                        self._answered = name
                         return task.result()
                     if not isinstance(error, (AtollError, OSError)):
                         raise error
@@ -194,7 +205,7 @@ class BlobFetch:
             await _cancel(under_way)
 
     async def _one_manifest(self, name: str) -> bytes:
-        async with asyncio.timeout(MANIFEST_TIMEOUT_S):
+        async with patient_timeout(MANIFEST_TIMEOUT_S):
             encoded = await self._sources[name].manifest(self._digest)
         await asyncio.to_thread(parse, self._digest, encoded)
         return encoded
@@ -249,7 +260,7 @@ class BlobFetch:
 
     async def _availability(self, source: str) -> FetchEvent:
         try:
-            async with asyncio.timeout(CHUNK_TIMEOUT_S):
+            async with patient_timeout(CHUNK_TIMEOUT_S):
                 available = await self._sources[source].held(self._digest)
         except (NotFound, Corruption):
             return AvailabilityReceived(source, 0)
@@ -260,7 +271,7 @@ class BlobFetch:
     async def _chunk(self, manifest: Manifest, request: RequestChunk) -> FetchEvent:
         source, index = request.source, request.index
         try:
-            async with asyncio.timeout(CHUNK_TIMEOUT_S):
+            async with patient_timeout(CHUNK_TIMEOUT_S):
                 data = await self._sources[source].chunk(self._digest, index)
         except (NotFound, Corruption):
             return ChunkFailed(source, index, "missing")

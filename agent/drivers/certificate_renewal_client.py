@@ -3,7 +3,6 @@
 The other site first identifies itself (``GET /join/1/chain``), then gets a request that is valid for it only.
 """
 
-import asyncio
 import ssl
 from collections.abc import Callable
 from http import HTTPStatus
@@ -12,6 +11,7 @@ import aiohttp
 
 from agent.drivers import tls
 from agent.drivers.clock import wall
+from agent.drivers.cpu_starvation import patient_timeout
 from agent.drivers.http_client import url_host
 from agent.drivers.http_proxy import Proxy
 from agent.drivers.keystore import SiteKeys
@@ -56,7 +56,7 @@ class RenewalCalls:
         base = f"https://{url_host(endpoint.host)}:{endpoint.mesh_port}"
         try:
             async with (
-                asyncio.timeout(TIMEOUT_S),
+                patient_timeout(TIMEOUT_S),
                 aiohttp.ClientSession(
                     base, connector=connector, auto_decompress=False,
                     cookie_jar=aiohttp.DummyCookieJar(),

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 import aiohttp
 
 from agent.drivers import tcp_connect
+from agent.drivers.cpu_starvation import patient_timeout
 from agent.drivers.tls import Verify, peer_identity
 from agent.drivers.tls_pinning import require_site, server_name
 from agent.foundation.errors import Malformed, Refused
@@ -159,7 +160,7 @@ class SitePool(aiohttp.BaseConnector):
     ) -> "ResponseHandler":
         target, host = Target.of_key(req.server_hostname or ""), req.url.host or ""
         try:
-            async with asyncio.timeout(timeout.sock_connect):
+            async with patient_timeout(timeout.sock_connect):
                 dialed = await self._dial(target, Address(host, req.port or 0))
                 site, protocol = await self._handshake(
                     dialed, cast("ssl.SSLContext", req.ssl), target

@@ -17,6 +17,7 @@ from typing import Any, Final
 from agent.drivers import tcp_connect, tls
 from agent.drivers.clock import monotonic_s
 from agent.drivers.connection_pool import Dialed, Target
+from agent.drivers.cpu_starvation import patient_timeout
 from agent.drivers.home_connections import HomeConnections
 from agent.drivers.http_proxy import Proxy
 from agent.drivers.keystore import SiteKeys
@@ -105,12 +106,12 @@ class Dialer:
             or address
             not in (Address(where.host, where.mesh_port), Address(where.host, where.data_port))
         ):
-            async with asyncio.timeout(DIRECT_TIMEOUT_S):
+            async with patient_timeout(DIRECT_TIMEOUT_S):
                 made = await tcp_connect.connect((address,), self._proxy)
             return Dialed(made.socket, made.name)
         if target.is_test:
             port = None if address.port == where.mesh_port else address.port
-            async with asyncio.timeout(DIRECT_TIMEOUT_S):
+            async with patient_timeout(DIRECT_TIMEOUT_S):
                 made = await self.connect_directly(site, port, is_for_another=True, is_test=True)
             return Dialed(made.socket, made.name)
         if not target.may_be_indirect:
@@ -177,10 +178,10 @@ class Dialer:
         site, via = target.site, way.via
         assert site is not None, "a member"
         if via is None:
-            async with asyncio.timeout(DIRECT_TIMEOUT_S):
+            async with patient_timeout(DIRECT_TIMEOUT_S):
                 return await self._directly(site, target, caller)
         try:
-            async with asyncio.timeout(DETOUR_TIMEOUT_S):
+            async with patient_timeout(DETOUR_TIMEOUT_S):
                 if way.kind == "reversed":
                     return Dialed(await self._reversed(site, via, caller))
                 if way.kind == "punched":
@@ -332,7 +333,7 @@ class Dialer:
 
     async def _call_back(self, message: CallBack, relay: SiteId | None) -> None:
         try:
-            async with asyncio.timeout(DETOUR_TIMEOUT_S):
+            async with patient_timeout(DETOUR_TIMEOUT_S):
                 made = await self.connect_directly(
                     message.to, is_for_another=True, shares_port=message.punch is not None
                 )

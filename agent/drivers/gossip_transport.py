@@ -9,6 +9,7 @@ reports it only with ``IP_RECVERR``, through the socket's error queue (ip(7)).
 """
 
 import asyncio
+import contextlib
 import errno
 import ipaddress
 import logging
@@ -48,6 +49,8 @@ _ERRORS_PER_TURN = 64
 """Queued errors read in one turn of the loop."""
 _DATAGRAMS_PER_TURN = 32
 """Datagrams read in one turn of the loop: 0.3 ms for junk, 5 ms for valid ones."""
+BEHIND_S = 0.5
+"""If the socket was not empty for so long, answers wait in it for about as long, or are dropped."""
 _PACKETS_PER_S, _PACKETS_AT_ONCE = 200.0, 400.0
 """Limit of packets from one member: ten times what the busiest pair sends. Verifying the signatures of one
 takes up to 1 ms. Only decrypted packets count, so a member's limit cannot be used up by others."""
@@ -94,6 +97,9 @@ class GossipSocket:
         self._seal, self._paths, self._heard = seal, paths, heard
         self.to_link: Callable[[SiteId, bytes], None] = lambda *_: None
         """Sends a packet on the connection with a home or a guest."""
+        self.on_behind: Callable[[float], None] = lambda _: None
+        """Called with the seconds for which datagrams have come faster than they were read."""
+        self._behind_since: dict[socket.socket, float] = {}
         self._forward_buckets = SenderBuckets(_PACKETS_AT_ONCE, _PACKETS_PER_S, _BUCKETS_MAX)
         self._send_failed, self._port_refused = send_failed, port_refused
         self._targets: OrderedDict[tuple[str, int], list[SiteId]] = OrderedDict()
@@ -148,7 +154,7 @@ class GossipSocket:
 
     def _readable(self, bound: socket.socket) -> None:
         """Read datagrams, but at most ``_DATAGRAMS_PER_TURN``."""
-        receive = bound.recvfrom
+        receive, since = bound.recvfrom, self._behind_since.pop(bound, None)
         for number in range(_DATAGRAMS_PER_TURN):
             try:
                 data, source = receive(
@@ -165,6 +171,16 @@ class GossipSocket:
             self._take(data, Address(*source[:2]))
             if not self._sockets:  # closed by a callback
                 return
+        self._fell_behind(bound, since)
+
+    def _fell_behind(self, bound: socket.socket, since: float | None) -> None:
+        now = monotonic_s()
+        if since is not None and now - since >= BEHIND_S:
+            self.on_behind(now - since)
+            return
+        with contextlib.suppress(OSError):  # also if the last one was just read
+            bound.recv(1, socket.MSG_PEEK)
+            self._behind_since[bound] = now if since is None else since
 
     def take_from_link(self, site: SiteId, data: bytes) -> None:
         """Take a packet that has come on the connection with a home or a guest."""

@@ -1,6 +1,5 @@
 """Calls other members and fetches blobs from them, over the connections that the dialer makes."""
 
-import asyncio
 from collections import OrderedDict
 from collections.abc import Callable
 from http import HTTPStatus
@@ -13,8 +12,10 @@ from agent.distribution.chunk_availability import (
     parse_holding,
 )
 from agent.drivers import tls
+from agent.drivers.call_budget import CallPool, LateRequests
 from agent.drivers.clock import wall
-from agent.drivers.connection_pool import LAST_CONNECTION, SitePool, Target, dial_directly
+from agent.drivers.connection_pool import LAST_CONNECTION, Target, dial_directly
+from agent.drivers.cpu_starvation import patient_timeout
 from agent.drivers.dialer import Dialer
 from agent.drivers.http_client import url_host
 from agent.drivers.keystore import SiteKeys
@@ -51,13 +52,15 @@ class MeshClient:
         self._use(keys)
         self.refusals: OrderedDict[str, str] = OrderedDict()
         """Refusals by members, by address; removed when a call there succeeds."""
-        self._pool = SitePool(
+        self._late = LateRequests()
+        self._pool = CallPool(
             verify, dial_directly if dialer is None else dialer.dial, limit=0,
             limit_per_host=CONNECTIONS_PER_SITE_MAX, keepalive_timeout=IDLE_S / 2,
         )  # fmt: skip
         self._session = aiohttp.ClientSession(
-            connector=self._pool, auto_decompress=False, cookie_jar=aiohttp.DummyCookieJar()
-        )
+            connector=self._pool, auto_decompress=False, cookie_jar=aiohttp.DummyCookieJar(),
+            timeout=aiohttp.ClientTimeout(sock_connect=CONNECT_TIMEOUT_S),
+        )  # fmt: skip
 
     def _use(self, keys: SiteKeys) -> None:
         self._context = tls.client_context(keys)
@@ -129,26 +132,35 @@ class MeshClient:
         """
         self._require_certificate()
         where = _who(None, endpoint)
-        try:
+
+        async def post() -> tuple[int, bytes, SiteId]:
             async with self._session.post(
                 _url(endpoint.host, endpoint.mesh_port, CALL_PATH), data=CALLS.pack(message),
                 headers={"Connection": "close"} if site is None else {}, ssl=self._context,
                 server_hostname=Target(site, may_detour=may_detour).key, allow_redirects=False,
-                timeout=_timeout(timeout_s),
             ) as response:  # fmt: skip
                 body = await read_body(response, MESH_BODY_BYTES_MAX)
-                if response.status != HTTPStatus.OK:
-                    text = body[:300].decode("utf-8", "replace")
-                    if response.status == HTTPStatus.FORBIDDEN:
-                        self._note_refusal(where, text)
-                    raise Unreachable(
-                        f"{_who(site, endpoint)} refused the call", why=text,
-                        cause=cause_of_refusal(response.status, text),
-                    )  # fmt: skip
+                return response.status, body, LAST_CONNECTION.get().site
+
+        try:
+            if site is None:  # its connection is not kept
+                async with patient_timeout(timeout_s):
+                    status, body, answering = await post()
+            else:
+                status, body, answering = await self._late.run(site, post, timeout_s)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise _call_error(_who(site, endpoint), error) from None
+        if status != HTTPStatus.OK:
+            text = body[:300].decode("utf-8", "replace")
+            if status == HTTPStatus.FORBIDDEN:
+                self._note_refusal(where, text)
+            raise Unreachable(
+                f"{_who(site, endpoint)} refused the call",
+                why=text,
+                cause=cause_of_refusal(status, text),
+            )
         self.refusals.pop(where, None)
-        return LAST_CONNECTION.get().site, REPLIES.unpack(body, MESH_BODY_BYTES_MAX)
+        return answering, REPLIES.unpack(body, MESH_BODY_BYTES_MAX)
 
     async def open_socket(
         self, site: SiteId, endpoint: Endpoint, path: str, heartbeat_s: float = HEARTBEAT_S
@@ -160,7 +172,7 @@ class MeshClient:
         """
         self._require_certificate()
         try:
-            async with asyncio.timeout(SOCKET_TIMEOUT_S):
+            async with patient_timeout(SOCKET_TIMEOUT_S):
                 return await self._session.ws_connect(
                     _url(endpoint.host, endpoint.mesh_port, path), ssl=self._context,
                     server_hostname=Target(site, may_be_indirect=False).key, heartbeat=heartbeat_s,
@@ -178,10 +190,9 @@ class MeshClient:
         """Test a new, direct connection to a port of ``site``; return why it fails, or an empty text."""
         try:
             self._require_certificate()
-            async with self._session.get(
+            async with patient_timeout(DIAL_TIMEOUT_S), self._session.get(
                 _url(host, port, path), headers={"Connection": "close"}, ssl=self._context,
                 server_hostname=Target(site, is_test=True).key, allow_redirects=False,
-                timeout=_timeout(DIAL_TIMEOUT_S),
             ) as response:  # fmt: skip
                 if response.status == HTTPStatus.FORBIDDEN:
                     body = await read_body(response, MESH_BODY_BYTES_MAX)
@@ -200,21 +211,29 @@ class MeshClient:
             Unreachable: no connection, or not in time.
         """
         self._require_certificate()
-        try:
+
+        async def get() -> tuple[int, bytes]:
             async with self._session.get(
                 _url(endpoint.host, endpoint.data_port, path), ssl=self._data_context,
                 server_hostname=Target(site, is_data=True).key, allow_redirects=False,
-                timeout=_timeout(PART_TIMEOUT_S),
             ) as response:  # fmt: skip
-                body = await read_body(response, bytes_max)
-                if response.status != HTTPStatus.OK:
-                    raise NotFound(f"{short(site)} does not serve {path}", why=str(response.status))
+                return response.status, await read_body(response, bytes_max)
+
+        try:
+            if "/chunks/" in path:  # a chunk that nobody wants costs more than a new connection
+                async with patient_timeout(PART_TIMEOUT_S):
+                    status, body = await get()
+            else:
+                status, body = await self._late.run(site, get, PART_TIMEOUT_S)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise _call_error(short(site), error) from None
+        if status != HTTPStatus.OK:
+            raise NotFound(f"{short(site)} does not serve {path}", why=str(status))
         return body
 
     async def close(self) -> None:
         """Close all connections."""
+        await self._late.close()
         await self._session.close()
 
 
@@ -261,10 +280,6 @@ async def read_body(response: aiohttp.ClientResponse, bytes_max: int) -> bytes:
 
 def _url(host: str, port: int, path: str) -> str:
     return f"https://{url_host(host)}:{port}{path}"
-
-
-def _timeout(timeout_s: float) -> aiohttp.ClientTimeout:
-    return aiohttp.ClientTimeout(total=timeout_s, sock_connect=CONNECT_TIMEOUT_S)
 
 
 def _call_error(who: str, error: aiohttp.ClientError | OSError) -> Unreachable:

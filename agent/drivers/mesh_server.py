@@ -21,6 +21,7 @@ from agent.drivers.mesh_routes import (
     REFUSAL_HEADER,
     RENEWAL_PATH,
 )
+from agent.drivers.tcp_connect import set_keepalive
 from agent.drivers.tls_handshake_limits import Divert, HandshakeGate, MemberAddresses
 from agent.foundation.errors import AtollError, Busy, ConfigError, Malformed, NotFound, Refused
 from agent.foundation.ids import SiteId
@@ -168,6 +169,8 @@ class MeshServer:
             return web.Response(status=403 if isinstance(error, Refused) else 400, text=str(error))
         if self._waiting >= CALLS_WAITING_MAX:
             return web.Response(status=503, text="too many calls wait here")
+        # The caller probes the connection, and ``IDLE_S`` ends it if the caller is gone.
+        set_keepalive(request.transport, None)
         self._waiting += 1
         try:
             async with asyncio.timeout(ANSWER_TIMEOUT_S):

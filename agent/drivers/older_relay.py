@@ -16,6 +16,7 @@ import aiohttp
 from aiohttp import web
 
 from agent.drivers.connection_pool import Target
+from agent.drivers.cpu_starvation import patient_timeout
 from agent.drivers.dialer import DIRECT_TIMEOUT_S, Dialer
 from agent.drivers.mesh_server import MemberHandler
 from agent.drivers.relay_server import RelayPlaces, number_in, site_in
@@ -125,7 +126,7 @@ class OlderRelay:
 
     # --- as the relay ----------------------------------------------------------------------------
     async def _open(self, site: SiteId, port: str) -> SplicedConnection:
-        async with asyncio.timeout(DIRECT_TIMEOUT_S):
+        async with patient_timeout(DIRECT_TIMEOUT_S):
             if (waiting := self._waiting.get(site)) is not None:
                 return await self._have_it_come(site, waiting, port)
             record = self._planner.record(site)

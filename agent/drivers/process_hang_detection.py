@@ -6,6 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from agent.drivers.clock import monotonic_s
+from agent.drivers.cpu_starvation import CpuWait
 from agent.foundation.hang_criteria import LOOK_S, Condition, Liveness
 
 LATE_S = 0.5
@@ -25,17 +26,13 @@ class Progress:
 
     def look(self) -> Condition:
         """Return what it has done since the last check; ``working`` if unknown."""
-        has_computed, states = self.has_computed(), self._states()
+        before, self._ticks = self._ticks, self._used()
+        has_computed, states = self._ticks >= before + TICKS_MIN, self._states()
         if _TRACED in states or self._is_traced():
             return "traced"
         if _STOPPED in states:
             return "stopped"
         return "working" if has_computed or not states or states & _WORKING else "idle"
-
-    def has_computed(self) -> bool:
-        """Whether it has used the processor since the last check."""
-        before, self._ticks = self._ticks, self._used()
-        return self._ticks >= before + TICKS_MIN
 
     def _used(self) -> int:
         """Return the clock ticks used by its threads, including ended ones."""
@@ -69,19 +66,24 @@ async def hang_of(pid: int, liveness: Liveness, ask: Callable[[], object] = lamb
         liveness: the caller reports the process's answers to it.
         ask: called before each check; sends a ping.
     """
-    progress = Progress(pid)
+    progress: Progress | None = Progress(pid)
+    wait = CpuWait(pid)
     while True:
         liveness.is_answered = False
         ask()
         looked_at = monotonic_s()
         await asyncio.sleep(LOOK_S)
         if liveness.is_answered:
-            progress.has_computed()  # for the next check; the states of its threads are in many files
+            progress = (
+                None  # reading /proc each second would cost a twentieth of an idle site's CPU time
+            )
             continue
-        condition = progress.look()
+        if progress is None:
+            progress, wait = Progress(pid), CpuWait(pid)
+        condition, waited_s = progress.look(), wait.take_s()
         if monotonic_s() - looked_at > LOOK_S + LATE_S:
             continue
-        if reason := liveness.look(condition):
+        if reason := liveness.look(condition, waited_s):
             return reason
 
 

@@ -4,7 +4,6 @@ A relay joins two sockets that carry the TLS session of two other sites, so it c
 The gateway copies the bytes.
 """
 
-import asyncio
 import contextlib
 import socket
 from collections import Counter
@@ -13,6 +12,7 @@ from typing import Final
 
 from aiohttp import web
 
+from agent.drivers.cpu_starvation import patient_timeout
 from agent.drivers.dialer import (
     ASK_PATH,
     COME_PATH,
@@ -128,7 +128,7 @@ class RelayServer:
         if transport is None:
             raise ConnectionResetError
         caller = _address(transport.get_extra_info("peername"))
-        async with asyncio.timeout(DETOUR_TIMEOUT_S):
+        async with patient_timeout(DETOUR_TIMEOUT_S):
             with await self._dialer.call_back(guest, sender, caller) as far:
                 called = _address(far.getpeername())
                 (await accept_detach(request, f"{called.host} {called.port}")).close()

@@ -10,10 +10,14 @@ import socket
 from array import array
 from collections.abc import Mapping, Sequence
 
+from agent.foundation.hang_criteria import PATIENCE_MAX
+
 STATUS_CHARS_MAX = 200
 """One line of ``systemctl status``."""
 USEC_PER_S = 1_000_000
 FIRST_DESCRIPTOR = 3
+REPORTS_PER_LIMIT = 4
+"""Reports within the watchdog's limit; a stall of three quarters of it is always survived."""
 
 
 class Notifier:
@@ -25,11 +29,12 @@ class Notifier:
         self._address = _address(given.get("NOTIFY_SOCKET", ""))
         self._socket: socket.socket | None = None
         self._unsent: tuple[str, ...] = ()
+        self._watchdog_factor = 1
         if self._address is not None:
             kind = socket.SOCK_DGRAM | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
             self._socket = socket.socket(socket.AF_UNIX, kind)
         self.watchdog_every_s = _watchdog_every_s(given) if self._socket else None
-        """Interval for ``watchdog``, seconds: half of the limit; None without a watchdog."""
+        """Interval for ``watchdog``, seconds; None without a watchdog."""
 
     @property
     def is_active(self) -> bool:
@@ -42,10 +47,19 @@ class Notifier:
         self._unsent = () if self._send(*fields) else fields
         return not self._unsent
 
-    def watchdog(self) -> bool:
-        """Report that the control loop is alive."""
+    def watchdog(self, slowdown: float = 1.0) -> bool:
+        """Report that the control loop is alive.
+
+        ``slowdown``: how many times longer than usual its work takes, because the processor is short. The watchdog's
+        limit grows by that factor until the next report.
+        """
         if self._unsent and self._send(*self._unsent):
             self._unsent = ()
+        factor = min(round(slowdown), PATIENCE_MAX)
+        if factor != self._watchdog_factor and self.watchdog_every_s:
+            limit_s = factor * REPORTS_PER_LIMIT * self.watchdog_every_s
+            if self._send(f"WATCHDOG_USEC={round(limit_s * USEC_PER_S)}"):
+                self._watchdog_factor = factor
         return self._send("WATCHDOG=1")
 
     def stopping(self, status: str = "") -> bool:
@@ -99,7 +113,7 @@ def _watchdog_every_s(environment: Mapping[str, str]) -> float | None:
         return None
     if pid and pid != str(os.getpid()):  # meant for another process of the unit
         return None
-    return int(limit) / USEC_PER_S / 2
+    return int(limit) / USEC_PER_S / REPORTS_PER_LIMIT
 
 
 def _status(text: str) -> str:

@@ -1,18 +1,22 @@
 """Opens TCP connections to other sites: by name or address, in either IP version, directly or through a proxy."""
 
 import asyncio
+import contextlib
 import errno
 import socket
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple, Protocol, TypeVar
 
+from agent.drivers.cpu_starvation import patient_timeout
 from agent.drivers.http_proxy import Proxy
 from agent.membership.member_addresses import ip_of
 from agent.wire.membership_records import Address
 
 KEEPALIVE_AFTER_S: Final = 3
 """Idle time in seconds after which TCP keepalive probes start."""
+IDLE_KEEPALIVE_AFTER_S: Final = 15
+"""The same while no call waits on the connection. Some routers forget a silent one after 30 s."""
 SILENT_MS_MAX: Final = 6_000
 """Time after which unacknowledged data closes the connection; gossip also declares a member dead after it."""
 SEGMENT_BYTES: Final = 1220
@@ -64,6 +68,21 @@ def set_link_options(connection: socket.socket) -> None:
         connection.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
+def set_keepalive(transport: asyncio.BaseTransport | None, after_s: int | None) -> None:
+    """Change after how many idle seconds a connection is probed; None: never.
+
+    Probes from both ends every three seconds cost a third as much as all gossip of an idle site.
+    """
+    connection = None if transport is None else transport.get_extra_info("socket")
+    if connection is None:
+        return
+    with contextlib.suppress(OSError):  # closed, or no TCP socket
+        if after_s is None:
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 0)
+        else:
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, after_s)
+
+
 async def first_success(attempts: Sequence[Attempt[T]]) -> T:
     """Return the result of the attempt that succeeds first; each starts when the one before fails or is late.
 
@@ -79,12 +98,10 @@ async def first_success(attempts: Sequence[Attempt[T]]) -> T:
             tasks.append(asyncio.ensure_future(start()))
             is_last = number == len(attempts)
             while running := [one for one in tasks if not one.done()]:
-                done, _ = await asyncio.wait(
-                    running,
-                    timeout=None if is_last else head_start_s,
-                    return_when="FIRST_COMPLETED",
-                )
-                for task in done:
+                with contextlib.suppress(TimeoutError):
+                    async with patient_timeout(None if is_last else head_start_s):
+                        await asyncio.wait(running, return_when="FIRST_COMPLETED")
+                for task in [one for one in running if one.done()]:
                     if not isinstance(task.exception(), OSError):
                         won = task
                         return task.result()

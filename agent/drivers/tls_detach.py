@@ -15,6 +15,7 @@ from typing import Final
 
 from aiohttp import web
 
+from agent.drivers.cpu_starvation import patient_timeout
 from agent.drivers.tcp_connect import Connected
 from agent.drivers.tls import Verify
 from agent.drivers.tls_pinning import require_site, server_name
@@ -95,7 +96,7 @@ async def accept_detach(request: web.Request, note: str = "") -> socket.socket:
             f"HTTP/1.1 101 Switching Protocols\r\n{NOTE_HEADER}: {note}\r\n\r\n".encode()
         )
         transport.abort()
-        async with asyncio.timeout(DETACHED_TIMEOUT_S):
+        async with patient_timeout(DETACHED_TIMEOUT_S):
             await _skip(bare, len(DETACHED))
     except BaseException:
         bare.close()

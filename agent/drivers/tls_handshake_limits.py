@@ -32,6 +32,8 @@ from agent.foundation.token_bucket import TokenBucket
 
 HANDSHAKE_TIMEOUT_S = 5.0
 """Time limit of a handshake, and of the silence before it."""
+MEMBER_HANDSHAKE_TIMEOUT_S = 30.0
+"""Time limit of a handshake that a member has begun. It may be short of CPU, and would only try again, at the cost of both."""
 WAITING_MAX = 256
 """Connections of one class before their handshake (about 1 KB each)."""
 MEMBER_HANDSHAKES_MAX = 64
@@ -87,6 +89,7 @@ class _ConnectionClass:
     """Connections of one class: waiting ones, and running handshakes."""
 
     handshakes_max: int
+    timeout_s: float
     waiting: "OrderedDict[_Pending, None]" = field(default_factory=OrderedDict)
     turns: "OrderedDict[str, deque[_Pending]]" = field(default_factory=OrderedDict)
     """Connections ready for a handshake, one queue per network; the first network is next."""
@@ -115,8 +118,10 @@ class HandshakeGate:
         self._known: frozenset[str] = frozenset()
         self._known_until = float("-inf")
         self._listening: socket.socket | None = None
-        self._members = _ConnectionClass(MEMBER_HANDSHAKES_MAX)
-        self._strangers = _ConnectionClass(STRANGER_HANDSHAKES_MAX)
+        self._members = _ConnectionClass(
+            MEMBER_HANDSHAKES_MAX, HANDSHAKE_TIMEOUT_S if is_for_all else MEMBER_HANDSHAKE_TIMEOUT_S
+        )
+        self._strangers = _ConnectionClass(STRANGER_HANDSHAKES_MAX, HANDSHAKE_TIMEOUT_S)
         self._anonymous: OrderedDict[asyncio.Transport, asyncio.TimerHandle] = OrderedDict()
         self._stranger_rate = TokenBucket(STRANGER_HANDSHAKES_AT_ONCE, STRANGER_HANDSHAKES_PER_S)
         self._retry: asyncio.TimerHandle | None = None
@@ -326,7 +331,7 @@ class HandshakeGate:
         if pending.is_for_gateway and self.divert is not None:
             self.divert(pending.connection, pending.relay, is_member=group is self._members)
             return
-        task = asyncio.get_running_loop().create_task(self._handshake(pending))
+        task = asyncio.get_running_loop().create_task(self._handshake(pending, group.timeout_s))
         group.handshakes[task] = pending
 
         def ended(task: asyncio.Task[None]) -> None:
@@ -339,7 +344,7 @@ class HandshakeGate:
 
         task.add_done_callback(ended)
 
-    async def _handshake(self, pending: _Pending) -> None:
+    async def _handshake(self, pending: _Pending, timeout_s: float) -> None:
         loop = asyncio.get_running_loop()
         pending.is_handed_over = True
 
@@ -352,7 +357,7 @@ class HandshakeGate:
         try:
             transport, _ = await loop.connect_accepted_socket(
                 factory, pending.connection, ssl=self._context,
-                ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S,
+                ssl_handshake_timeout=timeout_s,
             )  # fmt: skip
         except OSError:  # TLS errors and time-outs are also OSErrors
             self.turned_away += 1

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import BinaryIO, Protocol, Self, TypeVar
 
 from agent.drivers.blocking_channel import Frame, pair
+from agent.drivers.cpu_starvation import patient_timeout
 from agent.drivers.job_logs import shorten
 from agent.drivers.oom_kills import kills
 from agent.drivers.process_channel import Channel
@@ -218,8 +219,8 @@ class WorkerProcess:
     ) -> ReplyT:
         """Send a request and return the reply.
 
-        ``timeout_s`` restarts with each progress message, which is passed to ``advanced``. If the caller is
-        cancelled, the process is ended.
+        ``timeout_s`` restarts with each progress message, which is passed to ``advanced``, and does not count
+        the time that the process waits for a processor. If the caller is cancelled, the process is ended.
 
         Raises:
             AttemptFailed: the worker answered ``RequestFailed`` and continues; or it died, timed out or sent a wrong
@@ -289,7 +290,7 @@ class WorkerProcess:
         )
 
     async def _receive(self, timeout_s: float) -> object:
-        async with asyncio.timeout(timeout_s):
+        async with patient_timeout(timeout_s, self.pid):
             frame = await self._frame()
         if frame is None:
             raise await self._exit_error()

@@ -20,6 +20,7 @@ from pathlib import Path
 from subprocess import DEVNULL, PIPE
 
 from agent.drivers.clock import wall_s
+from agent.drivers.cpu_starvation import patient_timeout
 from agent.drivers.files_passed_to_workers import opened
 from agent.drivers.installed_packages import version_of, wheel_tags
 from agent.drivers.python_command import code_path, module_command
@@ -140,7 +141,7 @@ async def _run(folder: Path, places: Sequence[Place], source: int) -> None:
         *command, env=dict(code_path()), stdin=source, stdout=PIPE, stderr=DEVNULL
     )
     try:
-        async with asyncio.timeout(UNPACK_S_MAX):
+        async with patient_timeout(UNPACK_S_MAX, unpacking.pid):
             output, _ = await unpacking.communicate()
     except TimeoutError:
         raise _failed(f"it takes longer than {UNPACK_S_MAX:g} s") from None

@@ -25,6 +25,8 @@ BLOCKED_AFTER_PINGS, BLOCKED_AFTER_S = 3, 1.0
 """UDP counts as blocked after so many pings in a row without an ack from anybody, and so long after the first."""
 BROKEN_AFTER_S: Final = 4.0
 """The same once UDP has worked: a few pings in a row may all go to members that have just died."""
+LAGGED_PATIENCE_S_MAX: Final = 30.0
+"""Limit of both while the process is short of CPU. Homes would add to its load."""
 
 
 class Hop(NamedTuple):
@@ -72,6 +74,10 @@ class GossipPaths:
         """Whether nobody answers this site's datagrams."""
         is_silent = self._unanswered >= BLOCKED_AFTER_PINGS
         return not self.versions or (is_silent and now >= self._unanswered_at + self._patience_s)
+
+    def lagged(self, lag_s: float) -> None:
+        """This process has lost so many seconds, in which it could not read answers."""
+        self._patience_s = min(self._patience_s + lag_s, LAGGED_PATIENCE_S_MAX)
 
     def is_udp_missing(self, site: SiteId) -> bool:
         """Whether a member that is not hidden is heard only through a home, although UDP was tried."""

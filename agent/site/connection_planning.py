@@ -20,7 +20,7 @@ from agent.identity.claims import Claims
 from agent.membership.home_selection import HomeCandidate
 from agent.membership.member import REACHABLE, Member
 from agent.membership.member_addresses import addresses_of, can_relay, has_one_port, is_hidden
-from agent.site.relay_selection import RELAYS_MAX, relays
+from agent.site.relay_selection import ANYWHERE, RELAYS_MAX, relays, shortlist
 from agent.wire.membership_records import Address, Closed, Endpoint, SiteRecord
 from agent.wire.residency_matching import Group, is_within
 
@@ -28,6 +28,8 @@ RETRY_DIRECT_S, HIDDEN_RETRY_DIRECT_S = 30.0, 600.0
 """For so long a detour that worked is tried before the direct way; a hidden member rarely becomes callable."""
 RETRY_UNRELAYED_S: Final = 600.0
 """Pause between trials of a punched or reversed connection with one member; each costs two handshakes."""
+SHORTLIST_MEMBERS_MIN, SHORTLIST_S = 64, 10.0
+"""In a larger cluster, relays are chosen from a shortlist of this age at most, so that a connection needs no look at all."""
 RTT_UNKNOWN_S: Final = 1.0
 """Assumed for a relay that has not answered a ping yet."""
 
@@ -72,6 +74,8 @@ class ConnectionPlanner:
     waits_here: Callable[[SiteId], bool] = lambda _: False
     """Whether an older member that cannot be called waits at this site for callers."""
     _memories: dict[SiteId, _Memory] = field(default_factory=dict)
+    _shortlist: Mapping[str, Sequence[SiteId]] | None = None
+    _shortlist_until: float = -NEVER
 
     # --- members ---------------------------------------------------------------------------------
     def record(self, site: SiteId) -> SiteRecord | None:
@@ -173,6 +177,7 @@ class ConnectionPlanner:
         elif not is_hidden(own):
             ways += [Way("reversed", one) for one in homes]
         if may_relay and (may_detour or is_hidden(record) or record.homes):
+            self._update_shortlist(now)
             if memory.can_punch:
                 ways += [Way("punched", one) for one in homes[:1]]
             ways += [Way("relayed", one) for one in self._relays(site, homes)]
@@ -181,9 +186,21 @@ class ConnectionPlanner:
             ways.sort(key=lambda one: (one.kind not in kinds, one.kind == "direct"))
         return ways
 
+    def _update_shortlist(self, now: float) -> None:
+        if len(self.members) < SHORTLIST_MEMBERS_MIN:
+            self._shortlist = None
+        elif now >= self._shortlist_until:
+            sites = shortlist(self.own().site, self.members, self.jurisdiction)
+            self._shortlist, self._shortlist_until = sites, now + SHORTLIST_S
+
     def _relays(self, site: SiteId, homes: list[SiteId]) -> list[SiteId]:
         own, record = self.own(), self.members[site].record
-        others: Sequence[SiteId] = relays(site, self.members, self.jurisdiction)
+        among = self.members
+        if self._shortlist is not None and has_one_port(record):
+            places = {self.jurisdiction(site), self.jurisdiction(own.site), ANYWHERE}
+            listed = (one for place in places for one in self._shortlist.get(place, ()))
+            among = {one: member for one in listed if (member := self.members.get(one))}
+        others: Sequence[SiteId] = relays(site, among, self.jurisdiction)
         if not has_one_port(record):  # it waits at the first ones
             here = [own.site] if self.waits_here(site) else []
             return (

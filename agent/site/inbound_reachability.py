@@ -8,7 +8,7 @@ Members with public addresses are asked if there are any: neighbours in the same
 about the rest of the cluster. A site that has only private addresses presumes their answer.
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
 from agent.foundation.ids import SiteId
@@ -26,13 +26,16 @@ ASKED: Final = 3
 """Sites asked to connect; two of them outvote one whose own link is down."""
 TIMEOUT_S: Final = 10.0
 """Long enough for two connection attempts by the asked site."""
-OPEN_PAUSE_S: Final = 30.0
-CLOSED_PAUSE_S: Final = 10.0
-"""Time to the next check; short, so that an opened port is noticed soon."""
-SETTLED_CHECKS: Final = 10
-SETTLED_PAUSE_S: Final = 300.0
-"""After ``SETTLED_CHECKS`` equal results in a row the pause is longer and only one site is asked, because each costs
-some fifteen kilobytes. If it finds something else, the others are asked at once."""
+OPEN_PAUSE_S, CLOSED_PAUSE_S = 30.0, 10.0
+"""Time to the next check after a new result; short, so that an opened port is noticed soon."""
+PAUSE_GROWTH, SETTLED_PAUSE_S = 1.5, 300.0
+"""Each check that finds nothing new makes the pause longer, up to a limit, because it costs three handshakes for each site
+that is asked. So only one is asked to confirm a result. If it finds something else, the others are asked at once."""
+SPREAD_S, CROWD = 0.1, 8
+"""The first check is spread over this time for each member beyond ``CROWD`` per site that can be asked: a few hubs may
+serve a thousand hidden sites that start at once."""
+LAG_S_MAX: Final = 2.0
+"""If this process has lost more time during a check, it may have answered too late, so a closed port is not believed."""
 METERED_PAUSE_S: Final = 6 * 3600.0
 """The same for a site on a metered link: a check costs some twenty kilobytes."""
 SOON_S: Final = 1.0
@@ -65,7 +68,10 @@ class InboundReachability:
         self._next_at = NEVER
         self._waiting = 0
         self._votes: list[Closed] = []
-        self._is_costly, self._equal_results = False, 0
+        self._is_costly, self._equal_results, self._unanswered = False, 0, 0
+        self._is_sample = False
+        """Only one of several sites was asked."""
+        self._lag_s = 0.0
         self._ports = Closed(swim.record.closed)
         self._is_clock_wrong = False
         self.evidence: tuple[str, ...] = ()
@@ -83,22 +89,30 @@ class InboundReachability:
     def ports_opened(self, now: float) -> None:
         """All ports are open: start checking."""
         if self._next_at == NEVER and not self._waiting and self._ports != NOT_LISTENING:
-            self._next_at = now + SOON_S
+            crowd = len(self._swim.members()) // max(1, len(self._askable()[0]))
+            self._next_at = now + SOON_S + self._rng.uniform(0.0, SPREAD_S * max(0, crowd - CROWD))
 
-    def members_changed(self, now: float) -> None:
-        """Presume the first result of public members: a connection that fails takes longer than a suspicion."""
+    def lagged(self, lag_s: float) -> None:
+        """This process has lost so many seconds."""
+        self._lag_s += lag_s
+
+    def members_changed(self, now: float, sites: Iterable[SiteId] | None = None) -> None:
+        """Presume the first result of public members: a connection that fails takes longer than a suspicion.
+
+        ``sites``: those that have changed; None: any.
+        """
         if self._is_decided or not all(
             is_private(one.host) for one in addresses_of(self._swim.record)
         ):
             return
-        if self._askable()[1]:
+        if (sites is None or any(map(self._is_public, sites))) and self._askable()[1]:
             self._is_decided, self._ports = True, Closed.MESH | Closed.DATA
             self.network_changed(now)
             self._changed(self.closed, now)
 
     def network_changed(self, now: float) -> None:
         """This site's network changed: check again soon."""
-        self._equal_results = 0
+        self._equal_results = self._unanswered = 0
         if self._next_at != NEVER:
             self._next_at = min(self._next_at, now + SOON_S)
 
@@ -118,7 +132,8 @@ class InboundReachability:
             METERED_PAUSE_S / 12 if alive and self._is_costly else CLOSED_PAUSE_S
         )
         self._votes, self.evidence = [], self.evidence if alive else ()
-        count = 1 if self._equal_results >= SETTLED_CHECKS else ASKED
+        count = 1 if self._equal_results else ASKED
+        self._lag_s, self._is_sample = 0.0, count == 1 < len(alive)
         for member in self._rng.sample(alive, min(count, len(alive))):
             self._waiting += 1
             self._ask(member.site, member.record.endpoint, DialBack(), TIMEOUT_S, self._answered)
@@ -150,29 +165,36 @@ class InboundReachability:
 
     def _count_votes(self, now: float) -> None:
         count = len(self._votes)
-        if not count:
-            return
         found = Closed(0)
         for port in _PORTS:
             if 2 * sum(port in vote for vote in self._votes) > count:
                 found |= port
         if self._has_guests():
             found &= ~Closed.MESH
-        if found != self._ports and self._equal_results >= SETTLED_CHECKS:
+        if not count or (found & ~self._ports and self._lag_s > LAG_S_MAX):
+            self._unanswered += 1
+            if not self._is_costly:
+                self._next_at = now + self._pause_s(CLOSED_PAUSE_S, self._unanswered)
+            return
+        self._unanswered = 0
+        if found != self._ports and self._is_sample:
             self._equal_results, self._next_at = 0, now
             return
         self._is_decided = self._is_public_asked
         self._equal_results = self._equal_results + 1 if found == self._ports else 1
-        pause_s = CLOSED_PAUSE_S if found else OPEN_PAUSE_S
         if self._is_costly:
-            pause_s = METERED_PAUSE_S
-        elif self._equal_results >= SETTLED_CHECKS:
-            pause_s = SETTLED_PAUSE_S
-        self._next_at = now + pause_s * self._rng.uniform(0.8, 1.2)
+            self._next_at = now + METERED_PAUSE_S * self._rng.uniform(0.8, 1.2)
+        else:
+            first_s = CLOSED_PAUSE_S if found else OPEN_PAUSE_S
+            self._next_at = now + self._pause_s(first_s, self._equal_results)
         if found != self._ports:
             self._ports = found
             self._changed(self.closed, now)
         self.members_changed(now)  # a public member may have come while the neighbours were asked
+
+    def _pause_s(self, first_s: float, checks: int) -> float:
+        pause_s = min(first_s * PAUSE_GROWTH ** min(checks - 1, 20), SETTLED_PAUSE_S)
+        return pause_s * self._rng.uniform(0.8, 1.2)
 
 
 def closed_reason(closed: int, endpoint: Endpoint) -> str:

@@ -255,7 +255,8 @@ class SiteMembership:
     # --- membership ------------------------------------------------------------------------------
     def step(self, event: swim_events.SwimEvent, now: float) -> None:  # noqa: C901, PLR0912 - one case an effect
         """Give membership an event and carry out its effects."""
-        has_moved = has_record = False
+        moved: list[SiteId] = []
+        has_record = False
         for effect in self.swim.step(event, now):
             match effect:
                 case swim_events.SendGossip():
@@ -271,8 +272,8 @@ class SiteMembership:
                 case swim_events.RememberPeer(site, signed):
                     self._store_peer(site, signed.body, signed.signature)
                 case swim_events.MemberChanged(site, before, after):
-                    has_moved = True
                     self._host.member_changed(site)
+                    moved.append(site)
                     self.inventories.changed(site, now)
                     name = self._name(site)
                     was = "" if before is None else f" (was {before})"
@@ -301,9 +302,9 @@ class SiteMembership:
                         self._own_key_duplicated(record, now, is_live=False)
                 case _:
                     assert_never(effect)
-        if has_moved:
+        if moved:
             self._host.members_changed(now)
-            self.inbound.members_changed(now)
+            self.inbound.members_changed(now, moved)
         if has_record:
             self._host.records_changed(now)
 

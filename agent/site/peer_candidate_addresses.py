@@ -10,10 +10,12 @@ a member has answered, nor a configured one.
 from collections import Counter
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
+from itertools import takewhile
 from random import Random
 
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
+from agent.foundation.token_bucket import TokenBucket
 from agent.site.unreachable_reason_codes import REACHED, UnreachableReason
 from agent.wire.membership_records import Address, Endpoint
 
@@ -26,6 +28,9 @@ CONFIGURED_MAX = 160
 """Room for 64 seeds, a token's addresses, and the peer book of a small cluster."""
 ATTEMPTS_MAX = 24
 """Untrusted addresses tried at once; one that does not exist holds its place until the timeout."""
+BOOK_AT_ONCE, BOOK_PER_S = 8.0, 2.0
+"""Attempts at addresses that only the peer book has. One answer tells of all members, and a site that hears nobody because
+it is overloaded must not call them all."""
 UNTRUSTED_TIMEOUT_S, TIMEOUT_S = 2.0, 10.0
 """A host on this link answers in milliseconds, a busy one later: each failure doubles the
 timeout."""
@@ -102,6 +107,7 @@ class Discovery:
         self._hints: dict[tuple[str, int], Hint] = {}
         self._wake_at: float | None = NEVER
         """When the next address is due; None if it must be computed."""
+        self._book_rate = TokenBucket(BOOK_AT_ONCE, BOOK_PER_S)
         self.turned_away = 0
         """Announcements dropped for lack of room."""
         self.outcomes: Counter[tuple[str, UnreachableReason]] = Counter()
@@ -228,12 +234,23 @@ class Discovery:
                 hint.next_at = max(hint.next_at, now + RETRY_MAX_S)
             elif not hint.is_being_tried and now >= hint.next_at:
                 (untrusted if hint.is_untrusted else ready).append(hint)
+        ready = self._paced(ready, now)
         untrusted.sort(key=lambda hint: (hint.failures, not hint.is_self_announced))
         ready += untrusted[: max(0, ATTEMPTS_MAX - self._untrusted_attempts())]
         for hint in ready:
             hint.is_being_tried, hint.last_at = True, now
             hint.attempts += 1
         return ready
+
+    def _paced(self, due: list[Hint], now: float) -> list[Hint]:
+        """Those to try now; the rest of the peer book's addresses get their turns, the least recently tried first."""
+        book = [one for one in due if one.mechanisms == {"book"}]
+        self._rng.shuffle(book)  # all sites have the same book
+        book.sort(key=lambda one: -NEVER if one.last_at is None else one.last_at)
+        taken = list(takewhile(lambda _: self._book_rate.take(now), book))
+        for hint in book[len(taken) :]:
+            hint.next_at = now + 1 / BOOK_PER_S
+        return [one for one in due if one.mechanisms != {"book"}] + taken
 
     def _untrusted_attempts(self) -> int:
         return sum(1 for hint in self._hints.values() if hint.is_untrusted and hint.is_being_tried)

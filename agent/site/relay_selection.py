@@ -11,11 +11,13 @@ from typing import Final
 
 from agent.foundation.ids import SiteId
 from agent.membership.member import Member
+from agent.membership.member_addresses import can_relay, has_one_port
 
 RELAYS_MAX: Final = 6
 """Relays tried for one connection; a site that reaches none of them is cut off from most others."""
 WAITING_RELAYS: Final = 4
 """Number of relays at which a member that nobody can call waits."""
+ANYWHERE: Final = "*"
 
 
 def relays(
@@ -36,3 +38,17 @@ def relays(
         return jurisdiction(one.site) != home, digest
 
     return tuple(one.site for one in sorted(able, key=place))
+
+
+def shortlist(
+    me: SiteId, members: Mapping[SiteId, Member], jurisdiction: Callable[[SiteId], str]
+) -> dict[str, list[SiteId]]:
+    """Twice as many relays as one connection tries, for each jurisdiction and for ``ANYWHERE``; other ones at each site."""
+    found: dict[str, list[SiteId]] = {}
+    for site in relays(me, members, jurisdiction):
+        record = members[site].record
+        if can_relay(record) or not has_one_port(record):
+            for place in (jurisdiction(site), ANYWHERE):
+                if len(listed := found.setdefault(place, [])) < 2 * RELAYS_MAX:
+                    listed.append(site)
+    return found

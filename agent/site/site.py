@@ -230,9 +230,12 @@ class Site:
                 swim_events.Heard()
                 | swim_events.SendFailed()
                 | swim_events.PortRefused()
-                | swim_events.LoopLagged()
                 | swim_events.Doubted()
             ):
+                self._members.step(event, now)
+            case swim_events.LoopLagged(lag_s):
+                self.gossip_paths.lagged(lag_s)
+                self.inbound.lagged(lag_s)
                 self._members.step(event, now)
             case HomesChanged(homes):
                 self._members.step(swim_events.LocalChanged(homes=homes), now)

@@ -293,3 +293,12 @@ async def test_work_that_is_spawned_after_the_stop_does_not_begin(rig):
     await rig.driver.stop()
     await asyncio.wait([rig.driver.spawn(rig.world.commit(()))])
     assert rig.world.done == []
+
+
+@pytest.mark.parametrize(("waited_s", "told"), [(1.5, [1.5]), (0.5, [])])
+async def test_a_lack_of_cpu_is_told_although_no_timer_is_late(rig, monkeypatch, waited_s, told):
+    monkeypatch.setattr(driver_module, "LAG_REPORTED_MIN_S", 0.4)
+    monkeypatch.setattr(rig.driver._cpu_wait, "take_s", lambda: waited_s)
+    rig.driver._cpu_checked_at -= 2.0
+    rig.driver._wake()
+    assert [one.lag_s for one in rig.machine.heard if isinstance(one, LoopLagged)] == told

@@ -102,13 +102,13 @@ def test_sites_begin_with_different_chunks() -> None:
 
 def test_the_chunk_that_the_fewest_have_comes_first() -> None:
     fetch = make(6, width=1)
-    busy = dict(one for name in "abc" for one in requests(fetch.step(SourceAdded(name), 0.0)))
+    busy = dict(one for name in "abc" for one in requests(fetch.step(SourceAdded(name), 2.0)))
     u, v, w = (index for index in range(6) if index not in busy.values())
     for name, chunks in (("c", mask(u)), ("b", mask(u, v)), ("a", mask(u, v, w))):
-        assert requests(fetch.step(AvailabilityReceived(name, chunks), 0.0)) == []
-    assert requests(fetch.step(ChunkArrived("a", busy["a"]), 0.1)) == [("a", w)]
-    assert requests(fetch.step(ChunkArrived("a", w), 0.2)) == [("a", v)]
-    assert requests(fetch.step(ChunkArrived("a", v), 0.3)) == [("a", u)]
+        assert requests(fetch.step(AvailabilityReceived(name, chunks), 2.0)) == []
+    assert requests(fetch.step(ChunkArrived("a", busy["a"]), 2.1)) == [("a", w)]
+    assert requests(fetch.step(ChunkArrived("a", w), 2.2)) == [("a", v)]
+    assert requests(fetch.step(ChunkArrived("a", v), 2.3)) == [("a", u)]
 
 
 def test_a_wrong_chunk_bans_its_source_drops_what_is_under_way_and_another_brings_it() -> None:
@@ -189,10 +189,10 @@ def test_one_that_has_nothing_is_looked_at_ever_less() -> None:
 def test_an_idle_source_helps_with_the_last_chunk() -> None:
     fetch = make(1)
     assert requests(fetch.step(SourceAdded("slow"), 0.0)) == [("slow", 0)]
-    assert requests(fetch.step(SourceAdded("fast"), 0.1)) == [("fast", 0)]
-    assert requests(fetch.step(SourceAdded("third"), 0.2)) == []
+    assert requests(fetch.step(SourceAdded("fast"), 1.1)) == [("fast", 0)]
+    assert requests(fetch.step(SourceAdded("third"), 2.2)) == []
     assert COPIES_MAX == 2
-    assert fetch.step(ChunkArrived("fast", 0), 0.3) == [Complete()]
+    assert fetch.step(ChunkArrived("fast", 0), 2.3) == [Complete()]
 
 
 def test_each_of_several_readers_asks_whoever_has_all_for_its_part() -> None:
@@ -313,3 +313,11 @@ def test_it_ends_complete_whatever_one_honest_source_is_mixed_with(seed: int) ->
             effects = fetch.step(Woke(), now)
     assert outcome == Complete()
     assert world.arrived == set(range(world.chunks))
+
+
+def test_a_small_blob_costs_connections_to_further_sources_only_if_it_is_slow() -> None:
+    fetch = make(3)
+    effects = [one for name in "abcdefgh" for one in fetch.step(SourceAdded(name), 0.0)]
+    assert {one.source for one in effects} == {"a"}
+    at, effects = woken(fetch)
+    assert (at, looks(effects)) == (1.0, ["b"])

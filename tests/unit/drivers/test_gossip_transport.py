@@ -218,3 +218,18 @@ async def test_if_one_address_cannot_be_bound_none_is(ends: tuple[End, End]) -> 
         await third.socket.open((other_family, one.host), one.port)
     await third.socket.open(other_family, one.port)
     third.socket.close()
+
+
+@pytest.mark.parametrize(("count", "is_told"), [(32, False), (100, True)])
+async def test_datagrams_that_come_faster_than_they_are_read_are_told(
+    ends: tuple[End, End], monkeypatch: pytest.MonkeyPatch, count: int, *, is_told: bool
+) -> None:
+    monkeypatch.setattr("agent.drivers.gossip_transport.BEHIND_S", 0.0)
+    (one, other), told = ends, list[float]()
+    other.socket.on_behind = told.append
+    for _ in range(2):
+        for number in range(count):
+            one.socket.send(OTHER, other.where, Ping(number, ()))
+        for _ in range(count):
+            await other.heard.get()
+    assert bool(told) == is_told

@@ -77,3 +77,13 @@ async def test_the_threads_of_a_process_that_answers_are_not_read(
         async with asyncio.timeout(None) as limit:
             await hang_of(started(SLEEPS), liveness, ask)
     assert len(asked) > 1
+
+
+async def test_a_process_that_is_short_of_cpu_gets_more_time_and_is_ended_if_it_spins(
+    started: Callable[[str], int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "LOOK_S", 0.001)
+    monkeypatch.setattr(module.CpuWait, "take_s", lambda _: 0.75)
+    liveness = Liveness(idle_looks=1000, working_looks=5)
+    assert "has not answered" in await hang_of(started(COMPUTES), liveness)
+    assert liveness.silent == 20

@@ -51,8 +51,8 @@ def test_a_status_stays_one_short_line(manager: socket.socket, notifier: Notifie
     assert len(received) == len("STATUS=") + 200
 
 
-def test_the_watchdog_is_fed_at_half_of_its_limit(notifier: Notifier) -> None:
-    assert notifier.watchdog_every_s == 10.0
+def test_the_watchdog_is_fed_four_times_within_its_limit(notifier: Notifier) -> None:
+    assert notifier.watchdog_every_s == 5.0
 
 
 def test_a_watchdog_for_another_process_and_nonsense_are_not_ours(manager: socket.socket) -> None:
@@ -98,3 +98,10 @@ def test_a_manager_that_is_gone_or_full_stops_nothing(
     assert not notifier.ready()
     notifier.close()
     assert not notifier.ready()
+
+
+def test_the_watchdog_waits_longer_while_the_processor_is_short(manager, notifier):
+    for slowdown, limit in ((4.2, b"80000000"), (500.0, b"200000000"), (1.1, b"20000000")):
+        notifier.watchdog(slowdown)
+        assert manager.recv(999) == b"WATCHDOG_USEC=" + limit
+        assert manager.recv(999) == b"WATCHDOG=1"

@@ -42,3 +42,11 @@ def test_a_little_work_now_and_then_is_progress() -> None:
     for _ in range(10):
         assert not any(liveness.look("idle") for _ in range(IDLE_LOOKS - 1))
         assert not liveness.look("working")
+
+
+def test_time_spent_waiting_for_a_processor_does_not_count_but_a_spin_still_ends() -> None:
+    def starved_looks(waited_s: float) -> int:
+        liveness = Liveness(working_looks=60)
+        return next(n for n in range(1, 10_000) if liveness.look("working", waited_s))
+
+    assert [starved_looks(waited_s) for waited_s in (0.0, 0.75, 1.0)] == [60, 240, 600]

@@ -160,3 +160,13 @@ def test_addresses_are_forgotten_when_either_site_moves(mover):
     else:
         known.update(members(shop("t", "a", last=9)))
     assert paths.source(T) is None
+
+
+def test_udp_does_not_count_as_blocked_because_this_process_was_too_slow_to_hear_answers():
+    paths = paths_of(shop("s", "a"), *HUBS, links=[A])
+    for number, target in enumerate((B, C, D)):
+        hops(paths, target, Ping(number))
+    paths.lagged(5.0)
+    assert not paths.is_udp_blocked(5.5)
+    paths.lagged(1000.0)
+    assert paths.is_udp_blocked(31.0)

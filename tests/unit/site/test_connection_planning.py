@@ -176,3 +176,21 @@ def test_a_relay_that_won_before_a_member_had_homes_or_restarted_is_forgotten(la
     planner.members.update(members(later))
     assert planner.is_unrelayed(T)
     assert ways(planner, T)[0].kind == ("reversed" if later.homes else "relayed")
+
+
+def test_in_a_large_cluster_a_connection_looks_at_few_members():
+    looked_at = []
+
+    def claims(one):
+        looked_at.append(one)
+        return SimpleNamespace(name="any", jurisdiction="FR" if one in french else "DE")
+
+    french = {site("me"), *(site(str(number)) for number in range(8))}
+    known = members(*(hub(str(number)) for number in range(1000)))
+    planner = ConnectionPlanner(lambda: hub("me", 99), known, claims)
+    ways(planner, site("500"))
+    looked_at.clear()
+    relays = [way.via for way in ways(planner, site("0"), 1.0) if way.kind == "relayed"]
+    assert len(relays) == 6
+    assert set(relays) <= french
+    assert len(looked_at) < 300

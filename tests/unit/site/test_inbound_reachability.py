@@ -73,6 +73,7 @@ def test_what_most_find_is_told_and_taken_back() -> None:
     assert world.inbound.evidence == ("no answer", "no answer")
     again_at = world.inbound.wake_at()
     assert again_at - 1.0 == pytest.approx(module.CLOSED_PAUSE_S, rel=0.2)
+    world.round(again_at, Closed(0))  # one is asked, and the others when it finds something new
     world.round(again_at, Closed(0), Closed(0), Closed(0))
     assert world.told == [BOTH, Closed(0)]
     assert world.inbound.evidence == ()
@@ -82,6 +83,7 @@ def test_what_most_find_is_told_and_taken_back() -> None:
 def test_one_site_whose_own_link_is_cut_does_not_decide() -> None:
     world = World()
     world.round(1.0, BOTH, Closed(0), Closed(0))
+    world.round(200.0, BOTH)
     world.round(200.0, BOTH, Closed(0), None)
     assert world.told == []
 
@@ -95,17 +97,17 @@ def test_of_two_sites_the_other_one_decides() -> None:
 def test_no_answer_changes_nothing() -> None:
     world = World()
     world.round(1.0, BOTH, BOTH, BOTH)
-    world.round(20.0, None, None, None)
+    world.round(20.0, None)
     assert world.inbound.closed == BOTH
 
 
 def test_a_site_that_was_reached_often_is_checked_less_often_until_its_network_changes():
     world, now = World(), module.SOON_S
-    for _ in range(module.SETTLED_CHECKS):
-        assert world.inbound.wake_at() - now <= 1.2 * module.OPEN_PAUSE_S
-        now = world.inbound.wake_at()
-        world.round(now, Closed(0), Closed(0), Closed(0))
-    assert world.inbound.wake_at() - now > 4 * module.OPEN_PAUSE_S
+    world.round(now, Closed(0), Closed(0), Closed(0))
+    assert world.inbound.wake_at() - now <= 1.2 * module.OPEN_PAUSE_S
+    while (now := world.inbound.wake_at()) < 3600:
+        world.round(now, Closed(0))
+    assert 15 <= len(world.sites_asked) <= 22
     now = world.inbound.wake_at()
     world.round(now, BOTH)  # one is asked
     assert world.told == []
@@ -116,13 +118,36 @@ def test_a_site_that_was_reached_often_is_checked_less_often_until_its_network_c
 
 def test_a_change_of_network_ends_the_long_pauses():
     world, now = World(), module.SOON_S
-    for _ in range(module.SETTLED_CHECKS):
+    world.round(now, Closed(0), Closed(0), Closed(0))
+    for _ in range(10):
         now = world.inbound.wake_at()
-        world.round(now, Closed(0), Closed(0), Closed(0))
+        world.round(now, Closed(0))
     world.inbound.network_changed(now)
     now = world.inbound.wake_at()
     world.round(now, Closed(0), Closed(0), Closed(0))
     assert world.inbound.wake_at() - now <= 1.2 * module.OPEN_PAUSE_S
+
+
+def test_sites_that_are_too_busy_to_check_are_asked_ever_more_slowly():
+    world = World()
+    while (now := world.inbound.wake_at()) < 600:
+        world.round(now, None, None, None)
+    assert len(world.sites_asked) <= 3 * 11
+
+
+def test_a_site_that_was_short_of_cpu_does_not_believe_that_its_port_is_closed():
+    world = World()
+    world.inbound.woke(1.0)
+    world.inbound.lagged(3.0)
+    world.round(5.0, BOTH, BOTH, BOTH)
+    assert world.told == []
+    world.round(world.inbound.wake_at(), BOTH, BOTH, BOTH)
+    assert world.told == [BOTH]
+
+
+def test_many_sites_do_not_ask_their_only_hub_at_once():
+    world = World(members=500, own=shop("me"), public=("0",))
+    assert 2 * module.SOON_S < world.inbound.wake_at() < 60
 
 
 def test_over_a_metered_link_others_are_asked_a_few_times_a_day():
@@ -182,6 +207,7 @@ def test_what_neighbours_find_holds_only_until_the_hub_is_back():
     world = World(own=shop("me", closed=0), public=("0",))
     world.round(1.0, BOTH)
     world.known.update(members(hub("0"), **{"0": "dead"}))
+    world.round(20.0, Closed(0))
     world.round(20.0, Closed(0), Closed(0), Closed(0))
     world.inbound.members_changed(21.0)
     assert world.told == [BOTH, Closed(0)]

@@ -253,3 +253,15 @@ def test_the_end_of_a_greeting_that_nobody_hinted_at_is_nothing() -> None:
     hints = discovery()
     hints.attempt_ended(endpoint(), "", SITE, 0)
     assert hints.hints == []
+
+
+def test_a_site_that_hears_nobody_goes_through_its_peer_book_slowly_but_wholly() -> None:
+    hints, tried_at = discovery(), {}
+    for number in range(100):
+        hints.learn(endpoint(number), "book", site(number), 0.0)
+    while (now := hints.wake_at()) < 60:
+        for hint in hints.take_due(now, set()):
+            tried_at.setdefault(hint.endpoint, now)
+            hints.attempt_ended(hint.endpoint, "no answer", None, now)
+    assert sum(at < 1.0 for at in tried_at.values()) <= 10
+    assert len(tried_at) == 100
