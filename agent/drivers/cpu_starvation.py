@@ -48,6 +48,7 @@ async def patient_timeout(limit_s: float | None, pid: int | None = None) -> Asyn
         return
     loop, wait = asyncio.get_running_loop(), CpuWait(pid)
     last_at = loop.time() + PATIENCE_MAX * limit_s
+    timer: asyncio.TimerHandle
 
     def check(due_at: float) -> None:
         nonlocal timer
