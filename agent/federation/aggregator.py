@@ -80,6 +80,7 @@ from agent.federation.sharded_averaging import RangeCoordinator, RangesEnded, Ra
 from agent.federation.update_collection import (
     FETCH_TIMEOUT_S,
     INVITE_TIMEOUT_S,
+    LEFT_LOOKED_AT,
     RETRY_MAX_S,
     Cohort,
     CohortMember,
@@ -106,6 +107,9 @@ STUCK_S = 30.0
 OUT_OF_REACH_S = 10.0
 """This site resigns after this time if the missing updates are at living sites that it cannot call."""
 DATE_LOOK_S = 3600.0
+LOOK_PER_SITE_S = 0.0002
+"""Looking at a round goes through all its sites. A large round is looked at once in this time for each of them, and
+not after each event, which keeps that work at about a hundredth of a core."""
 FAILED_EPOCHS_MAX = 8
 """After this many aggregators in a row have failed to make the first parameters, the job fails: its recipe is at
 fault."""
@@ -114,7 +118,9 @@ Phase = Literal[
     "resigned",
 ]  # fmt: skip
 Work = Literal["initialise", "aggregate", "sum ranges", "join ranges", "export"]
-Timer = Literal["invite", "consider", "base", "adopt", "alone", "work", "begin", "commit", "date"]
+Timer = Literal[
+    "invite", "consider", "base", "adopt", "alone", "work", "begin", "commit", "date", "view"
+]
 _WORST_FIRST = ("withdrawn", "training", "offered", "invited", "fetched", "out")
 """States of participants; those that a person has to look at come first."""
 
@@ -383,15 +389,13 @@ class Aggregator:
     def _invite_again(self, now: float) -> None:
         if self.phase == "collecting":
             self._cohort.remind(now, partial(self._notify, now))
-            self.invite(now)
-            self._consider(now)
+            self._look_around(now)
 
     def volunteered(self, sender: SiteId, now: float) -> Reply:
         """Let a site take part again that has declined."""
         if not self._cohort.volunteered(sender, now, partial(self._notify, now)):
             return mesh_calls.Declined("an invitation is under way; call again")
-        self.invite(now)
-        self._consider(now)
+        self._soon("view", now)
         return mesh_calls.Done()
 
     def _notify(self, now: float, site: SiteId) -> None:
@@ -403,7 +407,7 @@ class Aggregator:
         def answered(reply: Reply | None, now: float) -> None:
             if begun == self._begun:
                 self._cohort.answered(site, reply)
-                self._consider(now)
+                self._soon("consider", now)
 
         notice = replace(self._notice(value), peers=self._cohort.peers(site))
         self._outbox.ask(site, notice, INVITE_TIMEOUT_S, answered)
@@ -419,8 +423,7 @@ class Aggregator:
         """Note an update and fetch it; the reply ``collected`` promises nothing."""
         is_open = self.phase == "collecting"
         reply = self._cohort.collect(sender, offer, self._value, now, is_open=is_open)
-        if is_open:
-            self._consider(now)
+        self._soon("consider", now)
         return reply
 
     def withdrawn(self, sender: SiteId, message: mesh_calls.Withdraw, now: float) -> None:
@@ -430,7 +433,7 @@ class Aggregator:
             self._cohort.withdrawn(
                 sender, message.reason, is_final=message.is_final, data=message.data
             )
-            self._consider(now)
+            self._soon("consider", now)
 
     def blob_arrived(self, digest: Digest, now: float) -> None:
         """Handle the arrival of an update or of the parameters."""
@@ -442,7 +445,7 @@ class Aggregator:
         if digest in self._base():
             self._base_arrived(now)
         else:
-            self._consider(now)
+            self._soon("consider", now)
 
     def blob_missing(self, digest: Digest, now: float) -> None:
         """Fetch the blob again after a growing pause."""
@@ -456,11 +459,24 @@ class Aggregator:
     def view_changed(self, now: float) -> None:
         """Handle a change of the set of living sites."""
         self._range_coordinator.view_changed(now)
+        self._soon("view", now)
+        self._replication.look_again(now)
+
+    def _look_around(self, now: float) -> None:
+        """Invite the sites that have come, and wait for none that has gone."""
         if self.phase == "collecting":
             self._cohort.drop_offline(now)
             self.invite(now)
             self._consider(now)
-        self._replication.look_again(now)
+
+    def _soon(self, timer: Timer, now: float) -> None:
+        """Do the timer's work for an open round: at once, or for a large one together with that of other events."""
+        if self.phase != "collecting":
+            return
+        if len(self.entries) <= LEFT_LOOKED_AT:
+            self._on_timer(timer, now)
+        else:
+            self._later(timer, now + LOOK_PER_SITE_S * len(self.entries))
 
     def _consider(self, now: float) -> None:
         """Start to average once the round waits for no more updates."""
@@ -543,9 +559,11 @@ class Aggregator:
             self._outbox.ask(site, self._notice(self._value), INVITE_TIMEOUT_S, answered)
 
     def _fail_if_hopeless(self, have: str, now: float) -> None:
-        context = self._context
+        context, entries = self._context, self.entries.values()
+        # Looking for members that are away goes through all, and matters only once a site has given up.
+        is_away = any(one.state == "withdrawn" for one in entries) and context.is_anyone_away()
         why = self._stalled_round.hopeless_because(
-            self.entries.values(), context.alive(), now, is_anyone_away=context.is_anyone_away()
+            entries, context.alive(), now, is_anyone_away=is_away
         )
         if why and self._whole_job is None:
             reason = f"round {self._value.round + 1} has {have}: {why}"
@@ -847,10 +865,12 @@ class Aggregator:
                 del self._timers[timer]
                 self._on_timer(timer, now)
 
-    def _on_timer(self, timer: Timer, now: float) -> None:
+    def _on_timer(self, timer: Timer, now: float) -> None:  # noqa: C901 - one case a timer
         match timer:
             case "invite":
                 self._invite_again(now)
+            case "view":
+                self._look_around(now)
             case "consider":
                 self._consider(now)
             case "base":

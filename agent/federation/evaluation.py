@@ -10,6 +10,7 @@ whether it reaches that site's metrics.
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
+from heapq import heappop, heappush
 from typing import Annotated
 
 from agent.federation.effect_queue import JobEnv
@@ -38,6 +39,8 @@ ASK_TIMEOUT_S = 5.0
 PAUSE_S = 0.1
 """Pause before a site is asked again; a warm trainer evaluates ten thousand images in less time."""
 PAUSE_MAX_S = 2.0
+ASKS_PER_S = 100
+"""Many sites are asked again after a longer pause, so that their answers do not keep the aggregator busy."""
 SILENT_MAX = 3
 """After so many calls in a row without an answer, the aggregator does not wait for the site."""
 FIRST_VERDICT_S = 3600.0
@@ -152,8 +155,10 @@ class EvaluationRequests:
         self._own, self._done = own, done
         self._notice: Notice | None = None
         self._until = NEVER
-        self._open: dict[SiteId, float] = {}
-        """Sites that are asked, and when to ask them next."""
+        self._open: set[SiteId] = set()
+        """Sites that have not given their last answer."""
+        self._due: list[tuple[float, SiteId]] = []
+        """A heap of when to ask which of them next; without those that are being asked."""
         self._pauses_s: dict[SiteId, float] = {}
         self._silent: dict[SiteId, int] = {}
         self.replies: dict[SiteId, NoticeReply] = {}
@@ -196,32 +201,32 @@ class EvaluationRequests:
         self.stop()
         patience_s = self._job.round_timeout_s + (0.0 if notice.model is None else FIRST_VERDICT_S)
         self._notice, self._until = notice, now + patience_s
-        self._open = dict.fromkeys(sites, now)
-        self._pauses_s = dict.fromkeys(sites, PAUSE_S)
+        self._open, self._due = set(sites), sorted((now, site) for site in sites)
+        pause_s = min(max(PAUSE_S, len(sites) / ASKS_PER_S), PAUSE_MAX_S)
+        self._pauses_s = dict.fromkeys(sites, pause_s)
         self.woke(now)
 
     def stop(self) -> None:
         """Drop all requests."""
         self.is_done, self._notice, self._until = False, None, NEVER
-        self._open, self._pauses_s, self._silent, self.replies = {}, {}, {}, {}
-        self._pool = CountsPool()
+        self._open, self._pauses_s, self._silent, self.replies = set(), {}, {}, {}
+        self._pool, self._due = CountsPool(), []
 
     def woke(self, now: float) -> None:
         """Ask the sites that are due; end when none is left or the time is up."""
         if self._notice is None or self.is_done:
             return
-        for site in [site for site, at in self._open.items() if now >= at]:
-            self._open[site] = NEVER  # until it has answered
-            self._ask(site, self._notice, now)
+        while self._due and now >= self._due[0][0]:
+            self._ask(heappop(self._due)[1], self._notice, now)
         if not self._open or now >= self._until:
-            self._open, self.is_done = {}, True
+            self._open, self.is_done = set(), True
             self._done(now)
 
     def wake_at(self) -> float:
         """When the next request is due."""
         if self._notice is None or self.is_done:
             return NEVER
-        return min(self._until, *self._open.values())
+        return min(self._until, self._due[0][0] if self._due else NEVER)
 
     def _ask(self, site: SiteId, notice: Notice, now: float) -> None:
         assert notice.evaluate is not None, "asked about parameters"
@@ -246,12 +251,12 @@ class EvaluationRequests:
             if reply.verdict in ("agrees", "differs"):
                 self._until = min(self._until, now + self._job.round_timeout_s)
         if isinstance(reply, NoticeReply) and not reply.is_evaluating:
-            del self._open[site]
+            self._open.remove(site)
         elif not is_there and is_hopeless:
-            del self._open[site]
+            self._open.remove(site)
             self.replies.pop(site, None)
         else:
-            self._open[site] = now + self._pauses_s[site]
+            heappush(self._due, (now + self._pauses_s[site], site))
             self._pauses_s[site] = min(2 * self._pauses_s[site], PAUSE_MAX_S)
 
 
