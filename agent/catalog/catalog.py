@@ -11,6 +11,7 @@ The caller verifies signatures and rejects stamps in the future.
 
 import hashlib
 import re
+from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from operator import attrgetter
@@ -46,6 +47,9 @@ from agent.wire.messagepack_codec import pack
 
 SYNC_BYTES_MAX: Final = MESH_BODY_BYTES_MAX // 2
 """Size of the documents in one sync reply, which also contains members; the rest follows in the next sync."""
+
+CHANGES_KEPT: Final = 64
+"""A site that has missed no more changes than these gets them without a comparison."""
 
 _SUM_LIMIT: Final = 2**256
 
@@ -97,6 +101,8 @@ class Catalog:
         """Cache of ``parts``; cleared by each change."""
         self._signatures: set[bytes] = set()
         self._sum = 0
+        self._changes: deque[tuple[bytes, tuple[str, str]]] = deque(maxlen=CHANGES_KEPT)
+        """The latest changes: the digest before each, and its key."""
         for document, body in entries:
             self.merge(document, body)
 
@@ -134,6 +140,7 @@ class Catalog:
                 mend=f"those that ended are removed after {KEPT_DAYS} days",
                 retry_after_s=3600.0,
             )
+        self._changes.append((self.digest8, pair))
         head = _head(document, body)
         hashed = hashlib.sha256(pack(head)).digest()
         entry = CatalogEntry(document, body, head, _order(head), hashed[:PRINT_BYTES])
@@ -188,6 +195,7 @@ class Catalog:
         if gone:
             self._sorted = [pair for pair in self._sorted if pair in self._entries]
             self._bodies.clear()
+            self._changes.clear()
             self._parts = b""
         return [entry.head.key for _, entry in gone]
 
@@ -266,6 +274,16 @@ class Catalog:
                 bits[part // 8] |= 1 << part % 8
         return bytes(bits)
 
+    def since(self, digest8: bytes) -> tuple[Document, ...] | None:
+        """Return the documents that have changed since this catalog had that digest; None if it is not recent."""
+        pairs: set[tuple[str, str]] = set()
+        for before, pair in reversed(self._changes):
+            pairs.add(pair)
+            if before == digest8:
+                documents = _oldest_that_fit([self._entries[one] for one in pairs])
+                return documents if len(documents) == len(pairs) else None
+        return None
+
     def missing(self, heads: Iterable[DocumentHead]) -> Difference:
         """Compare with another site's heads."""
         newer: list[CatalogEntry] = []
@@ -309,7 +327,7 @@ class Catalog:
 
     @property
     def digest8(self) -> bytes:
-        """Eight-byte digest of the catalog, part of each site's record.
+        """Eight-byte digest of the catalog, which probes carry.
 
         It is computed from the sum of the hashes of all heads (Bellare and Micciancio 1997, AdHash), so the
         cost of a change does not depend on the number of documents.

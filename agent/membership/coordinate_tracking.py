@@ -25,7 +25,7 @@ changes no choice of a site, and on a LAN it is only noise."""
 FIRST_AFTER_PERIODS = 8
 """Protocol periods until the first record with a coordinate; each next one waits twice as long."""
 PUBLISH_S_MAX = 600.0
-"""Upper limit of that wait."""
+"""Upper limit of that wait. In a large cluster it is ``OwnRecord.minor_pause_s``, and reached sooner."""
 REMEMBER_S = 60.0
 """Least time between two writes of this site's coordinate to disk; the first is written once it is
 known."""
@@ -82,8 +82,11 @@ class CoordinateTracker:
             self._position.samples, 16
         )
         self._packed = self._position.coordinate.pack()
-        if now >= self._publish_at and self._has_moved(self._in_record()):
-            self._publish_wait_s = min(2 * self._publish_wait_s, PUBLISH_S_MAX)
+        pause_s = self._own.minor_pause_s
+        is_due = now >= self._publish_at and not (pause_s and Coordinate.is_vague(self._packed))
+        if is_due and self._has_moved(self._in_record()):
+            wait_s = max(2 * self._publish_wait_s, pause_s / 4)
+            self._publish_wait_s = min(wait_s, max(PUBLISH_S_MAX, pause_s))
             self._publish_at = now + self._publish_wait_s
             if self._own.move(self._packed, now):
                 self._out.append(RecordChanged(self._me, self._own.record))

@@ -5,7 +5,7 @@ leads to no accusation if the cause may be on this side: our send failed, our pr
 the target was heard meanwhile, or nobody at all answers.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from agent.foundation.ids import SiteId
@@ -18,7 +18,7 @@ from agent.membership.probe_order_and_tracking import OpenProbes, Probe, ProbeOr
 from agent.membership.roster import Roster
 from agent.membership.settings import Settings
 from agent.membership.sync_schedule import SyncPlan
-from agent.wire.gossip import Ack, Nack, Ping, PingRequest
+from agent.wire.gossip import Ack, Nack, PingRequest
 from agent.wire.membership_records import Signed
 
 NACK_SHARE = 0.6
@@ -101,7 +101,7 @@ class FailureDetector:
             if not self._settings.is_metered:
                 self._watch_metered(unmetered, now)
 
-    def _watch_metered(self, unmetered: tuple[SiteId, ...], now: float) -> None:
+    def _watch_metered(self, unmetered: Sequence[SiteId], now: float) -> None:
         """Probe the members on metered links that no other site probes, each now and then."""
         for site in self.order.watched(self._roster.metered(), unmetered):
             peer = self._roster.get(site)
@@ -120,13 +120,12 @@ class FailureDetector:
         probe = self._open.open(peer.site, now, now + timeout_s * self.health.scale)
         if probe is None:
             return False
-        ping = partial(Ping, probe.number, is_place_wanted=self._locations.is_wanted(peer))
-        self._packets.send(peer, ping, now)
+        self._packets.ping(peer, probe.number, now, is_place_wanted=self._locations.is_wanted(peer))
         return True
 
     def ping_once(self, peer: Peer, now: float) -> None:
         """Ping a dead or departed member, without consequences if it does not answer."""
-        self._packets.send(peer, partial(Ping, self._open.number()), now)
+        self._packets.ping(peer, self._open.number(), now)
 
     def _run_probe(self, probe: Probe, now: float) -> None:
         peer = self._roster.get(probe.target)
@@ -139,7 +138,7 @@ class FailureDetector:
                 self._fail(probe, peer, now)
         else:
             probe.repeat_at = NEVER
-            self._packets.send(peer, partial(Ping, probe.number), now)
+            self._packets.ping(peer, probe.number, now)
 
     def _go_indirect(self, probe: Probe, peer: Peer, now: float) -> None:
         """Ask other members to ping the target, ping it once more ourselves, and try a sync over TCP."""
@@ -156,7 +155,7 @@ class FailureDetector:
                 probe.relays.add(site)
                 build = partial(PingRequest, probe.number, probe.target)
                 self._packets.send(relay, build, now)
-        self._packets.send(peer, partial(Ping, probe.number), now)
+        self._packets.ping(peer, probe.number, now)
         self._syncs.start_with_silent(peer.site, "no answer over UDP", now)
         beyond = self.order.beyond(probe.target, reachable)
         if beyond is not None and (following := self._roster.get(beyond)) is not None:
@@ -177,6 +176,8 @@ class FailureDetector:
     def _is_excused(self, peer: Peer, now: float, *, is_refused: bool) -> bool:
         """Whether its silence proves nothing: it may still be starting, or it answers over TCP."""
         if peer.heard_at is None and now < peer.excused_until:
+            return True
+        if not is_refused and self._roster.may_be_starting(peer, now):
             return True
         called_until = peer.called_at + 2 * self._settings.sync_spacing_s
         return not is_refused and now < max(called_until, peer.settled_at)
@@ -237,7 +238,7 @@ class FailureDetector:
         drop_at = now + 2 * self._settings.indirect_timeout_s
         relay = self._open.relay(asker, request.number, request.subject, nack_at, drop_at)
         if relay is not None:
-            self._packets.send(subject, partial(Ping, relay.number), now)
+            self._packets.ping(subject, relay.number, now)
 
     def _run_relay(self, relay: Relay, now: float) -> None:
         if relay.drop_at <= now:

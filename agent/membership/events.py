@@ -10,6 +10,7 @@ from typing import Literal
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import Woke
 from agent.membership.member import State
+from agent.wire.catalog_documents import Document
 from agent.wire.gossip import GossipMessage
 from agent.wire.membership_records import (
     Address,
@@ -74,7 +75,7 @@ class LoopLagged:
 
 @dataclass(frozen=True, slots=True)
 class LocalChanged:
-    """New values for this site's record; None means unchanged."""
+    """New values for this site's record and vitals; None means unchanged."""
 
     status: Literal["alive", "draining"] | None = None
     endpoint: Endpoint | None = None
@@ -86,6 +87,22 @@ class LocalChanged:
     closed: int | None = None
     addresses: tuple[Address, ...] | None = None
     homes: tuple[SiteId, ...] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class CatalogGrew:
+    """The catalog or the trust log has news for other sites; it follows the ``LocalChanged`` with their digest."""
+
+    documents: tuple[Document, ...] = ()
+    """The new documents; empty if the trust log has changed."""
+
+
+@dataclass(frozen=True, slots=True)
+class LoadHeard:
+    """A member told its load in a state sync."""
+
+    site: SiteId
+    load_percent: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,6 +143,8 @@ SwimEvent = (
     | Doubted
     | LoopLagged
     | LocalChanged
+    | CatalogGrew
+    | LoadHeard
     | SyncEnded
     | InventoryTold
     | Revoked
@@ -180,6 +199,9 @@ class RememberPlace:
 
 CATALOG_DIFFERS = "catalog differs"
 """Reason of a sync that is only needed for documents."""
+VIEWS_DIFFER = "views differ"
+"""Reason of a sync that brings what rumors have missed."""
+PERIODIC = "periodic"
 
 
 @dataclass(frozen=True, slots=True)

@@ -45,18 +45,17 @@ class LostMemberRetry:
         """Try one lost member if it is due."""
         if self.wake_at > now:
             return
-        lost = self._roster.lost()
-        if not lost:
+        if self._roster.members < self._roster.sites:  # all are reachable
             self.wake_at = NEVER
             return
         again_s = self._settings.ask_again_s if is_isolated else NEVER
         self.wake_at = now + min(self._interval_s(now), again_s)
         if now < self._fast_until:
-            dead = [peer for peer in lost if peer.state == "dead"]
-            if dead:
-                self._attempt(self._rng.choice(dead), False, now)
+            dead = self._roster.dead()
+            if dead and (chosen := self._roster.get(self._rng.choice(dead))) is not None:
+                self._attempt(chosen, False, now)
             return
-        peer = min(lost, key=lambda lost_peer: lost_peer.retry_at)
+        peer = min(self._roster.lost(), key=lambda lost_peer: lost_peer.retry_at)
         if peer.retry_at <= now or is_isolated:
             settings = self._settings
             cap_s = settings.retry_cap_s(self._roster.sites)

@@ -65,6 +65,8 @@ class Peer:
     signed: Signed
     state: State
     changed_at: float
+    known_at: float
+    """When it became known, since our start."""
     round_trip: RoundTrip = field(default_factory=RoundTrip)
     coordinate: bytes = b""
     """Its latest coordinate, from its record or an ack; empty if it never sent one."""
@@ -94,6 +96,10 @@ class Peer:
     """Until then it may be looking for homes (``Settings.settle_s``)."""
     retry_at: float = 0.0
     retry_delay_s: float = 0.0
+    lists: int = 0
+    """A bit for each list of the roster that holds it."""
+    weight: int = 0
+    """Its share of the roster's digest."""
 
     @property
     def is_reachable(self) -> bool:

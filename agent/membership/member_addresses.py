@@ -14,8 +14,8 @@ from agent.wire.limits import MEMBERS_MAX
 from agent.wire.membership_records import Address, Closed, Feature, SiteRecord
 
 _PORTS: Final = int(Closed.MESH | Closed.DATA | Closed.BY_CHOICE)
-_MESH, _BY_CHOICE, _ONE_PORT, _RELAY = map(
-    int, (Closed.MESH, Closed.BY_CHOICE, Feature.ONE_PORT, Feature.RELAY)
+_MESH, _BY_CHOICE, _ONE_PORT, _RELAY, _DIGESTS = map(
+    int, (Closed.MESH, Closed.BY_CHOICE, Feature.ONE_PORT, Feature.RELAY, Feature.DIGESTS)
 )
 """Plain numbers, because arithmetic with flags is slow and these are tested for each packet."""
 
@@ -56,6 +56,11 @@ def addresses_of(record: SiteRecord) -> tuple[Address, ...]:
 def has_one_port(record: SiteRecord) -> bool:
     """Whether the site has ``Feature.ONE_PORT``; one without it is called *older* here."""
     return bool(record.features & _ONE_PORT)
+
+
+def has_digests(record: SiteRecord) -> bool:
+    """Whether the site has ``Feature.DIGESTS``."""
+    return bool(record.features & _DIGESTS)
 
 
 def is_hidden(record: SiteRecord) -> bool:

@@ -1,8 +1,9 @@
 """This site's own record, and when a change needs a new one.
 
 ``sequence`` rises with every record, ``incarnation`` only at start and to refute an accusation.
-Address, status, models and catalog are published at once, load and run times only after a notable
-change.
+Address, status, models and the stages of rollouts are published at once. Run times and coordinates
+are *minor* changes: in a large cluster they wait, and spread by state syncs only. Load and the catalog's
+digest need no record, except for older sites in a small cluster, which read them there.
 """
 
 from dataclasses import fields, replace
@@ -12,7 +13,7 @@ from agent.foundation.signer_interface import Signer
 from agent.foundation.state_machine_interface import NEVER
 from agent.membership.events import LocalChanged
 from agent.membership.own_model_list import OwnModelList
-from agent.membership.settings import Settings
+from agent.membership.settings import SMALL_SITES, Settings
 from agent.wire.limits import RUMOR_BYTES_MAX, SERVING_PER_RECORD_MAX
 from agent.wire.membership_records import (
     INVENTORY_DIGEST_BYTES,
@@ -31,7 +32,6 @@ _CONTENT = attrgetter(
     *(one.name for one in fields(SiteRecord) if one.name not in ("sequence", "coordinate"))
 )
 """Everything in a record except its sequence and coordinate."""
-_MEASURED = attrgetter("load"), attrgetter("trials")
 _NO_CHANGES = InventoryHead(bytes(INVENTORY_DIGEST_BYTES), b"")
 
 
@@ -45,6 +45,10 @@ class OwnRecord:
         self._load_at = float("-inf")
         self.due_at = NEVER
         """When to publish the changes."""
+        self._minor_at = NEVER
+        self._sites, self._has_older = 1, False
+        self.load, self.catalog = record.load, record.catalog
+        """Current values, which the record may not have."""
         self._wanted = record
         self._serving = self.serving = record.serving
         """All models served or refused here: current state, and as last published."""
@@ -59,9 +63,7 @@ class OwnRecord:
             wanted,
             status=wanted.status if change.status is None else change.status,
             endpoint=wanted.endpoint if change.endpoint is None else change.endpoint,
-            load=wanted.load if change.load is None else change.load,
             capacity=wanted.capacity if change.capacity is None else change.capacity,
-            catalog=wanted.catalog if change.catalog is None else change.catalog,
             trials=wanted.trials if change.trials is None else change.trials,
             closed=wanted.closed if change.closed is None else change.closed,
             addresses=wanted.addresses if change.addresses is None else change.addresses,
@@ -69,19 +71,52 @@ class OwnRecord:
         )
         if change.serving is not None:
             self._serving = change.serving
+        if change.load is not None:
+            self.load = change.load
+        if change.catalog is not None:
+            self.catalog = change.catalog
+        self._schedule(now)
+
+    def resize(self, sites: int, now: float, *, has_older: bool) -> None:
+        """Take the size of the cluster, and whether a member lacks ``Feature.DIGESTS``."""
+        before = self._has_vitals
+        self._sites, self._has_older = sites, has_older
+        if self._has_vitals != before:
+            self._schedule(now)
+
+    @property
+    def minor_pause_s(self) -> float:
+        """How long a minor change waits; 0 in a small cluster. It differs by site, so that they do not publish together."""
+        if self._sites <= SMALL_SITES:
+            return 0.0
+        return self._settings.minor_pause_s * self._sites * (0.5 + self.record.site[-1] / 256)
+
+    @property
+    def _has_vitals(self) -> bool:
+        return self._has_older and self._sites <= SMALL_SITES
+
+    def _schedule(self, now: float) -> None:
+        minor_at, self._minor_at = self._minor_at, NEVER
         if self._is_urgent():
             self.due_at = max(now, self._published_at + self._settings.record_interval_s)
-        elif self._is_notable():
+        elif not self._is_notable():
+            self.due_at = NEVER
+        elif self._wanted.trials != self.record.trials or not self.minor_pause_s:
             self.due_at = max(now, self._load_at + self._settings.load_interval_s)
         else:
-            self.due_at = NEVER
+            self.due_at = self._minor_at = min(minor_at, now + self.minor_pause_s)
 
     def publish(self, now: float) -> None:
         """Make and sign a record with all changes."""
-        has_measured = any(value(self._wanted) != value(self.record) for value in _MEASURED)
-        if has_measured or self._serving != self.serving:
+        if self._wanted.trials != self.record.trials or self._serving != self.serving:
             self._load_at = now
-        self._make_record(self.record.sequence + 1, self.record.incarnation, now)
+        if self._load() != self.record.load:
+            self._load_at = now
+        minor = self.record.minor + 1 if self._minor_at != NEVER else 0
+        self._make_record(self.record.sequence + 1, self.record.incarnation, now, minor)
+
+    def _load(self) -> float:
+        return self.load if self._has_vitals else 0.0
 
     def refute(self, above: int, now: float) -> None:
         """Raise the incarnation above ``above`` and above every sequence used so far."""
@@ -92,9 +127,10 @@ class OwnRecord:
     def move(self, coordinate: bytes, now: float) -> bool:
         """Set a new coordinate; False if no record was made for it because one is due anyway."""
         self._wanted = replace(self._wanted, coordinate=coordinate)
-        if self.due_at != NEVER:
+        if self.due_at != self._minor_at:
             return False
-        self._make_record(self.record.sequence + 1, self.record.incarnation, now)
+        record = self.record
+        self._make_record(record.sequence + 1, record.incarnation, now, record.minor + 1)
         return True
 
     def leave(self, now: float) -> None:
@@ -102,10 +138,11 @@ class OwnRecord:
         self._wanted = replace(self._wanted, status="left")
         self.refute(self.record.sequence, now)
 
-    def _make_record(self, sequence: int, incarnation: int, now: float) -> None:
+    def _make_record(self, sequence: int, incarnation: int, now: float, minor: int = 0) -> None:
         record = replace(
             self._wanted, sequence=sequence, incarnation=incarnation,
             serving=self._serving[:SERVING_PER_RECORD_MAX], inventory=None,
+            load=self._load(), catalog=self.catalog, minor=minor,
         )  # fmt: skip
         if len(STATEMENTS.pack(record)) > RUMOR_BYTES_MAX:  # a few dozen language models
             plain = [Served(one.key, one.service_us, one.is_refused) for one in record.serving]
@@ -119,7 +156,7 @@ class OwnRecord:
         self.serving = self._serving
         self.record = self._wanted = record
         self.signed = self._sign(record)
-        self._published_at, self.due_at = now, NEVER
+        self._published_at, self.due_at, self._minor_at = now, NEVER, NEVER
 
     def _sign(self, record: SiteRecord) -> Signed:
         body = STATEMENTS.pack(record)
@@ -131,7 +168,7 @@ class OwnRecord:
             now.status != wanted.status
             or now.endpoint != wanted.endpoint
             or now.capacity != wanted.capacity
-            or now.catalog != wanted.catalog
+            or (self._has_vitals and now.catalog != self.catalog)
             or now.closed != wanted.closed
             or now.addresses != wanted.addresses
             or now.homes != wanted.homes
@@ -140,7 +177,7 @@ class OwnRecord:
         )
 
     def _is_notable(self) -> bool:
-        if abs(self._wanted.load - self.record.load) >= self._settings.load_step:
+        if abs(self._load() - self.record.load) >= self._settings.load_step:
             return True
         if self._wanted.trials != self.record.trials:  # rare: counts are rounded to powers of two
             return True
@@ -159,7 +196,9 @@ def _room(record: SiteRecord) -> int:
 
 
 def is_quiet(before: SiteRecord, after: SiteRecord) -> bool:
-    """Whether only the coordinate changed; such a record spreads by syncs and not as a rumor."""
+    """Whether all changes were minor; such a record spreads by syncs and not as a rumor."""
+    if after.minor:
+        return after.sequence - after.minor <= before.sequence
     return bool(_CONTENT(before) == _CONTENT(after))
 
 

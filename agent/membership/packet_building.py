@@ -5,23 +5,27 @@ so that a suspect learns from anybody who contacts it that it must refute. Our o
 if the receiver may lack it.
 """
 
+import zlib
 from collections.abc import Callable
+from functools import partial
 
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
 from agent.membership.events import RecordChanged, SendGossip, SwimEffect
 from agent.membership.member import Peer
 from agent.membership.own_record import OwnRecord
-from agent.membership.roster import Roster
+from agent.membership.roster import Roster, weight_of
 from agent.membership.rumors import BUDGET_BYTES, PER_PACKET_MAX, Rumors, wire_bytes
 from agent.membership.settings import Settings
-from agent.wire.gossip import Gossip, GossipMessage
-from agent.wire.membership_records import Signed
+from agent.wire.gossip import Gossip, GossipMessage, Ping
+from agent.wire.membership_records import LOAD_PERCENT_MAX, Signed, Vitals
 
 Build = Callable[[tuple[Signed, ...]], GossipMessage]
 
 INTRODUCE_FOR_S = 10.0
 """For this long after a start, the first message to each member carries our record; by then rumors have spread it."""
+CROWDED_RUMORS, CROWDED_SENT_MAX, CROWDED_S = 48, 2, 10.0
+"""If more rumors wait, each is sent only so often, for so long. A state sync brings each statement once."""
 
 
 def fitting(statements: list[Signed]) -> list[Signed]:
@@ -33,6 +37,10 @@ def fitting(statements: list[Signed]) -> list[Signed]:
             room -= size
             chosen.append(signed)
     return chosen
+
+
+def _check_of(vitals: Vitals) -> int:
+    return zlib.crc32(vitals.catalog, vitals.view)
 
 
 class PacketBuilder:
@@ -54,6 +62,24 @@ class PacketBuilder:
         self._settings, self._out, self._started_at = settings, out, now
         self.is_isolated = False
         self._sites, self._transmissions = 0, 0
+        self._crowded_until = float("-inf")
+
+    def vitals(self) -> Vitals:
+        """This site's load and digests."""
+        own = self._own
+        view = (self._roster.digest + weight_of(own.record)) % 2**32
+        return Vitals(min(round(100 * own.load), LOAD_PERCENT_MAX), own.catalog, view)
+
+    def ping(self, peer: Peer, number: int, now: float, *, is_place_wanted: bool = False) -> None:
+        """Send a ping."""
+        check = _check_of(self.vitals())
+        self.send(peer, partial(Ping, number, is_place_wanted=is_place_wanted, check=check), now)
+
+    def vitals_for(self, ping: Ping) -> Vitals | None:
+        """The vitals to answer with; None if the sender of the ping can infer them, or cannot read them."""
+        vitals = self.vitals()
+        is_implied = not vitals.load_percent and ping.check == _check_of(vitals)
+        return None if is_implied or ping.check is None else vitals
 
     def send(self, peer: Peer, build: Build, now: float, extra: tuple[Signed, ...] = ()) -> None:
         """Send a message with our statements for this receiver, then ``extra``, then rumors, as far as they fit."""
@@ -62,7 +88,12 @@ class PacketBuilder:
             first = fitting([*first, *(signed for signed in extra if signed not in first)])
         if (sites := self._roster.sites) != self._sites:
             self._sites, self._transmissions = sites, self._settings.transmissions(sites)
-        statements = self._rumors.take(first, self._transmissions)
+        if self._rumors.waiting > CROWDED_RUMORS:
+            self._crowded_until = now + CROWDED_S
+        is_crowded = now < self._crowded_until
+        statements = self._rumors.take(
+            first, CROWDED_SENT_MAX if is_crowded else self._transmissions
+        )
         self._out.append(SendGossip(peer.site, peer.record.endpoint, build(statements)))
 
     def send_statements(self, peer: Peer, statements: tuple[Signed, ...]) -> None:
@@ -84,6 +115,7 @@ class PacketBuilder:
     def _first(self, peer: Peer, now: float) -> list[Signed]:
         first = []
         is_new = peer.heard_at is None and now - self._started_at < INTRODUCE_FOR_S
+        is_new = is_new or self._roster.may_be_starting(peer, now)
         if is_new or peer.state != "alive" or self.is_isolated:
             first.append(self._own.signed)
         suspicion = peer.suspicion

@@ -5,6 +5,8 @@ others go through a shuffled list, as in SWIM. The ring bounds the time until a 
 noticed to two periods; the shuffled list covers neighbours that fail together.
 """
 
+from bisect import bisect_right
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Literal
 
@@ -44,53 +46,51 @@ class Relay:
 
 
 class ProbeOrder:
-    """Chooses the target of each protocol period."""
+    """Chooses the target of each protocol period; all lists of members must be sorted."""
 
     def __init__(self, me: SiteId, rng: Rng) -> None:
         """``me`` sets this site's position on the ring."""
         self._me, self._rng = me, rng
         self._queue: list[SiteId] = []
-        self._ring_for: tuple[SiteId, ...] = ()
         self._successor: SiteId | None = None
         self._beyond: SiteId | None = None
         """The ring member probed last after a series of silent successors."""
         self._is_ring_turn = False
 
-    def next(self, reachable: tuple[SiteId, ...]) -> SiteId | None:
+    def next(self, reachable: Sequence[SiteId]) -> SiteId | None:
         """The next target among ``reachable``; None if that is empty."""
         if not reachable:
             return None
         self._is_ring_turn = not self._is_ring_turn
         if self._is_ring_turn:
-            if reachable is not self._ring_for:
-                self._successor = _next_on_ring(self._me, reachable)
-                self._ring_for = reachable
+            self._successor = next_on_ring(self._me, reachable)
             return self._successor
         if not self._queue:
             self._queue = list(reachable)
             self._rng.shuffle(self._queue)
         return self._queue.pop()
 
-    def watched(self, metered: tuple[SiteId, ...], unmetered: tuple[SiteId, ...]) -> list[SiteId]:
+    def watched(self, metered: Sequence[SiteId], unmetered: Sequence[SiteId]) -> list[SiteId]:
         """The members on metered links that this site watches: those between it and its ring successor.
 
         So one site probes each of them, and another one takes over when that site dies.
         """
         if not metered:
             return []
-        successor = _next_on_ring(self._me, unmetered)
+        successor = next_on_ring(self._me, unmetered)
+        start, end = bisect_right(metered, self._me), bisect_right(metered, successor)
         if successor > self._me:
-            return [site for site in metered if self._me < site < successor]
-        return [site for site in metered if site > self._me or site < successor]
+            return list(metered[start:end])
+        return [*metered[start:], *metered[:end]]
 
-    def beyond(self, silent: SiteId, reachable: tuple[SiteId, ...]) -> SiteId | None:
+    def beyond(self, silent: SiteId, reachable: Sequence[SiteId]) -> SiteId | None:
         """The ring member after a silent successor, which the silent site should have probed.
 
         None if this site does not watch ``silent``, or if the search has gone around the whole ring.
         """
         if silent not in (self._successor, self._beyond):
             return None
-        following = _next_on_ring(silent, reachable)
+        following = next_on_ring(silent, reachable)
         self._beyond = None if following in (silent, self._successor) else following
         return self._beyond
 
@@ -99,8 +99,9 @@ class ProbeOrder:
         self._queue.insert(self._rng.randint(0, len(self._queue)), site)
 
 
-def _next_on_ring(site: SiteId, ring: tuple[SiteId, ...]) -> SiteId:
-    return min([other for other in ring if other > site] or ring, default=site)
+def next_on_ring(site: SiteId, ring: Sequence[SiteId]) -> SiteId:
+    """The site of the sorted ``ring`` that follows ``site``; ``site`` itself if the ring is empty."""
+    return ring[bisect_right(ring, site) % len(ring)] if ring else site
 
 
 class OpenProbes:

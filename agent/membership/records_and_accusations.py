@@ -5,12 +5,13 @@ it is against the member's current incarnation; this site refutes those against 
 declare another dead for the whole cluster: each decides by the accusations it has counted.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
 from agent.foundation.signer_interface import Signer
+from agent.membership.cpu_shortage import CpuShortage
 from agent.membership.detector import FailureDetector
 from agent.membership.duplicate_filter import DuplicateFilter
 from agent.membership.events import IdentityCloned, SwimEffect
@@ -20,8 +21,9 @@ from agent.membership.own_record import SEQUENCE_MAX, OwnRecord, is_quiet
 from agent.membership.packet_building import PacketBuilder
 from agent.membership.roster import Roster, StatementResult
 from agent.membership.rumors import Rumors
-from agent.membership.settings import Settings
-from agent.membership.sync_schedule import SyncPlan
+from agent.membership.settings import SMALL_SITES, Settings
+from agent.membership.suspicion import Suspicion
+from agent.membership.sync_schedule import BULK, SyncPlan
 from agent.wire.limits import RUMOR_BYTES_MAX
 from agent.wire.membership_records import STATEMENTS, Accusation, Signed, SiteRecord
 
@@ -34,6 +36,9 @@ EVIDENCE_AGAIN_S = 5.0
 """Least time between two messages that repeat the evidence against one dead member."""
 CHECK_AGAIN_S = 1.0
 """Mean time between two checks of a suspect that cannot be declared dead yet."""
+CHECKERS_GROWTH = 1.4
+"""About ``SMALL_SITES`` sites probe such a suspect at the first check, and so many times more at each next one.
+If all did, each would add its own accusation."""
 
 
 Read = Callable[[bytes], SiteRecord | Accusation]
@@ -69,9 +74,10 @@ class Accusations:
         rng: Rng,
         out: list[SwimEffect],
         read: Read,
+        cpu: CpuShortage,
     ) -> None:
         """Takes the parts of one site's ``Swim``; effects are appended to ``out``."""
-        self._read = read
+        self._read, self._cpu = read, cpu
         self._me, self._signer, self._own, self._roster = me, signer, own, roster
         self._rumors, self._isolation = rumors, isolation
         self._syncs, self._packets = syncs, packets
@@ -80,15 +86,24 @@ class Accusations:
         """Bodies of statements that were handled."""
         self.malformed = 0
         self.forged = 0
+        self.news = 0
+        """Number of statements that were news here, minor changes aside."""
+        self.refuted_at = float("-inf")
+        """When this site last refuted an accusation."""
 
     # --- received statements ---------------------------------------------------------------------
-    def take(
-        self, signed: Signed, sender: SiteId | None, now: float, *, is_caller: bool = False
-    ) -> None:
-        """Handle one statement; ``sender`` is None if it did not come as a rumor.
+    def take_all(self, statements: Sequence[Signed], now: float, *, is_caller: bool) -> None:
+        """Handle statements that did not come as rumors; ``is_caller``: see ``Introduced``."""
+        # The others know already what a new site learns in its first sync, and get many statements by syncs too.
+        is_bulk = len(statements) >= BULK and self._roster.is_large
+        is_passed_on = is_caller or (self._syncs.has_joined and not is_bulk)
+        for signed in statements:
+            self.take(signed, None, now, is_passed_on=is_passed_on)
 
-        ``is_caller``: it is the record of a site that started a sync with this one.
-        """
+    def take(
+        self, signed: Signed, sender: SiteId | None, now: float, *, is_passed_on: bool = True
+    ) -> None:
+        """Handle one statement; ``sender`` is None if it did not come as a rumor."""
         if signed.body in self.seen:
             return
         try:
@@ -102,13 +117,13 @@ class Accusations:
             case SiteRecord(site=self._me):
                 self._take_own_record(statement, signed, now)
             case SiteRecord():
-                self._learn_record(statement, signed, sender, now, is_caller=is_caller)
+                self._learn_record(statement, signed, sender, now, is_passed_on=is_passed_on)
             case Accusation(accuser=self._me):
                 pass
             case Accusation(subject=self._me):
                 self._accused(statement, signed, sender, now)
             case Accusation():
-                self._learn_accusation(statement, signed, sender, now)
+                self._learn_accusation(statement, signed, sender, now, is_passed_on=is_passed_on)
 
     def _learn_record(
         self,
@@ -117,7 +132,7 @@ class Accusations:
         sender: SiteId | None,
         now: float,
         *,
-        is_caller: bool,
+        is_passed_on: bool,
     ) -> None:
         peer = self._roster.get(record.site)
         before = None if peer is None else peer.record
@@ -132,13 +147,18 @@ class Accusations:
             self._rumors.drop_about(record.site, accusers)
         if before is not None and is_quiet(before, record):
             return
-        # The others know already what a new site learns in its first sync.
-        is_news = sender is not None or is_caller or self._syncs.has_joined
-        if is_news and not self._rumors.put((record.site, record.site), signed):
+        self.news += 1
+        if is_passed_on and not self._rumors.put((record.site, record.site), signed):
             self._syncs.bring_forward(now)
 
     def _learn_accusation(
-        self, accusation: Accusation, signed: Signed, sender: SiteId | None, now: float
+        self,
+        accusation: Accusation,
+        signed: Signed,
+        sender: SiteId | None,
+        now: float,
+        *,
+        is_passed_on: bool,
     ) -> None:
         result = self._roster.take_accusation(accusation, signed, now)
         self._handle_result(result, signed, sender, now)
@@ -146,7 +166,9 @@ class Accusations:
         if peer is None or peer.suspicion is None:
             return
         if result is StatementResult.NEWS:
-            self._rumors.put((accusation.subject, accusation.accuser), signed)
+            self.news += 1
+            if is_passed_on:
+                self._rumors.put((accusation.subject, accusation.accuser), signed)
             if len(peer.suspicion.accusers) == 1 or accusation.is_refused:
                 self._confirm(peer, now)
         elif result is StatementResult.SETTLED and sender == accusation.accuser:
@@ -192,6 +214,8 @@ class Accusations:
     # --- accusations -----------------------------------------------------------------------------
     def accuse(self, peer: Peer, now: float, *, is_refused: bool) -> None:
         """Accuse a member whose probe failed, but tell others only if somebody still answers us."""
+        if self._cpu.is_short(now) and not is_refused:
+            return  # its answer may be waiting to be read
         accusation = Accusation(self._me, peer.site, peer.record.incarnation, is_refused)
         body = STATEMENTS.pack(accusation)
         signed = Signed(body, self._signer.sign(body))
@@ -217,15 +241,43 @@ class Accusations:
                 self._roster.hold(peer, now + CHECK_AGAIN_S)
             elif len(suspicion.accusers) < needed:
                 self._roster.hold(peer, now + CHECK_AGAIN_S * self._rng.uniform(0.5, 1.5))
-                if self._me not in suspicion.accusers:
-                    self._detector.probe(peer, now)
-                elif not self._isolation.is_silent(now):
-                    # We accuse it already; if it is alive, the ping tells it what to refute.
-                    self._detector.ping_once(peer, now)
-            elif self._isolation.is_silent(now) and suspicion.refused < min(2, needed):
+                self._seek_accusers(peer, suspicion, now)
+            elif suspicion.refused >= min(2, needed):
+                self._roster.declare_dead(peer, now)
+            elif self._is_in_doubt(peer, suspicion, now):
                 self._roster.hold(peer, now + CHECK_AGAIN_S)
+            elif suspicion.reminders:
+                self._remind(peer, suspicion, now)
             else:
                 self._roster.declare_dead(peer, now)
+
+    def _remind(self, peer: Peer, suspicion: Suspicion, now: float) -> None:
+        """Send the suspect an accusation; if it is alive, it answers with its refutation."""
+        suspicion.reminders -= 1
+        low_s, high_s = self._settings.probe_timeout_min_s, self._settings.probe_timeout_s
+        self._roster.hold(peer, now + peer.round_trip.timeout_s(low_s, high_s))
+        if not peer.record.is_metered:  # reminders from all sites would cost it a day's traffic
+            self._packets.send_statements(peer, suspicion.evidence(1))
+
+    def _is_in_doubt(self, peer: Peer, suspicion: Suspicion, now: float) -> bool:
+        """Whether a refutation may have missed this site, so that the suspect gets more time."""
+        if self._isolation.is_silent(now) or self._roster.may_be_starting(peer, now):
+            return True
+        patient_until = suspicion.started_at + self._roster.floor_s * self._cpu.patience(now)
+        return self._cpu.is_short(now) and now < patient_until
+
+    def _seek_accusers(self, peer: Peer, suspicion: Suspicion, now: float) -> None:
+        """A suspect has too few accusers: either we missed its refutation, or others its silence."""
+        if self._me in suspicion.accusers:
+            if not self._isolation.is_silent(now):
+                self._detector.ping_once(peer, now)  # if it is alive, this tells it what to refute
+            return
+        checkers = SMALL_SITES * CHECKERS_GROWTH**suspicion.checks
+        if checkers < self._roster.alive:
+            suspicion.checks += 1
+            if self._rng.random() * self._roster.alive > checkers:
+                return
+        self._detector.probe(peer, now)
 
     def _accused(
         self, accusation: Accusation, signed: Signed, sender: SiteId | None, now: float
@@ -241,6 +293,7 @@ class Accusations:
                 return
             self._detector.health.change(1)
             self._own.refute(accusation.incarnation, now)
+            self.refuted_at = now
             self._packets.spread_own()
             # If others did not hear us, we may have missed news too (the host was suspended).
             self._syncs.bring_forward(now)

@@ -15,21 +15,30 @@ A member's sequence and incarnation never fall, and only a record that it signed
 """
 
 import enum
+import zlib
+from bisect import bisect_left, insort
+from collections import deque
 from collections.abc import Iterator, Sequence
 
 from agent.foundation.ids import SiteId
 from agent.foundation.signer_interface import Signer
 from agent.foundation.state_machine_interface import NEVER
 from agent.membership.events import MemberChanged, RecordChanged, RememberPeer, SwimEffect
-from agent.membership.member import REACHABLE, Member, Peer, State
-from agent.membership.member_addresses import has_one_port, is_hidden
-from agent.membership.settings import Settings
-from agent.membership.suspicion import Suspicion
+from agent.membership.member import Member, Peer, State
+from agent.membership.member_addresses import has_digests, has_one_port, is_hidden
+from agent.membership.settings import SMALL_SITES, Settings
+from agent.membership.suspicion import REMINDERS, Suspicion
 from agent.wire.limits import MEMBERS_MAX
 from agent.wire.membership_records import Accusation, Signed, SiteRecord
 from agent.wire.model_inventory import apply_changes, matches_record
 
 LOST: frozenset[State] = frozenset(("dead", "left"))
+STARTS, STARTS_WITHIN_S, STARTING_S_MAX = 8, 10.0, 60.0
+"""While so many members start within this time, news of the others is probably on its way too. It is
+awaited for at most ``STARTING_S_MAX``."""
+SCAN_PAUSE_S = 0.0005
+"""Pause between two scans of all suspects, per suspect, so that scanning takes a constant share of the CPU."""
+_LISTS = _REACHABLE, _UNMETERED, _CALLABLE, _METERED, _OLDER, _DEAD, _LOST = range(7)
 
 
 class StatementResult(enum.Enum):
@@ -59,11 +68,14 @@ class Roster:
         self._me, self._signer, self._settings, self._out = me, signer, settings, out
         self._peers: dict[SiteId, Peer] = {}
         self.views: dict[SiteId, Member] = {}
-        self._reachable: tuple[SiteId, ...] | None = ()
-        self._unmetered: tuple[SiteId, ...] = ()
-        self._unmetered_of: tuple[SiteId, ...] | None = None
-        self._callable: tuple[SiteId, ...] = ()
-        self._callable_of: tuple[SiteId, ...] | None = None
+        self._lists: list[list[SiteId]] = [[] for _ in _LISTS]
+        """Each is sorted, and changed in place."""
+        self.digest = 0
+        """Sum of ``weight_of`` the members that are not known to be gone."""
+        self.touched: set[SiteId] = set()
+        """Members whose record or state has changed since the owner emptied this set."""
+        self._starts: deque[float] = deque(maxlen=STARTS)
+        self._scan_at = float("-inf")
         self._metered = 0
         """Number of members on metered links, in any state."""
         self._counts: dict[State, int] = {"alive": 0, "suspect": 0, "dead": 0, "left": 0}
@@ -75,8 +87,6 @@ class Roster:
         self.sites = 1
         """Size of the cluster: reachable members and this site."""
         self._suspects: dict[SiteId, tuple[Peer, Suspicion]] = {}
-        self._lost: list[Peer] | None = []
-        """Dead and departed members; None if they must be computed."""
         self._due: float | None = NEVER
         """At or before the earliest deadline; None if it must be computed."""
 
@@ -88,41 +98,25 @@ class Roster:
         """All members, in the order in which they became known."""
         return iter(self._peers.values())
 
-    def reachable(self) -> tuple[SiteId, ...]:
-        """Alive and suspect members; they are probed, get gossip and count for the cluster size."""
-        if self._reachable is None:
-            self._reachable = tuple(
-                peer.site for peer in self._peers.values() if peer.state in REACHABLE
-            )
-        return self._reachable
+    def reachable(self) -> Sequence[SiteId]:
+        """Alive and suspect members, sorted; they are probed and get gossip."""
+        return self._lists[_REACHABLE]
 
-    def unmetered(self) -> tuple[SiteId, ...]:
+    def unmetered(self) -> Sequence[SiteId]:
         """Reachable members that are not on a metered link."""
-        reachable = self.reachable()
-        if not self._metered:
-            return reachable
-        if self._unmetered_of is not reachable:
-            self._unmetered_of = reachable
-            self._unmetered = tuple(
-                site for site in reachable if not self._peers[site].record.is_metered
-            )
-        return self._unmetered
+        return self._lists[_UNMETERED]
 
-    def callable(self) -> tuple[SiteId, ...]:
+    def callable(self) -> Sequence[SiteId]:
         """Those of ``unmetered`` that are not hidden."""
-        unmetered = self.unmetered()
-        if self._callable_of is not unmetered:
-            self._callable_of = unmetered
-            self._callable = tuple(
-                one for one in unmetered if not is_hidden(self._peers[one].record)
-            )
-        return self._callable
+        return self._lists[_CALLABLE]
 
-    def metered(self) -> tuple[SiteId, ...]:
+    def metered(self) -> Sequence[SiteId]:
         """Reachable members on metered links."""
-        if not self._metered:
-            return ()
-        return tuple(site for site in self.reachable() if self._peers[site].record.is_metered)
+        return self._lists[_METERED]
+
+    def older(self) -> Sequence[SiteId]:
+        """Reachable members without ``Feature.DIGESTS``."""
+        return self._lists[_OLDER]
 
     @property
     def is_answer_slow(self) -> bool:
@@ -140,15 +134,35 @@ class Roster:
         """Sites that have not left, this one included. The peer book gives it at the start, and a partition does not lower it."""
         return self.members - self._counts["left"] + 1
 
+    @property
+    def is_large(self) -> bool:
+        """Whether the cluster has more than ``SMALL_SITES`` sites."""
+        return self.size > SMALL_SITES
+
     def suspects(self) -> list[Peer]:
         """Members under suspicion."""
         return [self._peers[site] for site in self._suspects]
 
+    def dead(self) -> Sequence[SiteId]:
+        """Dead members."""
+        return self._lists[_DEAD]
+
     def lost(self) -> list[Peer]:
-        """Dead and departed members, in the order in which they became known."""
-        if self._lost is None:
-            self._lost = [peer for peer in self._peers.values() if peer.state in LOST]
-        return self._lost
+        """Dead and departed members."""
+        return [self._peers[site] for site in self._lists[_LOST]]
+
+    def is_condemned(self, peer: Peer) -> bool:
+        """Whether the member is dead, or will be unless it refutes in time."""
+        suspicion = peer.suspicion
+        return suspicion is not None and (
+            peer.state == "dead" or len(suspicion.accusers) >= self._settings.accusers_needed
+        )
+
+    def may_be_starting(self, peer: Peer, now: float) -> bool:
+        """Whether many sites of a large cluster are starting, and this one may not know us yet, or we its new record."""
+        if peer.heard_at is not None or now > peer.known_at + STARTING_S_MAX or not self.is_large:
+            return False
+        return len(self._starts) == STARTS and now < self._starts[0] + STARTS_WITHIN_S
 
     def accusers_needed(self) -> int:
         """Distinct accusers needed to declare a suspect dead; fewer if only few members are alive."""
@@ -169,13 +183,12 @@ class Roster:
         before = peer.record
         if record.incarnation < before.incarnation:
             return StatementResult.FORGED
-        peer.record, peer.signed, peer.load = record, signed, record.load
-        if before.is_metered != record.is_metered:
-            self._metered += 1 if record.is_metered else -1
-            self._reachable = None
-        if before.closed != record.closed:
-            self._callable_of = None
+        peer.record, peer.signed = record, signed
+        if not has_digests(record) or before.boot_epoch != record.boot_epoch:
+            peer.load = record.load
+        self._metered += record.is_metered - before.is_metered
         if before.boot_epoch != record.boot_epoch:
+            self._starts.append(now)
             self._let_settle(peer, now)
         _take_inventory(peer, apply_changes(peer.inventory, before, record))
         peer.coordinate = record.coordinate or peer.coordinate
@@ -189,6 +202,7 @@ class Roster:
         ):
             self._out.append(RememberPeer(peer.site, signed))
         self._follow_record(peer, now)
+        self._index(peer)
         self.refresh(peer)
         return StatementResult.NEWS
 
@@ -196,17 +210,15 @@ class Roster:
         if len(self._peers) >= MEMBERS_MAX:
             return StatementResult.STALE
         state: State = "left" if record.status == "left" else "alive"
-        peer = Peer(record.site, record, signed, state, now)
+        peer = Peer(record.site, record, signed, state, now, now)
         peer.coordinate, peer.load = record.coordinate, record.load
         _take_inventory(peer, apply_changes(b"", None, record))
         self._peers[record.site] = peer
         self._let_settle(peer, now)
         self._metered += record.is_metered
         self._count(state, 1)
-        if state in LOST:
-            self._lost = None
-        elif self._reachable is not None:
-            self._reachable = (*self._reachable, peer.site)
+        self._starts.append(now)
+        self._index(peer)
         self.refresh(peer)
         self._out.append(MemberChanged(peer.site, None, state))
         self._out.append(RecordChanged(peer.site, record))
@@ -226,6 +238,13 @@ class Roster:
             self.refresh(peer)
             self._out.append(RecordChanged(peer.site, peer.record))
         return not peer.lacks_inventory
+
+    def take_load(self, peer: Peer, load_percent: int) -> None:
+        """Apply the load that a member has told, if it differs notably or the member has become idle."""
+        load = load_percent / 100
+        if abs(load - peer.load) >= self._settings.load_step or load == 0 < peer.load:
+            peer.load = load
+            self.refresh(peer)
 
     def _follow_record(self, peer: Peer, now: float) -> None:
         """Change the member's state as its newest record says."""
@@ -262,9 +281,11 @@ class Roster:
             return StatementResult.FORGED if known else StatementResult.UNKNOWN
         if suspicion is None:
             suspicion = peer.suspicion = Suspicion(accusation.incarnation, now)
+            suspicion.reminders = REMINDERS if self.is_large else 0
         if not suspicion.add(accusation, signed):
             return StatementResult.STALE
         self._set_state(peer, "suspect", now)
+        self._index(peer)
         if self._due is not None:
             self._due = min(self._due, self._deadline(suspicion))
         is_needed = len(suspicion.accusers) <= self._settings.accusers_needed
@@ -294,7 +315,8 @@ class Roster:
         self._metered -= peer.record.is_metered
         self._suspects.pop(peer.site, None)
         del self._peers[peer.site], self.views[peer.site]
-        self._reachable = self._due = self._lost = None
+        self._index(peer, is_removed=True)
+        self._due = None
 
     def remove_accusers(self, accusers: Sequence[SiteId], now: float) -> None:
         """Remove accusations made with revoked keys; a suspect that nobody else accuses is alive again.
@@ -307,6 +329,7 @@ class Roster:
             peer.suspicion.remove_accusers(accusers)
             if not peer.suspicion.accusers:
                 self._set_state(peer, "alive", now)
+            self._index(peer)
         self._due = None
 
     # --- deadlines of suspects -------------------------------------------------------------------
@@ -314,20 +337,22 @@ class Roster:
     def due_at(self) -> float:
         """The earliest deadline of a suspicion."""
         if self._due is None:
-            needed, floor_s = self.accusers_needed(), self._floor_s()
+            needed, floor_s = self.accusers_needed(), self.floor_s
             deadlines = [
                 one.deadline(self._settings, needed, floor_s) for _, one in self._suspects.values()
             ]
             self._due = min(deadlines, default=NEVER)
-        return self._due
+        return max(self._due, self._scan_at)
 
     def overdue(self, now: float) -> list[Peer]:
         """Suspects whose deadline has passed."""
         if self.due_at > now:
             return []
-        needed, floor_s = self.accusers_needed(), self._floor_s()
+        needed, floor_s = self.accusers_needed(), self.floor_s
         over: list[Peer] = []
         self._due = NEVER
+        if len(self._suspects) > SMALL_SITES:
+            self._scan_at = now + SCAN_PAUSE_S * len(self._suspects)
         for peer, suspicion in self._suspects.values():
             at = suspicion.deadline(self._settings, needed, floor_s)
             if at <= now:
@@ -378,9 +403,11 @@ class Roster:
         self.views[peer.site] = peer.view()
 
     def _deadline(self, suspicion: Suspicion) -> float:
-        return suspicion.deadline(self._settings, self.accusers_needed(), self._floor_s())
+        return suspicion.deadline(self._settings, self.accusers_needed(), self.floor_s)
 
-    def _floor_s(self) -> float:
+    @property
+    def floor_s(self) -> float:
+        """Time that a suspect has to refute."""
         return self._settings.suspicion_floor_s(self.size)
 
     def _set_state(self, peer: Peer, after: State, now: float) -> None:
@@ -391,13 +418,6 @@ class Roster:
             return
         self._count(before, -1)
         self._count(after, 1)
-        if after not in REACHABLE and before in REACHABLE and self._reachable is not None:
-            at = self._reachable.index(peer.site)
-            self._reachable = (*self._reachable[:at], *self._reachable[at + 1 :])
-        elif (before in REACHABLE) != (after in REACHABLE):
-            self._reachable = None
-        if before in LOST or after in LOST:
-            self._lost = None
         if before == "suspect":
             del self._suspects[peer.site]
         elif after == "suspect":
@@ -407,8 +427,25 @@ class Roster:
         if after == "left":
             peer.retry_delay_s = self._settings.retry_cap_max_s
             peer.retry_at = now + peer.retry_delay_s
+        self._index(peer)
         self.refresh(peer)
         self._out.append(MemberChanged(peer.site, before, after))
+
+    def _index(self, peer: Peer, *, is_removed: bool = False) -> None:
+        """Update the lists and the digest after a member has changed."""
+        lists = 0 if is_removed else _lists_of(peer)
+        if changed := lists ^ peer.lists:
+            peer.lists = lists
+            for number, sites in enumerate(self._lists):
+                if (changed & lists) >> number & 1:
+                    insort(sites, peer.site)
+                elif changed >> number & 1:
+                    del sites[bisect_left(sites, peer.site)]
+        is_living = peer.is_reachable and not (is_removed or self.is_condemned(peer))
+        weight = weight_of(peer.record) if is_living else 0
+        self.digest += weight - peer.weight
+        peer.weight = weight
+        self.touched.add(peer.site)
 
     def _count(self, state: State, by: int) -> None:
         needed = self.accusers_needed()
@@ -420,6 +457,22 @@ class Roster:
         self.is_anybody_reachable = self.sites > 1
         if self.accusers_needed() != needed:
             self._due = None
+
+
+def weight_of(record: SiteRecord) -> int:
+    """A site's share of ``Vitals.view``. Older sites do not say which changes are minor."""
+    version = record.sequence - record.minor if has_digests(record) else record.incarnation
+    return zlib.crc32(record.site + version.to_bytes(8, signed=True))
+
+
+def _lists_of(peer: Peer) -> int:
+    record = peer.record
+    if not peer.is_reachable:
+        return 1 << _LOST | (peer.state == "dead") << _DEAD
+    lists = 1 << _REACHABLE | (not has_digests(record)) << _OLDER
+    if record.is_metered:
+        return lists | 1 << _METERED
+    return lists | 1 << _UNMETERED | (not is_hidden(record)) << _CALLABLE
 
 
 def _take_inventory(peer: Peer, packed: bytes) -> None:

@@ -14,8 +14,8 @@ from agent.wire.membership_records import Signed
 
 ENVELOPE_BYTES = 37
 """Version, sender, boot epoch, counter and the authentication tag."""
-MESSAGE_BYTES = 70
-"""The largest message without its rumors: an Ack with tag, number, subject and coordinate."""
+MESSAGE_BYTES = 92
+"""The largest message without its rumors: an Ack with tag, number, subject, coordinate and vitals."""
 BUDGET_BYTES = PACKET_BYTES_MAX - ENVELOPE_BYTES - MESSAGE_BYTES
 PER_PACKET_MAX = 16
 """The wire's bound on rumors in one message."""

@@ -121,17 +121,23 @@ class Settings:
     sync_timeout_s: float = 30.0
     """Time after which a sync without a reported end no longer counts as running."""
     syncs_max: int = 4
+    sync_burst: int = 8
+    sync_refill_s: float = 2.0
+    """The budget of syncs, each of which may need a TLS handshake: so many at once, then one in this time."""
     catalog_jitter_s: float = 0.005
-    """Random delay of a catalog sync per site of the cluster, so that not all call one source at
-    once."""
+    """Random delay, per site of the cluster, of the sync with an older site whose record announces a new
+    catalog, so that not all call it at once."""
     catalog_spacing_s: float = 1.0
     catalog_backoff_max_s: float = 60.0
 
     record_interval_s: float = 0.2
     """Least time between two records of this site."""
     load_interval_s: float = 2.0
-    """Least time between two records that change only load or run times."""
+    """Least time between two records that change only measurements, in a small cluster."""
+    minor_pause_s: float = 5.0
+    """Their delay in a larger one, per site, so that all sites together make equally many at any size."""
     load_step: float = 0.1
+    """Smaller changes of a member's load are ignored."""
     service_step: float = 0.25
     """Relative change of a run time that is published."""
 
@@ -176,7 +182,7 @@ class Settings:
     def metered(cls) -> Self:
         """For links that are paid by volume: a site that idles takes about 2 MB a day.
 
-        It notices within minutes, not seconds, that it is cut off, and tells others later how busy it is.
+        It notices within minutes, not seconds, that it is cut off.
         """
         return replace(
             cls.wan(),

@@ -15,6 +15,9 @@ from agent.wire.membership_records import Accusation, Signed
 
 ACCUSERS_KEPT = 6
 """More than any decision needs; bounds the memory that many accusers can use."""
+REMINDERS, REMINDER_SHARE = 3, 0.16
+"""In a large cluster, a refutation can get lost among other rumors. So each site sends the suspect its
+accusation so many times in the second half of its time to refute, this share of that time apart."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +39,10 @@ class Suspicion:
     accusers: dict[SiteId, SignedAccusation] = field(default_factory=dict)
     refused: int = 0
     """Number of accusers that saw the member's port refused."""
+    reminders: int = 0
+    """Reminders still to be sent before it is declared dead."""
+    checks: int = 0
+    """How often it was found to have too few accusers."""
 
     def add(self, accusation: Accusation, signed: Signed) -> bool:
         """Count one accusation; False if its accuser is counted already or the limit is reached."""
@@ -56,7 +63,7 @@ class Suspicion:
                 self.refused -= evidence.is_refused
 
     def deadline(self, settings: Settings, needed: int, floor_s: float) -> float:
-        """When the suspect is dead unless it refutes; with too few accusers, when to check again.
+        """When the suspect is dead unless it refutes; with too few accusers or reminders left, when to check again.
 
         Args:
             settings: the times.
@@ -68,5 +75,5 @@ class Suspicion:
         elif self.refused >= min(2, needed):
             timeout_s = settings.refused_suspicion_s
         else:
-            timeout_s = floor_s
+            timeout_s = floor_s * (1 - REMINDER_SHARE * self.reminders)
         return max(self.started_at + timeout_s, self.held_until)

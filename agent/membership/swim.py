@@ -3,7 +3,8 @@
 Each site probes one member per protocol period (``detector``). If it does not answer, the site
 makes a signed accusation, which spreads as a rumor (``rumors``). Each site counts accusations for
 itself (``roster``, ``suspicion``), and the accused refutes with a newer record (``own_record``).
-State syncs repair what rumors missed (``sync_schedule``), lost members are tried for ever
+Changes of the catalog spread as themselves (``catalog_spreading``). State syncs repair what rumors
+missed (``sync_schedule``), lost members are tried for ever
 (``lost_member_retry``), and a site that gets no answer from anybody reports itself as isolated
 (``isolation``).
 
@@ -20,16 +21,20 @@ from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
 from agent.foundation.signer_interface import Signer
 from agent.foundation.state_machine_interface import NEVER, Woke
+from agent.membership.catalog_spreading import CatalogSpreading
 from agent.membership.coordinate_tracking import CoordinateTracker
 from agent.membership.coordinates import Coordinate
+from agent.membership.cpu_shortage import CpuShortage
 from agent.membership.detector import FailureDetector
 from agent.membership.events import (
+    CatalogGrew,
     Doubted,
     Heard,
     Introduced,
     InventoryTold,
     IsolationChanged,
     Leave,
+    LoadHeard,
     LocalChanged,
     LoopLagged,
     MemberChanged,
@@ -45,7 +50,7 @@ from agent.membership.events import (
 from agent.membership.isolation import Isolation
 from agent.membership.lost_member_retry import LostMemberRetry
 from agent.membership.member import Member, Peer
-from agent.membership.member_addresses import is_hidden
+from agent.membership.member_addresses import has_digests
 from agent.membership.own_record import OwnRecord
 from agent.membership.packet_building import PacketBuilder
 from agent.membership.records_and_accusations import Accusations, Read, read_statement
@@ -53,19 +58,21 @@ from agent.membership.roster import Roster
 from agent.membership.rumors import Rumors
 from agent.membership.settings import METERED_SYNC_S, Settings
 from agent.membership.sync_schedule import SyncPlan
-from agent.wire.gossip import Ack, Gossip, GossipMessage, Nack, Ping, PingRequest
-from agent.wire.membership_records import Served, Signed, SiteRecord
+from agent.wire.gossip import Ack, CatalogChange, Gossip, GossipMessage, Nack, Ping, PingRequest
+from agent.wire.membership_records import Served, Signed, SiteRecord, Vitals
 from agent.wire.mesh_calls import MemberHead
 
 EVIDENCE_SUBJECTS_MAX = 16
 """Dead members whose accusations go with one state sync (<= 48 statements, 8 KB)."""
 NEWS_S = 5.0
 """Members on metered links get rumors for this long after a member came or went, or the catalog changed.
-They get no rumors about how busy others are."""
+They get no rumors about run times."""
 QUIET_AFTER_S = 300.0
 """After so long without such news, state syncs are rarer (``Settings.quiet_sync_s``)."""
 ISOLATION_PROBES = 3
 """Members probed at once when nobody answers this site."""
+DOUBTFUL_S = 30.0
+"""A site that had to refute may have been cut off, so for this long it keeps its evidence against others."""
 
 
 class Swim:
@@ -98,7 +105,8 @@ class Swim:
         self._roster = Roster(self._me, signer, settings, self._out)
         self._rumors = Rumors(settings.accusation_rumors_max, settings.record_rumors_max)
         self._isolation = Isolation(settings, now)
-        self._syncs = SyncPlan(settings, rng, self._ask_sync, now)
+        self._cpu = CpuShortage(now)
+        self._syncs = SyncPlan(settings, rng, self._ask_sync, now, self._cpu)
         self._packets = PacketBuilder(
             me=self._me,
             own=self._own,
@@ -139,16 +147,20 @@ class Swim:
             rng=rng,
             out=self._out,
             read=read,
+            cpu=self._cpu,
         )
+        self._spreading = CatalogSpreading(
+            own=self._own, roster=self._roster, packets=self._packets, syncs=self._syncs,
+            order=self._detector.order, settings=settings, rng=rng, out=self._out,
+        )  # fmt: skip
         self._members = MappingProxyType(self._roster.views)
-        self._gossiped_at = float("-inf")
+        self._gossip_free_at = float("-inf")
         self._news_at = float("-inf")
         """When a member came or went, or a catalog changed."""
         self._woke_at = NEVER
         self._stepped_at = now
         self._lag_seen_at = float("-inf")
         self._has_left = False
-        self._catalog_seen = self._own_catalog = record.catalog
         self._rumors.put((self._me, self._me), self._own.signed)
 
     # --- reading ---------------------------------------------------------------------------------
@@ -165,7 +177,17 @@ class Swim:
     @property
     def load(self) -> float:
         """Share of this site's inference slots in use."""
-        return self._own.record.load
+        return self._own.load
+
+    @property
+    def vitals(self) -> Vitals:
+        """This site's load and digests, as its probes tell them."""
+        return self._packets.vitals()
+
+    @property
+    def news(self) -> int:
+        """Number of records and accusations that were news here, minor changes aside."""
+        return self._accusations.news
 
     @property
     def is_metered(self) -> bool:
@@ -278,18 +300,33 @@ class Swim:
 
     def evidence_for(self, site: SiteId) -> tuple[tuple[SiteId, Signed], ...]:
         """Accusations to send to ``site``: those against itself, and against up to 16 dead members."""
-        dead = [p for p in self._roster.lost() if p.state == "dead" and p.site != site]
+        dead = self._roster.dead()
         chosen = self._rng.sample(dead, min(EVIDENCE_SUBJECTS_MAX, len(dead)))
-        if (peer := self._roster.get(site)) is not None:
-            chosen.insert(0, peer)
-        return tuple(
-            (accuser, evidence.signed)
-            for subject in chosen
-            if subject.suspicion is not None
-            for accuser, evidence in list(subject.suspicion.accusers.items())[
-                : self._settings.accusers_needed
-            ]
-        )
+        subjects = dict.fromkeys((site, *chosen))
+        return tuple(pair for subject in subjects for pair in self.evidence_against(subject))
+
+    def evidence_against(self, site: SiteId) -> list[tuple[SiteId, Signed]]:
+        """As many accusations against a member as another site needs: (accuser, statement) pairs."""
+        peer = self._roster.get(site)
+        if peer is None or peer.suspicion is None:
+            return []
+        pairs = [(accuser, one.signed) for accuser, one in peer.suspicion.accusers.items()]
+        return pairs[: self._settings.accusers_needed]
+
+    def is_condemned(self, site: SiteId) -> bool:
+        """Whether a member is dead, or will be unless it refutes in time."""
+        peer = self._roster.get(site)
+        return peer is not None and self._roster.is_condemned(peer)
+
+    @property
+    def is_evidence_doubtful(self) -> bool:
+        """Whether the members that are dead here may be the other side of a partition that is healing."""
+        return self._stepped_at < self._accusations.refuted_at + DOUBTFUL_S
+
+    def take_touched(self) -> set[SiteId]:
+        """The members whose record or state has changed since the last call, removed ones included."""
+        touched, self._roster.touched = self._roster.touched, set()
+        return touched
 
     # --- the machine -----------------------------------------------------------------------------
     def step(self, event: SwimEvent, now: float) -> list[SwimEffect]:
@@ -332,6 +369,7 @@ class Swim:
             self._recovery.wake_at,
             self._syncs.wake_at if roster.members else NEVER,
             self._own.due_at,
+            self._spreading.wake_at,
         )
 
     def _handle(self, event: SwimEvent, now: float) -> None:  # noqa: C901, PLR0912 - one arm an event
@@ -341,14 +379,7 @@ class Swim:
             case Heard():
                 self._message_received(event.sender, event.message, now)
             case Introduced():
-                for signed in event.signed:
-                    self._accusations.take(signed, None, now, is_caller=event.is_caller)
-                if event.is_from_book:
-                    self._roster.excuse_all(now + self._settings.book_grace_s)
-                if event.is_by_sync:
-                    self._syncs.members_introduced(now)
-                else:
-                    self._syncs.join_now(now)
+                self._introduced(event, now)
             case SendFailed():
                 self._detector.send_failed(event.target)
             case PortRefused():
@@ -363,11 +394,12 @@ class Swim:
                 if now - self._lag_seen_at >= event.lag_s:
                     self._lagged(event.lag_s, now)
             case LocalChanged():
-                if not self._has_left:
-                    has_moved = event.endpoint not in (None, self._own.record.endpoint)
-                    self._own.change(event, now)
-                    if has_moved:
-                        self._address_changed(now)
+                self._local_changed(event, now)
+            case CatalogGrew():
+                self._spreading.grew(event.documents, now)
+            case LoadHeard():
+                if (peer := self._roster.get(event.site)) is not None:
+                    self._roster.take_load(peer, event.load_percent)
             case SyncEnded():
                 self._sync_ended(event.target, succeeded=event.succeeded, now=now)
             case InventoryTold():
@@ -379,6 +411,30 @@ class Swim:
             case _:
                 assert_never(event)
 
+    def _introduced(self, event: Introduced, now: float) -> None:
+        news = self.news
+        self._accusations.take_all(event.signed, now, is_caller=event.is_caller)
+        if event.is_from_book:
+            self._roster.excuse_all(now + self._settings.book_grace_s)
+        if not event.is_by_sync:
+            self._syncs.join_now(now)
+            return
+        self._syncs.members_introduced(now)
+        if not self._settings.is_metered:
+            self._syncs.learned(self.news - news, now)
+
+    def _local_changed(self, event: LocalChanged, now: float) -> None:
+        if self._has_left:
+            return
+        has_moved = event.endpoint not in (None, self._own.record.endpoint)
+        has_other_catalog = event.catalog not in (None, self._own.catalog)
+        self._own.change(event, now)
+        if has_moved:
+            self._address_changed(now)
+        if has_other_catalog:
+            self._note_news(now)
+            self._spreading.changed(now)
+
     def _run(self, now: float) -> None:
         """Do everything that is due."""
         if self._has_left:
@@ -386,7 +442,11 @@ class Swim:
             return
         if self._own.due_at <= now:
             self._own.publish(now)
-            self._packets.spread_own()
+            if self._own.record.minor:
+                self._out.append(RecordChanged(self._me, self._own.record))
+            else:
+                self._packets.spread_own()
+        self._spreading.run(now)
         self._detector.run(now)
         while self._roster.due_at <= now:
             # Each death can lower the number of accusers needed for the others, so repeat.
@@ -402,7 +462,8 @@ class Swim:
                 least_s=self._sync_pause_s(now) if unmetered else METERED_SYNC_S,
             )
             self._syncs.run_look_up(now)
-            self._syncs.run_catalog(self._catalog_candidates, now)
+            self._syncs.run_catalog(now)
+            self._syncs.run_repair(self._roster.callable() or unmetered, self._roster.sites, now)
         self._gossip(now)
 
     def _sync_pause_s(self, now: float) -> float:
@@ -427,6 +488,7 @@ class Swim:
 
     def _member_changed(self, effect: MemberChanged, now: float) -> None:
         self._update_isolation(now)
+        self._resize(now)
         self._note_news(now)
         if effect.after == "alive" and effect.before != "suspect":
             self._detector.order.insert(effect.site)
@@ -440,23 +502,18 @@ class Swim:
         somebody = self._roster.is_anybody_expected
         self._isolation.expect(now, somebody=somebody, is_slow=self._roster.is_answer_slow)
 
+    def _resize(self, now: float) -> None:
+        self._own.resize(self._roster.size, now, has_older=bool(self._roster.older()))
+
     def _record_changed(self, effect: RecordChanged, now: float) -> None:
-        if effect.site == self._me:
-            if effect.record.catalog != self._own_catalog:
-                self._own_catalog = effect.record.catalog
-                self._note_news(now)
-                self._syncs.catalog_changed()
+        if (peer := self._roster.get(effect.site)) is None:
             return
-        if effect.record.catalog == self._own.record.catalog:
-            return
-        if effect.record.catalog != self._catalog_seen:
-            self._note_news(now)
-        self._catalog_seen = effect.record.catalog
-        if self._syncs.has_joined:
-            self._syncs.catalog_differs(self._roster.sites, now)
+        self._resize(now)  # it may have been upgraded
+        if not has_digests(peer.record):
+            self._spreading.older_record_changed(peer, now)
 
     # --- received messages -----------------------------------------------------------------------
-    def _message_received(self, sender: SiteId, message: GossipMessage, now: float) -> None:
+    def _message_received(self, sender: SiteId, message: GossipMessage, now: float) -> None:  # noqa: C901 - one arm a message
         accusations = self._accusations
         for signed in message.rumors:
             if signed.body not in accusations.seen:  # saves a call for most rumors
@@ -470,11 +527,17 @@ class Swim:
         match message:
             case Ping():
                 place = self._locations.for_ack(is_wanted=message.is_place_wanted)
-                ack = partial(Ack, message.number, self._me, coordinate=place)
+                vitals = self._packets.vitals_for(message)
+                ack = partial(Ack, message.number, self._me, coordinate=place, vitals=vitals)
                 self._packets.send(peer, ack, now)
             case Ack():
                 self._detector.ack_received(sender, message, now)
                 self._answer_received(now)
+                if message.subject == sender:
+                    self._vitals_heard(peer, message.vitals, now)
+            case CatalogChange():
+                is_notice = not message.documents
+                self._spreading.heard(peer, message.vitals.catalog, now, is_notice=is_notice)
             case Nack():
                 self._detector.nack_received(sender, message)
                 self._answer_received(now)
@@ -484,6 +547,17 @@ class Swim:
                 pass
             case _:
                 assert_never(message)
+
+    def _vitals_heard(self, peer: Peer, vitals: Vitals | None, now: float) -> None:
+        if not has_digests(peer.record):
+            self._spreading.heard(peer, peer.record.catalog, now)
+            return
+        mine = self.vitals
+        vitals = vitals or Vitals(0, mine.catalog, mine.view)
+        self._roster.take_load(peer, vitals.load_percent)
+        self._spreading.heard(peer, vitals.catalog, now)
+        if not (self._settings.is_metered or peer.record.is_metered):  # they get few rumors
+            self._syncs.view_heard(now, is_same=vitals.view == mine.view)
 
     def _answer_received(self, now: float) -> None:
         was_silent, was_isolated = self._isolation.is_silent(now), self._isolation.is_isolated
@@ -501,20 +575,20 @@ class Swim:
                 self._rumors.drop((peer.site, self._me))
 
     # --- gossip ----------------------------------------------------------------------------------
-    def _gossip_targets(self, now: float) -> tuple[SiteId, ...]:
+    def _gossip_targets(self, now: float) -> Sequence[SiteId]:
         is_news = now - self._news_at < NEWS_S
         return self._roster.reachable() if is_news else self._roster.unmetered()
 
     def _gossip_at(self, now: float) -> float:
         if not self._rumors.waiting or not self._gossip_targets(now):
             return NEVER
-        return self._gossiped_at + self._settings.gossip_interval_s
+        return self._gossip_free_at
 
     def _gossip(self, now: float) -> None:
         """Send rumors to a few members: at once after a pause, then at the gossip interval."""
         if self._gossip_at(now) > now:
             return
-        self._gossiped_at = now
+        self._gossip_free_at = now + self._settings.gossip_interval_s * self._cpu.patience(now)
         reachable = self._gossip_targets(now)
         count = min(self._settings.gossip_fanout, len(reachable))
         for site in self._rng.sample(reachable, count):
@@ -542,6 +616,7 @@ class Swim:
             if peer.suspicion is not None:
                 self._rumors.drop_about(peer.site, list(sites))
         self._roster.remove_accusers(sites, now)
+        self._resize(now)
         self._update_isolation(now)
 
     # --- repair ----------------------------------------------------------------------------------
@@ -561,19 +636,6 @@ class Swim:
     def _ask_sync(self, site: SiteId, reason: str) -> None:
         if (peer := self._roster.get(site)) is not None:
             self._out.append(SyncWith(site, peer.record.endpoint, reason))
-
-    def _catalog_candidates(self) -> list[SiteId]:
-        """Members whose catalog differs, preferably those with the newest known digest."""
-        mine = self._own.record.catalog
-        differing = [
-            peer
-            for site in self._roster.reachable()
-            if (peer := self._roster.get(site)) is not None and peer.record.catalog != mine
-        ]
-        if is_hidden(self._own.record):  # a sync with another hidden site would need a relay
-            differing = [peer for peer in differing if not is_hidden(peer.record)] or differing
-        newest = [peer.site for peer in differing if peer.record.catalog == self._catalog_seen]
-        return newest or [peer.site for peer in differing]
 
     def _try_lost(self, peer: Peer, with_sync: bool, now: float) -> None:  # noqa: FBT001 - callback
         self._detector.ping_once(peer, now)
@@ -613,11 +675,15 @@ class Swim:
     def _lagged(self, lag_s: float, now: float) -> None:
         """This process was stalled for ``lag_s``: ignore missing answers, and refute in advance."""
         self._lag_seen_at = now
+        self._cpu.lagged(lag_s, now)
         self._detector.health.change(min(self._settings.health_max // 2, math.ceil(lag_s)))
         self._detector.lagged(now)
         self._isolation.lagged(lag_s, now)
         self._roster.hold_all(lag_s, now + self._settings.probe_timeout_s)
         accusable_s = self._settings.probe_timeout_s + self._settings.indirect_timeout_s
+        if self._cpu.is_short(now) or self._roster.is_large:
+            # Every site pays for a refutation, so wait for an accusation while there is time.
+            accusable_s = max(accusable_s, self._roster.floor_s * self._cpu.patience(now) / 2)
         if lag_s >= accusable_s and self._roster.members and not self._has_left:
             self._refute_in_advance(now)
             self._syncs.bring_forward(now)  # rumors that we missed are not repeated

@@ -1,18 +1,19 @@
 """Decides when to run a state sync (anti-entropy), and with which member.
 
 A sync repairs what gossip missed. One runs at start (repeated until it succeeds), then periodically
-with a random member, and when there is a reason: an unknown member, a catalog that differs, a
-member that answers only over TCP. The number of open syncs and the rate per member are limited, and
-each kind has its own random delay.
+with a random member, and when there is a reason: an unknown member, a digest that differs, a member
+that answers only over TCP. The number of open syncs, their rate and the rate per member are limited,
+and each kind has its own random delay.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import NEVER
-from agent.membership.events import CATALOG_DIFFERS
+from agent.membership.cpu_shortage import CpuShortage
+from agent.membership.events import CATALOG_DIFFERS, PERIODIC, VIEWS_DIFFER
 from agent.membership.settings import Settings
 
 PARTNERS_MAX = 3
@@ -32,6 +33,15 @@ LOOK_UP_SPACING_S = 0.1
 
 CATALOG_TARGET_SPACING_S = 0.5
 """Least time between two syncs with one member when catalogs differ."""
+DIGESTS_TRIED_MAX = 64
+"""Catalog digests whose back-off is remembered."""
+
+RUMORS_TAKE_S = (2.0, 4.0)
+"""Delay of a sync that rumors under way may make needless."""
+BULK = 16
+"""With so many statements in one sync, rumors cannot keep up, and other members will have more."""
+CATCH_UP_S = (0.5, 1.5)
+"""Delay of the next sync after that."""
 
 
 @dataclass(slots=True)
@@ -44,7 +54,12 @@ class SyncPlan:
     """Keeps track of open syncs, and starts new ones."""
 
     def __init__(
-        self, settings: Settings, rng: Rng, ask: Callable[[SiteId, str], None], now: float
+        self,
+        settings: Settings,
+        rng: Rng,
+        ask: Callable[[SiteId, str], None],
+        now: float,
+        cpu: CpuShortage | None = None,
     ) -> None:
         """``ask(site, reason)`` emits the effect that starts a sync."""
         self._settings, self._rng, self._ask = settings, rng, ask
@@ -56,37 +71,46 @@ class SyncPlan:
         self._look_up_at, self._look_up_free_at = NEVER, now
         self._look_up_with: SiteId | None = None
         self._periodic_with: SiteId | None = None
-        self._catalog_with: SiteId | None = None
+        self._cpu = cpu or CpuShortage(now)
+        self._budget, self._budget_at = float(settings.sync_burst), now
         self._catalog_at = NEVER
-        self._catalog_delay_s = settings.catalog_spacing_s
-        self._catalog_free_at = now
+        self._catalog_of: tuple[SiteId, bytes] | None = None
+        """The member to sync with then, and its digest."""
+        self._tried: dict[bytes, tuple[float, float]] = {}
+        """For digests that a sync has not made ours: when to try again, and the pause after that."""
+        self._repair_at, self._repair_free_at, self._repair_pause_s = NEVER, now, RUMORS_TAKE_S[0]
 
     def start_with_silent(self, site: SiteId, reason: str, now: float) -> bool:
-        """Sync with a member that may not answer; these use at most half of the open syncs."""
-        return self._count_open(now) < self._settings.syncs_max // 2 and self.start(
-            site, reason, now
+        """Sync with a member that may not answer; these use at most half of the open syncs and of the budget."""
+        return (
+            self._count_open(now) < self._settings.syncs_max // 2
+            and self._refill(now) > self._settings.sync_burst / 2
+            and self.start(site, reason, now)
         )
 
     def start(self, site: SiteId, reason: str, now: float, spacing_s: float | None = None) -> bool:
-        """Start a sync now, unless too many are open or this member had one recently."""
-        if self._count_open(now) >= self._settings.syncs_max:
+        """Start a sync now, unless too many are open or were started, or this member had one recently."""
+        if self._count_open(now) >= self._settings.syncs_max or self._refill(now) < 1:
             return False
         spacing = self._settings.sync_spacing_s if spacing_s is None else spacing_s
         target = self._targets.get(site)
         if target is not None and (target.is_open or now - target.started_at < spacing):
             return False
         self._targets[site] = _Target(now, is_open=True)
+        self._budget -= 1
         self._ask(site, reason)
         return True
+
+    def _refill(self, now: float) -> float:
+        refill_s = self._settings.sync_refill_s * self._cpu.patience(now)
+        gained = max(0.0, now - self._budget_at) / refill_s
+        self._budget, self._budget_at = min(self._settings.sync_burst, self._budget + gained), now
+        return self._budget
 
     def ended(self, site: SiteId, *, succeeded: bool, now: float) -> None:
         """A sync has ended; the first successful one is the join."""
         if (target := self._targets.get(site)) is not None:
             target.is_open = False
-        if site == self._catalog_with:
-            self._catalog_with = None
-            if not succeeded and self._catalog_at == NEVER:
-                self._catalog_at = max(now, self._catalog_free_at)
         if site == self._periodic_with:
             self._periodic_with = None
             if not succeeded and self.has_joined:
@@ -110,7 +134,7 @@ class SyncPlan:
     @property
     def wake_at(self) -> float:
         """When a ``run_*`` method is due."""
-        return min(self._periodic_at, self._look_up_at, self._catalog_at)
+        return min(self._periodic_at, self._look_up_at, self._catalog_at, self._repair_at)
 
     def join_now(self, now: float) -> None:
         """Members became known before the first sync: start it at once."""
@@ -148,7 +172,7 @@ class SyncPlan:
         """Run the next periodic sync soon; at most once per period."""
         if not self._is_brought_forward:
             self._is_brought_forward = True
-            self._periodic_at = min(self._periodic_at, now + self._rng.uniform(2.0, 4.0))
+            self._periodic_at = min(self._periodic_at, now + self._rng.uniform(*RUMORS_TAKE_S))
 
     def end_pause(self, sites: int, now: float) -> None:
         """Something has changed: run the next periodic sync as if nothing had been quiet."""
@@ -157,7 +181,7 @@ class SyncPlan:
             self._periodic_at = now + period_s * self._rng.uniform(0.8, 1.2)
 
     def run_periodic(
-        self, partners: tuple[SiteId, ...], sites: int, now: float, least_s: float = 0.0
+        self, partners: Sequence[SiteId], sites: int, now: float, least_s: float = 0.0
     ) -> None:
         """Start the periodic sync if due; every second until the first success."""
         if self._periodic_at > now:
@@ -167,36 +191,73 @@ class SyncPlan:
         if self.has_joined:
             period_s = max(self._settings.sync_period_s(sites), least_s)
         self._periodic_at = now + period_s * self._rng.uniform(0.8, 1.2)
-        reason = "periodic" if self.has_joined else "join"
+        reason = PERIODIC if self.has_joined else "join"
         for site in self._rng.sample(partners, min(PARTNERS_MAX, len(partners))):
             if self.start(site, reason, now, spacing_s=1.0):
                 self._periodic_with = site
                 break
 
+    # --- differing views -------------------------------------------------------------------------
+    def view_heard(self, now: float, *, is_same: bool) -> None:
+        """A member told the digest of its view: sync if no member agrees with this site for a while."""
+        if is_same:
+            self._repair_at, self._repair_free_at = NEVER, now
+            self._repair_pause_s = RUMORS_TAKE_S[0]
+        elif self._repair_at == NEVER and self.has_joined:
+            self._repair_at = max(self._repair_free_at, now + self._rng.uniform(*RUMORS_TAKE_S))
+
+    def learned(self, statements: int, now: float) -> None:
+        """A sync has brought so much news: if that is a lot, go on with another member."""
+        if statements >= BULK:
+            self._repair_free_at, self._repair_pause_s = now, RUMORS_TAKE_S[0]
+            self._repair_at = now + self._rng.uniform(*CATCH_UP_S) * self._cpu.patience(now)
+
+    def run_repair(self, partners: Sequence[SiteId], sites: int, now: float) -> None:
+        """Start that sync if due; while syncs bring little, the pause between them doubles."""
+        if self._repair_at > now:
+            return
+        self._repair_at = NEVER
+        if not partners:
+            return
+        if not self.start(self._rng.choice(partners), VIEWS_DIFFER, now, spacing_s=1.0):
+            self._repair_at = now + self._rng.uniform(*REPEAT_S)
+            return
+        self._repair_free_at = now + self._repair_pause_s
+        self._repair_pause_s = min(2 * self._repair_pause_s, self._settings.sync_period_s(sites))
+
     # --- catalog ---------------------------------------------------------------------------------
-    def catalog_differs(self, sites: int, now: float) -> None:
-        """Schedule a catalog sync with a random delay that grows with the cluster."""
-        if self._catalog_at == NEVER:
-            spread_s = 0.02 + sites * self._settings.catalog_jitter_s
-            self._catalog_at = max(self._catalog_free_at, now + self._rng.uniform(0, spread_s))
+    def catalog_differs(self, site: SiteId, digest: bytes, at: float) -> None:
+        """Sync with ``site``, whose catalog has this digest, at ``at`` or after the back-off of that digest."""
+        at = max(at, self._tried.get(digest, (at,))[0])
+        if at < self._catalog_at:
+            self._catalog_at, self._catalog_of = at, (site, digest)
+
+    def catalog_agrees(self, site: SiteId) -> None:
+        """A member has our catalog, so it needs no sync."""
+        if self._catalog_of is not None and self._catalog_of[0] == site:
+            self._catalog_at, self._catalog_of = NEVER, None
 
     def catalog_changed(self) -> None:
-        """Our catalog changed, so syncs help: reset the back-off."""
-        self._catalog_delay_s = self._settings.catalog_spacing_s
+        """Our catalog changed: forget all differences. The next probes show those that remain."""
+        self._catalog_at, self._catalog_of = NEVER, None
+        self._tried.clear()
 
-    def run_catalog(self, candidates: Callable[[], list[SiteId]], now: float) -> None:
-        """Start the scheduled catalog sync if due and some member's catalog still differs."""
-        if self._catalog_at > now:
+    def was_tried(self, digest: bytes) -> bool:
+        """Whether a sync was started for this digest."""
+        return digest in self._tried
+
+    def run_catalog(self, now: float) -> None:
+        """Start the scheduled catalog sync if due."""
+        if self._catalog_at > now or self._catalog_of is None:
             return
-        self._catalog_at = NEVER
-        sites = candidates()
-        if not sites:
-            return
-        site = self._rng.choice(sites)
+        site, digest = self._catalog_of
         if not self.start(site, CATALOG_DIFFERS, now, spacing_s=CATALOG_TARGET_SPACING_S):
             # The open sync may have started before the change and miss it, so try again.
             self._catalog_at = now + CATALOG_TARGET_SPACING_S
             return
-        self._catalog_with = site
-        self._catalog_free_at = now + self._catalog_delay_s * self._rng.uniform(0.5, 1.0)
-        self._catalog_delay_s = min(self._catalog_delay_s * 2, self._settings.catalog_backoff_max_s)
+        self._catalog_at, self._catalog_of = NEVER, None
+        _, pause_s = self._tried.pop(digest, (now, self._settings.catalog_spacing_s))
+        if len(self._tried) >= DIGESTS_TRIED_MAX:
+            del self._tried[next(iter(self._tried))]
+        longer_s = min(2 * pause_s, self._settings.catalog_backoff_max_s)
+        self._tried[digest] = now + pause_s * self._rng.uniform(1.0, 1.5), longer_s

@@ -220,7 +220,7 @@ class FleetChecks(MembershipChecks):
                 raise RuleBroken("order", f"{short(me)} signs sequence {statement.sequence} again")
             self._signed[me] = statement
             before = self._told.get(me)
-            self._told[me] = plain = replace(statement, sequence=0, coordinate=b"")
+            self._told[me] = plain = replace(statement, sequence=0, coordinate=b"", minor=0)
             if plain != before:
                 # Coordinates alone are not spread as rumors: they are sent with acks and syncs.
                 self._published.setdefault(me, deque(maxlen=64)).append((now, statement.sequence))

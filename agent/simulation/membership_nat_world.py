@@ -162,7 +162,9 @@ class NatWorld(SealedWorld):
         self._names[name] = site.id
         return replace(
             super()._first_record(site),
-            features=int(Feature.ONE_PORT | (0 if site.is_metered else Feature.RELAY)),
+            features=int(
+                Feature.ONE_PORT | Feature.DIGESTS | (0 if site.is_metered else Feature.RELAY)
+            ),
             addresses=() if self.lan(site.id) else (Address(name, PORT),),
         )
 

@@ -37,7 +37,7 @@ from agent.simulation.network import Faults, Network
 from agent.site.simultaneous_join_batching import JoinBatching
 from agent.wire.gossip import GOSSIP, GossipMessage
 from agent.wire.limits import PACKET_BYTES_MAX
-from agent.wire.membership_records import Accusation, Endpoint, Signed, SiteRecord
+from agent.wire.membership_records import Accusation, Endpoint, Feature, Signed, SiteRecord
 from agent.wire.mesh_calls import MemberHead
 
 ENVELOPE_BYTES = 37
@@ -235,7 +235,7 @@ class MembershipWorld:
         sequence = site.boot_epoch << 32
         return SiteRecord(
             site.id, sequence, site.boot_epoch, sequence, "alive", site.endpoint, load=0.0, capacity=1.0, serving=(),
-            catalog=bytes(8), coordinate=site.place, is_metered=site.is_metered,
+            catalog=bytes(8), coordinate=site.place, is_metered=site.is_metered, features=int(Feature.DIGESTS),
         )  # fmt: skip
 
     def _started(self, site: MembershipSite) -> None:

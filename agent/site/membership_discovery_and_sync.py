@@ -52,6 +52,7 @@ from agent.site.site_events_and_effects import (
 from agent.site.state_sync import DOCUMENTS_PER_MESSAGE_MAX, FORGOTTEN, StateSync
 from agent.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.catalog_documents import Document
+from agent.wire.gossip import CatalogChange
 from agent.wire.limits import RUMOR_BYTES_MAX
 from agent.wire.membership_records import STATEMENTS, Closed, Endpoint, Passport, SiteRecord
 from agent.wire.mesh_calls import (
@@ -76,6 +77,8 @@ FORGET_EVERY_S = 3600.0
 """How often expired documents are removed from the catalog."""
 WITNESSES = 2
 """Number of members to which a leaving duplicate sends its record, so that they can report it."""
+_REPEATED_REASONS = (swim_events.CATALOG_DIFFERS, swim_events.VIEWS_DIFFER)
+"""Syncs that may be skipped, because the next probe asks for them again."""
 
 
 class MembersHost(Protocol):
@@ -223,10 +226,15 @@ class SiteMembership:
             self.check_duplicate(caller, now, is_live=True)
         is_new = sender not in self.swim.members()
         self.introduce((request.me,), now, is_caller=True)
+        self._load_heard(sender, request.load_percent, now)
         if is_new:
             self.joining.add(call, sender, request, now)
         else:
             self._answer_sync(call, sender, request, now)
+
+    def _load_heard(self, site: SiteId, load_percent: int | None, now: float) -> None:
+        if load_percent is not None:
+            self.step(swim_events.LoadHeard(site, load_percent), now)
 
     def push_received(self, push: Push, now: float) -> None:
         """Take what a member sends because this site lacks it."""
@@ -253,6 +261,12 @@ class SiteMembership:
         return any(now < until for site, until in self._fetching_pages_until.items() if site != but)
 
     # --- membership ------------------------------------------------------------------------------
+    def heard(self, event: swim_events.Heard, now: float) -> None:
+        """Handle a gossip packet; its documents first, so that membership compares the digest after them."""
+        if isinstance(event.message, CatalogChange) and event.message.documents:
+            self._host.take_documents(event.message.documents, now)
+        self.step(event, now)
+
     def step(self, event: swim_events.SwimEvent, now: float) -> None:  # noqa: C901, PLR0912 - one case an effect
         """Give membership an event and carry out its effects."""
         moved: list[SiteId] = []
@@ -262,10 +276,10 @@ class SiteMembership:
                 case swim_events.SendGossip():
                     self._emit(effect)
                 case swim_events.SyncWith(site, endpoint, reason):
-                    if reason == swim_events.CATALOG_DIFFERS and self._is_paging(site, now):
+                    if reason in _REPEATED_REASONS and self._is_paging(site, now):
                         self.step(swim_events.SyncEnded(site, succeeded=True), now)
                     else:
-                        self._sync(site, endpoint)
+                        self._sync(site, endpoint, reason=reason)
                 case swim_events.RememberPlace(coordinate):
                     row: dict[str, Scalar] = {"key": COORDINATE_KEY, "value": coordinate}
                     self._emit(Persist((Put("meta", row),)))
@@ -354,7 +368,8 @@ class SiteMembership:
         is_from_book: bool = False,
         is_caller: bool = False,
     ) -> int:
-        """Admit sites with a valid passport and take their records; returns how many were admitted."""
+        """Admit sites with a valid passport and take their records; returns how many passports and news there were."""
+        news = self.swim.news
         admitted = self.state_sync.admit(tuple(introductions), self._host.wall_s(now))
         if admitted:
             records = tuple(one.record for one in admitted)
@@ -362,16 +377,18 @@ class SiteMembership:
                 swim_events.Introduced(records, is_from_book, not is_from_book, is_caller), now
             )
         self._passports_changed(now)
-        return len(admitted)
+        return sum(bool(one.passport.chain) for one in admitted) + self.swim.news - news
 
     def _passports_changed(self, now: float) -> None:
         """Store renewed passports, and remove sites that were replaced by a new one of the same name."""
         members = self.swim.members()
-        for site in self._identities.take_renewed():
+        renewed = self._identities.take_renewed()
+        self.state_sync.members.renewed(renewed)
+        for site in renewed:
             member = members.get(site)
             if member is not None and member.signed is not None:
                 self._store_peer(site, member.signed.body, member.signed.signature)
-        if not self._identities.retired().isdisjoint(members):
+        if any(site in members for site in self._identities.retired()):
             gone, effects = self.state_sync.remove_refused(())
             self._emit(*effects, GatewayChanged(), *map(GatewayChanged, gone))
             self.step(swim_events.Revoked(gone), now)
@@ -413,11 +430,12 @@ class SiteMembership:
         endpoint: Endpoint,
         timeout_s: float = SYNC_TIMEOUT_S,
         page: int = 0,
+        reason: str = "",
     ) -> None:
         def answered(ended: CallEnded, at: float) -> None:
             who, reply, error = ended.site, ended.reply, ended.error
             if isinstance(reply, SyncReply):
-                self._synced(who, endpoint, reply, page, at)
+                self._synced(who, endpoint, reply, page, reason, at)
             elif not error:
                 error = reply.reason if isinstance(reply, Declined) else "no answer"
             self._syncing.discard(address)
@@ -437,39 +455,48 @@ class SiteMembership:
 
         address = (endpoint.host, endpoint.mesh_port)
         self._syncing.add(address)
-        request = self.state_sync.request(site, is_next_page=page > 0)
+        request = self.state_sync.request(site, reason, is_next_page=page > 0)
         self._host.ask(site, endpoint, request, timeout_s, answered)
 
     def _synced(
-        self, who: SiteId | None, endpoint: Endpoint, reply: SyncReply, page: int, now: float
+        self,
+        who: SiteId | None,
+        endpoint: Endpoint,
+        reply: SyncReply,
+        page: int,
+        reason: str,
+        now: float,
     ) -> None:
         """Apply the reply, push what the other side lacks, and go on while either has more."""
         has_learned = self.learn_trust(reply.trust_entries, reply.trust, now)
         is_pulling = self._is_sending_pages(who, now)
         push, is_all_pushed = (None, True) if is_pulling else self.state_sync.push(reply, who)
         admitted = self.introduce(reply.members, now)
-        errors = self._host.take_documents(reply.documents, now, has_more=reply.has_more)
+        is_full = len(reply.documents) >= DOCUMENTS_PER_MESSAGE_MAX
+        errors = self._host.take_documents(reply.documents, now, has_more=is_full)
+        is_complete, has_parts = is_all_pushed and not reply.has_more, False
         if who is not None:
             self.state_sync.note_reply(who, reply)
+            has_parts = self.state_sync.members.note_reply(who, reply, is_complete=is_complete)
             self.clocks.heard(who, reply.wall_ms, now)
+            self._load_heard(who, reply.load_percent, now)
             if not reply.parts:
                 self._warn_of_refusals(who, [one for one in errors if one != FORGOTTEN])
-        is_useful = bool(
-            has_learned or admitted or errors.count("") or push is not None or reply.parts
-        )
-        has_more = is_useful and page < PAGES_MAX and (reply.has_more or not is_all_pushed)
+        has_digests = page == 0 or reply.parts or reply.member_parts
+        is_useful = bool(has_learned or admitted or errors.count("") or push or has_digests)
+        has_more = page < PAGES_MAX and (has_parts if is_complete else is_useful)
         if self._is_fetching_pages(now, but=who):
             has_more = False  # another member sends the same pages; the next sync brings the rest
         if who is not None:
             _set_paging(self._fetching_pages_until, who, now, has_more=has_more)
         if push is None or who is None:
             if has_more:
-                self._sync(who, endpoint, page=page + 1)
+                self._sync(who, endpoint, page=page + 1, reason=reason)
             return
 
         def pushed(ended: CallEnded, _: float) -> None:
             if has_more and isinstance(ended.reply, Done):
-                self._sync(who, endpoint, page=page + 1)
+                self._sync(who, endpoint, page=page + 1, reason=reason)
 
         self._host.ask(who, endpoint, push, SYNC_TIMEOUT_S, pushed)
 
@@ -494,7 +521,7 @@ class SiteMembership:
             return
         endpoint = member.record.endpoint
         if (endpoint.host, endpoint.mesh_port) not in self._syncing:
-            self._sync(site, endpoint)
+            self._sync(site, endpoint, reason=swim_events.CATALOG_DIFFERS)
 
     # --- the trust log ---------------------------------------------------------------------------
     def learn_trust(self, entries: Sequence[bytes], theirs: TrustHeads | None, now: float) -> bool:
@@ -514,6 +541,7 @@ class SiteMembership:
             self.step(swim_events.Revoked(gone), now)
             self._host.members_changed(now)
         self._host.catalog_changed(now)
+        self.step(swim_events.CatalogGrew(), now)
         self._emit(TrustChanged(), GatewayChanged(), *map(GatewayChanged, gone))
 
 

@@ -162,7 +162,7 @@ class Site:
             digest8(self.catalog, trust), stored.coordinate, mark,
             is_metered=swim_settings.is_metered, sends_alerts=settings.sends_alerts,
             closed=0 if settings.listens else int(NOT_LISTENING), addresses=addresses, relay_in=settings.relay_in,
-            features=int(Feature.ONE_PORT | Feature.JOBS | (Feature.RELAY if may_relay else 0)),
+            features=int(Feature.ONE_PORT | Feature.DIGESTS | Feature.JOBS | (Feature.RELAY if may_relay else 0)),
         )  # fmt: skip
         self._outbox: list[SiteEffect] = []
         self._members = members = SiteMembership(
@@ -226,9 +226,10 @@ class Site:
     def step(self, event: SiteEvent, now: float) -> list[SiteEffect]:  # noqa: C901, PLR0912, PLR0915 - one case an event
         """Handle one event and return the effects in the order in which to carry them out."""
         match event:
+            case swim_events.Heard():
+                self._members.heard(event, now)
             case (
-                swim_events.Heard()
-                | swim_events.SendFailed()
+                swim_events.SendFailed()
                 | swim_events.PortRefused()
                 | swim_events.Doubted()
             ):
@@ -559,6 +560,7 @@ class Site:
             if has_more:
                 self.site_blobs.schedule_update(now)
             else:
+                self._members.step(swim_events.CatalogGrew(tuple(one for one, _ in changed)), now)
                 self.site_blobs.update_models(now)
         return errors
 

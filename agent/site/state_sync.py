@@ -1,6 +1,7 @@
-"""State sync (anti-entropy): two sites exchange what each lacks, in one or two calls.
+"""State sync (anti-entropy): two sites exchange what each lacks, in a few calls.
 
-The request lists what the caller has. The reply brings what it lacks and lists what the other side
+The first request has digests only. If they differ, the next lists what the caller has in the parts
+that differ (for members, see ``member_sync``). The reply brings what it lacks and lists what the other side
 lacks, and a ``Push`` delivers that. All passports, records and documents are verified before they
 change anything, so a dishonest member can only waste time. Trust log entries are applied first,
 because they decide whose passports and documents are valid.
@@ -22,7 +23,9 @@ from agent.identity.certificates import Identity
 from agent.identity.document_signing import check_document
 from agent.identity.known_identities import KnownIdentities
 from agent.identity.trust_log import TrustLog
+from agent.membership.events import CATALOG_DIFFERS, PERIODIC, VIEWS_DIFFER
 from agent.membership.swim import Swim
+from agent.site.member_sync import MemberSync
 from agent.site.site_events_and_effects import Noted, Persist, SiteEffect
 from agent.wire.catalog_documents import Body, Document, Submitter, key_of
 from agent.wire.limits import HEADS_MAX
@@ -30,7 +33,6 @@ from agent.wire.membership_records import Passport
 from agent.wire.mesh_calls import (
     PRINT_BYTES,
     Introduction,
-    MemberHead,
     Push,
     SyncReply,
     SyncRequest,
@@ -40,9 +42,6 @@ from agent.wire.mesh_calls import (
 DOCUMENTS_PER_MESSAGE_MAX = 128
 LISTED_MAX = 1000
 """Up to this size a request lists all documents: 8 kB, and no second call."""
-MEMBERS_PER_MESSAGE_MAX = 128
-"""Verifying the signatures of one message takes about 50 ms. The rest follows in the next message,
-and gossip is handled in between."""
 TRUST_PER_MESSAGE_MAX = 128
 TRUST_BYTES_MAX = 512 << 10
 """An entry usually has 250 bytes, and members and documents share the message."""
@@ -58,17 +57,6 @@ def digest8(catalog: Catalog, trust: TrustLog) -> bytes:
     """Digest of catalog and trust log together; if a member's differs, a sync is needed."""
     pairs = zip(catalog.digest8, trust.digest8, strict=True)
     return bytes(one ^ other for one, other in pairs)
-
-
-def _issued_at(identity: Identity | None) -> int:
-    return 0 if identity is None else max(0, int(identity.not_before.timestamp()))
-
-
-def _is_ahead(head: MemberHead, other: MemberHead | None) -> bool:
-    """Whether ``head`` stands for a newer record or passport than ``other``."""
-    if other is None or head.sequence > other.sequence:
-        return True
-    return 0 < other.issued_at < head.issued_at
 
 
 def _refusal(identity: Identity | None, site: SiteId, trust: TrustLog) -> str:
@@ -98,9 +86,9 @@ class StateSync:
     ) -> None:
         """``trust`` says who is revoked and whose documents are valid; ``history`` keeps replaced documents."""
         self._history = history
-        self._me, self._passport, self._identities = me, passport, identities
+        self._me, self._identities = me, identities
         self._swim, self._catalog, self._clock, self._trust = swim, catalog, clock, trust
-        self._issued_at = 0
+        self.members = MemberSync(passport, identities, swim, trust)
         self._warned: set[str] = set()
         """Warnings of versions published twice; each sync would repeat them."""
         self._print_readers: set[SiteId] = set()
@@ -112,26 +100,32 @@ class StateSync:
 
     def recertified(self, passport: Passport, identity: Identity) -> None:
         """Use this site's renewed passport from now on."""
-        self._passport, self._issued_at = passport, _issued_at(identity)
+        self.members.recertified(passport, identity)
 
-    def _heads(self) -> tuple[MemberHead, ...]:
-        """The sequence and passport date of every known member."""
-        heads = []
-        for head in self._swim.heads():
-            identity = self._identities.get(head.site)
-            issued_at = self._issued_at if head.site == self._me else _issued_at(identity)
-            heads.append(MemberHead(head.site, head.sequence, issued_at))
-        return tuple(heads)
-
-    def request(self, to: SiteId | None = None, *, is_next_page: bool = False) -> SyncRequest:
-        """Build a request that lists what this site has, in the shortest form that ``to`` understands."""
+    def request(
+        self, to: SiteId | None = None, reason: str = "", *, is_next_page: bool = False
+    ) -> SyncRequest:
+        """Build a request that says what this site has, in the shortest form that ``to`` understands."""
+        has_tree = self.members.has_tree(to)
+        is_routine = has_tree and reason in (PERIODIC, VIEWS_DIFFER)
+        is_fetch = has_tree and reason == CATALOG_DIFFERS
+        knows_us = is_routine or is_fetch or (has_tree and is_next_page)
         base = SyncRequest(
-            Introduction(self._passport, self._swim.signed), self._heads(), (), self._trust.heads()
-        )
+            self.members.me(has_passport=not knows_us), (), (),
+            load_percent=self._swim.vitals.load_percent, skips_members=is_fetch,
+        )  # fmt: skip
+        if is_routine and not is_next_page and not self._trust.trouble:
+            base = replace(base, trust_digest=self._trust.digest8)
+        else:
+            base = replace(base, trust=self._trust.heads())
+        if not is_fetch:
+            base = self.members.describe(base, to, is_next_page=is_next_page)
         differing = self._differing.get(to, b"") if to is not None and is_next_page else b""
         count, is_known = len(self._catalog), to in self._print_readers
         if differing:
             return replace(base, prints=self._catalog.prints(differing), parts=differing)
+        if has_tree:
+            return replace(base, catalog=self._catalog.digest8)
         if not is_known and count <= LISTED_MAX:
             return replace(base, documents=self._catalog.heads())
         if to in self._part_readers and (count > LISTED_MAX or not self._is_behind(to)):
@@ -142,7 +136,7 @@ class StateSync:
         return replace(base, catalog=self._catalog.digest8)
 
     def _is_behind(self, site: SiteId | None) -> bool:
-        """Whether a member's record announces another catalog or trust log than this site's."""
+        """Whether an older member's record announces another catalog or trust log than this site's."""
         member = None if site is None else self._swim.members().get(site)
         return member is not None and member.record.catalog != digest8(self._catalog, self._trust)
 
@@ -166,40 +160,37 @@ class StateSync:
         self, request: SyncRequest, asker: SiteId | None = None, wall_s: float = 0.0
     ) -> SyncReply:
         """Reply with what the caller lacks (accusations against it included), and list what it should push."""
-        theirs = {head.site: head for head in request.members}
-        mine = {head.site: head for head in self._heads()}
-        newer = [site for site, head in mine.items() if _is_ahead(head, theirs.get(site))]
-        newer.sort(key=lambda site: (site != self._me, site))
-        members, is_all = self._introductions(newer)
-        refused = self._trust.revoked() | self._identities.retired()
-        wanted = tuple(
-            site
-            for site, head in sorted(theirs.items())
-            if _is_ahead(head, mine.get(site)) and site not in refused
-        )
+        members = self.members.answer(request, asker, wall_s)
+        is_all = members.is_all
         parts = b""
         if request.parts or request.prints:
             difference = self._catalog.missing_prints(request.prints, request.parts)
         elif request.catalog:
-            difference = Difference(())
-            if request.catalog != self._catalog.digest8:
+            is_same = request.catalog == self._catalog.digest8
+            changes = () if is_same else self._catalog.since(request.catalog)
+            difference = Difference(changes or ())
+            if changes is None:
                 parts, is_all = self._catalog.parts(), False
         else:
             difference = self._catalog.missing(request.documents)
         documents = difference.newer_here[:DOCUMENTS_PER_MESSAGE_MAX]
         is_all = is_all and len(documents) == len(difference.newer_here)
         entries, is_all_trust = self._trust_lacking(request.trust)
+        has_same_trust = request.trust_digest == self._trust.digest8 and not self._trust.trouble
+        is_all_trust = is_all_trust and (has_same_trust or not request.trust_digest)
         return SyncReply(
-            (*members, *self._evidence(asker)), documents, wanted, difference.wanted,
-            has_more=not (is_all and is_all_trust), trust=self._trust.heads(),
+            tuple(members.members), documents, members.wanted, difference.wanted,
+            has_more=not (is_all and is_all_trust), trust=None if has_same_trust else self._trust.heads(),
             trust_entries=entries, wall_ms=max(0, int(wall_s * 1000)),
             wanted_prints=difference.wanted_prints, knows_prints=True, knows_parts=True, parts=parts,
+            load_percent=self._swim.vitals.load_percent, member_parts=members.parts,
+            wanted_heads=members.wanted_heads,
         )  # fmt: skip
 
     def push(self, reply: SyncReply, to: SiteId | None = None) -> tuple[Push | None, bool]:
         """Return a ``Push`` with what the other side lacks (None: nothing), and whether that is all of it."""
-        members, is_all = self._introductions(reply.wanted_members)
-        members = (*members, *self._evidence(to))
+        lacking = self.members.push(reply, to)
+        members, is_all = tuple(lacking.members), lacking.is_all
         if reply.wanted_prints:
             count = len(reply.wanted_prints) // PRINT_BYTES
             documents = self._catalog.of_prints(reply.wanted_prints)
@@ -270,48 +261,18 @@ class StateSync:
         writes = (*self._trust.confirm(), Delete("meta", (TRUST_DOUBTED,)))
         return [Persist(writes), Noted(text)]
 
-    def _evidence(self, site: SiteId | None) -> tuple[Introduction, ...]:
-        """Accusations that ``site`` should know, each with its accuser's passport.
-
-        A site that is reachable over TCP only would not learn otherwise why others take it for
-        dead.
-        """
-        if site is None:
-            return ()
-        found = []
-        for speaker, signed in self._swim.evidence_for(site):
-            passport = self._passport if speaker == self._me else self._identities.passport(speaker)
-            if passport is not None:
-                found.append(Introduction(passport, signed))
-        return tuple(found)
-
-    def _introductions(self, sites: Sequence[SiteId]) -> tuple[tuple[Introduction, ...], bool]:
-        """One page of ``sites`` with records and passports, and whether that is all of them."""
-        found: list[Introduction] = []
-        for site in sites:
-            if len(found) >= MEMBERS_PER_MESSAGE_MAX:
-                return tuple(found), False
-            if (introduction := self.introduction(site)) is not None:
-                found.append(introduction)
-        return tuple(found), True
-
     def introduction(self, site: SiteId) -> Introduction | None:
         """A member's record and passport."""
-        if site == self._me:
-            return Introduction(self._passport, self._swim.signed)
-        member = self._swim.members().get(site)
-        passport = self._identities.passport(site)
-        if member is None or passport is None or member.signed is None:
-            return None
-        return Introduction(passport, member.signed)
+        return self.members.introduction(site)
 
     def admit(self, introductions: tuple[Introduction, ...], wall_s: float) -> list[Introduction]:
-        """Return the sites with a valid passport; a member may pass on invalid ones."""
+        """Drop the statements that come with an invalid passport; one without any needs a known key later."""
         admitted = []
         now = datetime.fromtimestamp(wall_s, UTC)
         for introduction in introductions:
             try:
-                self._identities.admit(introduction.passport, now)
+                if introduction.passport.chain:
+                    self._identities.admit(introduction.passport, now)
             except AtollError:
                 continue
             admitted.append(introduction)

@@ -3,8 +3,9 @@
 from dataclasses import dataclass
 from typing import Annotated
 
-from agent.wire.membership_records import Counter, PackedCoordinate, Signed, Site
-from agent.wire.messagepack_codec import AtMost, Tagged, omitted
+from agent.wire.catalog_documents import Document
+from agent.wire.membership_records import Counter, PackedCoordinate, Signed, Site, Vitals
+from agent.wire.messagepack_codec import AtMost, Range, Tagged, omitted
 
 Rumors = Annotated[tuple[Signed, ...], AtMost(16)]
 
@@ -17,6 +18,8 @@ class Ping:
     rumors: Rumors = ()
     is_place_wanted: bool = omitted(False)
     """The sender does not know the receiver's coordinate; the ack should contain it."""
+    check: Annotated[int, Range(0, 2**32 - 1)] | None = omitted(None)
+    """CRC-32 of the sender's two digests (``Vitals``); None: an older version."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +32,8 @@ class Ack:
     coordinate: PackedCoordinate = omitted(b"")
     """The sender's coordinate, if it was asked for or differs from its record. Empty if ``subject`` is
     another site."""
+    vitals: Vitals | None = omitted(None)
+    """Left out if the sender is idle and has the digests of the ping's ``check``, or if ``subject`` is another site."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,5 +60,15 @@ class Gossip:
     rumors: Rumors = ()
 
 
-GossipMessage = Ping | Ack | Nack | PingRequest | Gossip
-GOSSIP = Tagged({1: Ping, 2: Ack, 3: Nack, 4: PingRequest, 5: Gossip})
+@dataclass(frozen=True, slots=True)
+class CatalogChange:
+    """The sender's catalog or trust log has just changed."""
+
+    vitals: Vitals
+    documents: Annotated[tuple[Document, ...], AtMost(16)] = ()
+    """The new documents; empty if the change does not fit into a packet, and must be fetched by a state sync."""
+    rumors: Rumors = ()
+
+
+GossipMessage = Ping | Ack | Nack | PingRequest | Gossip | CatalogChange
+GOSSIP = Tagged({1: Ping, 2: Ack, 3: Nack, 4: PingRequest, 5: Gossip, 6: CatalogChange})

@@ -163,6 +163,8 @@ class Feature(IntFlag):
     """Its mesh port also takes requests and blob transfers, reversed and relayed connections, and forwarded gossip."""
     RELAY = 2
     """Its operator lets it be a home and a relay."""
+    DIGESTS = 4
+    """It tells load and digests in probes instead of its record, takes ``CatalogChange``, and compares members by hash tree."""
     JOBS = 8
     """It knows ``Job.sites_per_round``."""
 
@@ -183,14 +185,13 @@ class SiteRecord:
     status: Literal["alive", "draining", "left"]
     endpoint: Endpoint
     load: Annotated[float, Range(0.0, 1e6)]
-    """Share of the site's inference slots in use: 0 = idle, 1 = full, above 1 = requests are
-    waiting."""
+    """As in ``Vitals``. With ``Feature.DIGESTS`` it is 0, except in a small cluster with older sites."""
     capacity: Annotated[float, Range(0.0, 1e9)]
     """Relative computing power (from the hardware profile), used as a weight; > 0 if it takes
     work."""
     serving: Annotated[tuple[Served, ...], AtMost(SERVING_PER_RECORD_MAX)]
     catalog: Annotated[bytes, Length(8)]
-    """First 8 bytes of the digest of catalog and trust log; if it differs, a sync is needed."""
+    """As in ``Vitals``. With ``Feature.DIGESTS`` it may be outdated."""
     coordinate: PackedCoordinate = omitted(b"")
     """Network coordinate (``membership/coordinates.py``); empty: unknown."""
     mark: Annotated[bytes, AtMost(8)] = omitted(b"")
@@ -214,6 +215,24 @@ class SiteRecord:
     """Relays to which the site keeps a connection, because calls or gossip do not reach it otherwise."""
     relay_in: Annotated[tuple[Name, ...], AtMost(RELAY_PLACES_MAX)] = omitted(())
     """Jurisdictions and groups, besides its own, whose relays may carry its traffic."""
+    minor: Annotated[int, Range(0, 2**32 - 1)] = omitted(0)
+    """Number of records in a row, up to this one, that changed only measurements. They spread by state syncs only."""
+
+
+LOAD_PERCENT_MAX = 10**8
+LoadPercent = Annotated[int, Range(0, LOAD_PERCENT_MAX)]
+"""Share of a site's inference slots in use: 0 = idle, 100 = full, above = requests are waiting."""
+
+
+@dataclass(frozen=True, slots=True)
+class Vitals:
+    """What changes too often for a record; a site tells it only to those that it talks to anyway."""
+
+    load_percent: LoadPercent
+    catalog: Annotated[bytes, Length(8)]
+    """Digest of catalog and trust log."""
+    view: Annotated[int, Range(0, 2**32 - 1)]
+    """Digest of the living sites and their records, minor changes aside."""
 
 
 @dataclass(frozen=True, slots=True)

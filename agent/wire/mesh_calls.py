@@ -28,6 +28,7 @@ from agent.wire.membership_records import (
     INVENTORY_ENTRY_BYTES,
     Counter,
     Identifier,
+    LoadPercent,
     Name,
     Passport,
     Signed,
@@ -76,7 +77,12 @@ PRINT_BYTES = 8
 """Two of 10,000 documents have the same print in one of 10^11 catalogs."""
 PARTS = 256
 """A catalog is divided into parts by the first byte of each document's print. After one change
-among 50,000 documents, two sites compare only 200 of them."""
+among 50,000 documents, two sites compare only 200 of them. Members are divided by the first byte of their ids."""
+MEMBER_PART_BYTES = 4
+"""Digest of one part of the members."""
+MEMBER_HEAD_BYTES = 21
+PackedHeads = Annotated[bytes, AtMost(MEMBER_HEAD_BYTES * MEMBERS_MAX)]
+"""Heads of members, joined (``agent.site.member_tree``)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,6 +131,7 @@ class Introduction:
     """A member's record, and the passport that proves its identity."""
 
     passport: Passport
+    """Its chain is empty if the receiver has it already."""
     record: Signed
 
 
@@ -145,6 +152,16 @@ class SyncRequest:
     ``parts``."""
     parts: Annotated[bytes, AtMost(PARTS // 8)] = omitted(b"")
     """A bit for each catalog part that differs; ``prints`` then covers these parts only."""
+    load_percent: LoadPercent | None = omitted(None)
+    skips_members: bool = omitted(False)
+    """Only catalog and trust log are to be compared."""
+    trust_digest: Annotated[bytes, AtMost(8)] = omitted(b"")
+    """Replaces ``trust``. If it differs, the reply contains ``trust``."""
+    members_digest: Annotated[bytes, AtMost(8)] = omitted(b"")
+    """Replaces ``members``: the root of their hash tree. If it differs, the reply contains ``member_parts``."""
+    member_parts: Annotated[bytes, AtMost(PARTS // 8)] = omitted(b"")
+    """Replaces both: a bit for each part of the members that ``member_heads`` lists."""
+    member_heads: PackedHeads = omitted(b"")
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,6 +189,11 @@ class SyncReply:
     parts: Annotated[bytes, AtMost(PRINT_BYTES * PARTS)] = omitted(b"")
     """Digest of each part of the catalog, if the whole differs; the next request covers the
     differing parts."""
+    load_percent: LoadPercent | None = omitted(None)
+    member_parts: Annotated[bytes, AtMost(MEMBER_PART_BYTES * PARTS)] = omitted(b"")
+    """Digest of each part of the members, if the whole differs."""
+    wanted_heads: PackedHeads = omitted(b"")
+    """Replaces ``wanted_members``: the replying site's heads of the members of which the caller knows more."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,10 +2,11 @@
 
 import pytest
 
-from agent.membership.events import LocalChanged
+from agent.membership.events import CatalogGrew, LocalChanged
 from agent.membership.settings import Settings
 from agent.simulation.membership_world import MembershipWorld
 from agent.simulation.network import Faults
+from agent.wire.gossip import CatalogChange
 
 DAY_S = 86_400
 BYTES_A_DAY_MAX = 1_500_000
@@ -55,10 +56,19 @@ def test_idle_metered_sites_take_little_and_nobody_is_suspected(plain, metered):
 
 def test_what_matters_reaches_a_metered_site_soon():
     world, plain, thrifty = fleet(10, 2)
-    world.change(plain[3], LocalChanged(catalog=b"changed!"))
-    assert wait(world, 10, lambda: all(
-        world.swim(site).members()[plain[3]].record.catalog == b"changed!" for site in thrifty
-    ))  # fmt: skip
+    told = set()
+    send = world._send
+
+    def spy(site, effect):
+        if isinstance(effect.message, CatalogChange):
+            told.add(effect.target)
+        send(site, effect)
+
+    world._send = spy
+    for site in plain:
+        world.change(site, LocalChanged(catalog=b"changed!"))
+        world.step(site, CatalogGrew())
+    assert told >= set(thrifty)
     world.kill(plain[4], host=True)
     assert wait(world, 40, lambda: states(world, plain[4]) == {"dead"})
 

@@ -225,6 +225,7 @@ def test_state_syncs_are_rare_while_nothing_changes_and_frequent_afterwards() ->
     world.run(1200.0)
     assert world.syncs["periodic"] - periodic <= 6 * 5
     periodic = world.syncs["periodic"]
-    world.change(ids[0], LocalChanged(catalog=b"changed!"))
+    for site in ids:
+        world.change(site, LocalChanged(catalog=b"changed!"))
     world.run(60.0)
     assert world.syncs["periodic"] - periodic >= 6

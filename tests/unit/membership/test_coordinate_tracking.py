@@ -50,7 +50,7 @@ class Rig:
             out=self.out, now=0.0,
         )  # fmt: skip
         told = record("a")
-        self.peer = Peer(site("a"), told, signed(told), "alive", 0.0)
+        self.peer = Peer(site("a"), told, signed(told), "alive", 0.0, 0.0)
         self.now = 0.0
 
     def measure(self, trip_s: float, x: float = 0.05, *, every_s: float = 1.0) -> None:
@@ -114,6 +114,7 @@ def test_the_first_place_is_written_as_soon_as_it_is_known() -> None:
 
 def test_a_place_that_waits_for_another_change_makes_no_record_of_its_own() -> None:
     rig = Rig()
+    rig.own.resize(2, 0.0, has_older=True)
     rig.own.change(LocalChanged(load=0.9), 0.0)
     rig.own.publish(0.0)
     rig.own.change(LocalChanged(load=0.1), 0.0)

@@ -3,7 +3,7 @@ from mesh_of_statements import BOOT, Notary, record, signature, site
 
 from agent.foundation.state_machine_interface import NEVER
 from agent.membership.events import LocalChanged
-from agent.membership.own_record import OwnRecord
+from agent.membership.own_record import OwnRecord, is_quiet
 from agent.membership.roster import Roster, StatementResult
 from agent.membership.settings import Settings
 from agent.wire import limits
@@ -51,16 +51,54 @@ def test_changes_in_quick_succession_become_one_record() -> None:
     assert (mine.record.sequence, mine.record.capacity) == (BOOT + 2, 3.0)
 
 
-def test_a_small_change_of_load_is_not_worth_a_record() -> None:
+@pytest.mark.parametrize(("sites", "has_older"), [(3, False), (1000, False), (1000, True)])
+def test_load_and_catalog_make_no_record(sites: int, has_older: bool) -> None:
     mine = own()
+    mine.resize(sites, 200.0, has_older=has_older)
+    mine.change(LocalChanged(load=0.9, catalog=b"12345678"), 200.0)
+    assert mine.due_at == NEVER
+    mine.refute(BOOT, 201.0)
+    assert (mine.record.load, mine.record.catalog) == (0.0, b"12345678")
+
+
+def test_an_older_site_in_a_small_cluster_finds_the_catalog_in_the_record() -> None:
+    mine = own()
+    mine.change(LocalChanged(catalog=b"12345678"), 200.0)
+    mine.resize(3, 201.0, has_older=True)
+    assert mine.due_at == 201.0
+
+
+def test_run_times_wait_in_a_large_cluster_and_are_no_rumor() -> None:
+    mine = own(serving=(Served(bytes(8), 1000),))
+    mine.resize(1000, 200.0, has_older=False)
+    first = mine.record
+    mine.change(LocalChanged(serving=(Served(bytes(8), 2000),)), 200.0)
+    due_at = mine.due_at
+    assert 2500 <= due_at - 200.0 <= 7500
+    mine.change(LocalChanged(serving=(Served(bytes(8), 3000),)), 300.0)
+    assert mine.due_at == due_at
+    mine.publish(due_at)
+    assert is_quiet(first, mine.record)
+    mine.change(LocalChanged(serving=()), 9000.0)
+    mine.publish(mine.due_at)
+    assert mine.move(b"place", 9001.0)
+    assert not is_quiet(first, mine.record), (
+        "a site that has missed the change between must pass it on"
+    )
+
+
+def test_a_small_change_of_load_is_not_worth_a_record_for_older_sites() -> None:
+    mine = own()
+    mine.resize(3, 200.0, has_older=True)
     mine.change(LocalChanged(load=0.09), 200.0)
     assert mine.due_at == NEVER
     mine.change(LocalChanged(load=0.11), 200.0)
     assert mine.due_at == 200.0
 
 
-def test_load_is_told_at_most_every_two_seconds() -> None:
+def test_load_is_told_to_older_sites_at_most_every_two_seconds() -> None:
     mine = own()
+    mine.resize(3, 200.0, has_older=True)
     mine.change(LocalChanged(load=0.5), 200.0)
     mine.publish(200.0)
     mine.change(LocalChanged(load=0.9), 200.5)
@@ -122,7 +160,7 @@ def test_the_longest_record_fits_and_its_models_become_known(count) -> None:
     first = record(
         "me", most << 30, endpoint=Endpoint("f" * 45, 65_535, 65_535), load=0.1, capacity=0.1, boot_epoch=most,
         status="draining", coordinate=bytes(32), mark=bytes(8), closed=255, is_metered=True, sends_alerts=True,
-        features=65_535, incarnation=most << 30,
+        features=65_535, incarnation=most << 30, minor=most,
         relay_in=("x" * limits.RELAY_PLACE_CHARS_MAX,) * limits.RELAY_PLACES_MAX,
     )  # fmt: skip
     trial = RolloutProgress(bytes(8), Stage.TRYING, most, most, most, Gate.ERRORS, is_up=True)

@@ -6,7 +6,7 @@ from mesh_of_statements import site
 from agent.foundation.state_machine_interface import NEVER
 from agent.membership.probe_order_and_tracking import OpenProbes, ProbeOrder
 
-ALL = tuple(site(f"s{number}") for number in range(20))
+ALL = tuple(sorted(site(f"s{number}") for number in range(20)))
 ME = site("me")
 
 
@@ -37,7 +37,7 @@ def test_a_new_member_enters_the_present_round() -> None:
     order.next(ALL)
     new = site("new")
     order.insert(new)
-    assert new in [order.next((*ALL, new)) for _ in range(42)][1::2][:21]
+    assert new in [order.next(sorted((*ALL, new))) for _ in range(42)][1::2][:21]
 
 
 def test_nobody_is_probed_where_nobody_is() -> None:

@@ -1,11 +1,12 @@
 import itertools
 from random import Random
 
+import pytest
 from mesh_of_statements import site
 
 from agent.foundation.ids import SiteId
 from agent.membership.settings import Settings
-from agent.membership.sync_schedule import SyncPlan
+from agent.membership.sync_schedule import BULK, SyncPlan
 
 A, B, C = site("a"), site("b"), site("c")
 SETTINGS = Settings.lan()
@@ -113,61 +114,72 @@ def test_a_healed_cut_brings_one_sync_forward() -> None:
     assert 9.0 <= bench.plan.wake_at <= 11.0
 
 
-def test_a_differing_catalog_is_synced_soon_and_then_ever_more_slowly() -> None:
+@pytest.mark.parametrize("succeeded", [True, False])
+def test_a_catalog_that_keeps_differing_is_synced_ever_more_slowly(succeeded: bool) -> None:
     bench = Bench()
     times = []
-    now = 0.0
-    while now < 300.0:
-        bench.plan.catalog_differs(3, now)
+    for step in range(6000):
+        now = step / 20
+        bench.plan.catalog_differs(A, b"first", now)
         before = len(bench.asked)
-        bench.plan.run_catalog(lambda: [A], now)
+        bench.plan.run_catalog(now)
         if len(bench.asked) > before:
             times.append(now)
-            bench.plan.ended(A, succeeded=True, now=now)
-        now += 0.05
-    assert times[0] <= 0.1
+            bench.plan.ended(A, succeeded=succeeded, now=now)
+    assert times[0] == 0.0
     gaps = [late - early for early, late in itertools.pairwise(times)]
-    assert gaps[0] <= 1.1
+    assert gaps[0] <= 1.6
     assert gaps[-1] >= 25.0
-    bench.plan.catalog_changed()
-    bench.plan.catalog_differs(3, now + 60)
-    bench.plan.run_catalog(lambda: [B], now + 61)
-    assert bench.asked[-1] == (B, "catalog differs")
+    bench.plan.catalog_differs(B, b"second", 300.0)
+    bench.plan.run_catalog(300.0)
+    assert bench.asked[-1] == (B, "catalog differs"), "another digest does not wait for it"
 
 
 def test_a_catalog_sync_that_finds_its_target_busy_happens_a_little_later() -> None:
     """A revocation must not wait for the next periodic sync because two sites are in another one."""
     bench = Bench()
     assert bench.plan.start(A, "join", 0.0)
-    bench.plan.catalog_differs(3, 0.1)
-    bench.plan.run_catalog(lambda: [A], 0.3)
+    bench.plan.catalog_differs(A, b"new", 0.1)
+    bench.plan.run_catalog(0.3)
     assert [reason for _, reason in bench.asked] == ["join"]
     bench.plan.ended(A, succeeded=True, now=0.4)
-    bench.plan.run_catalog(lambda: [A], 1.0)
+    bench.plan.run_catalog(1.0)
     assert bench.asked[-1] == (A, "catalog differs")
 
 
-def test_a_catalog_sync_that_fails_is_tried_again_ever_more_slowly() -> None:
+def test_no_catalog_sync_happens_once_the_member_agrees() -> None:
     bench = Bench()
-    bench.plan.catalog_differs(3, 0.0)
-    tried = []
-    for tenth in range(1200):
-        now = tenth / 10
-        before = len(bench.asked)
-        bench.plan.run_catalog(lambda: [A], now)
-        if len(bench.asked) > before:
-            tried.append(now)
-            bench.plan.ended(A, succeeded=False, now=now)
-    assert 4 <= len(tried) <= 10
-    gaps = [later - earlier for earlier, later in itertools.pairwise(tried)]
-    assert gaps[-1] > 4 * gaps[0]
-
-
-def test_no_catalog_sync_happens_once_nobody_differs() -> None:
-    bench = Bench()
-    bench.plan.catalog_differs(3, 0.0)
-    bench.plan.run_catalog(list, 1.0)
+    bench.plan.catalog_differs(A, b"new", 0.5)
+    bench.plan.catalog_agrees(A)
+    bench.plan.run_catalog(1.0)
     assert bench.asked == []
+
+
+def test_syncs_have_a_budget_of_which_silent_members_get_half() -> None:
+    bench = Bench()
+    for number in range(1000):
+        if bench.plan.start_with_silent(other := site(str(number)), "r", number / 100):
+            bench.plan.ended(other, succeeded=False, now=number / 100)
+    assert 4 <= len(bench.asked) <= 4 + 10 / SETTINGS.sync_refill_s
+    assert bench.plan.start(A, "r", 10.0)
+
+
+def test_a_view_that_keeps_differing_is_repaired_ever_more_slowly() -> None:
+    bench = Bench()
+    bench.plan.ended(A, succeeded=True, now=0.0)
+    bench.plan.view_heard(0.0, is_same=False)
+    bench.plan.view_heard(1.0, is_same=True)
+    bench.plan.run_repair((A,), 1000, 9.0)
+    assert bench.asked == [], "a rumor was under way"
+    for now in range(10, 310):
+        bench.plan.view_heard(now, is_same=False)
+        bench.plan.run_repair((A,), 1000, now)
+        bench.plan.ended(A, succeeded=True, now=now)
+    assert 6 <= len(bench.asked) <= 10
+    bench.asked.clear()
+    bench.plan.learned(BULK, 310.0)
+    bench.plan.run_repair((A,), 1000, 312.0)
+    assert bench.asked == [(A, "views differ")], "there may be more where so much came from"
 
 
 def test_a_periodic_sync_that_fails_is_repeated_soon_and_one_that_cannot_begin_goes_elsewhere() -> (

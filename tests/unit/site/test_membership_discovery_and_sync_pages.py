@@ -26,7 +26,7 @@ def knowing(world: World, pages: int) -> Node:
 def sync(asker: Node, other: Node, now: float) -> list[SiteEffect]:
     """``asker`` begins a sync with ``other`` and gets its answer; what it does then."""
     asker.site.step(Woke(), now)
-    asker.site._members._sync(other.site.me, other.where)
+    asker.site._members._sync(None, other.where)
     (call,) = [effect for effect in asker.site.step(Woke(), now) if isinstance(effect, Ask)]
     assert isinstance(call.message, SyncRequest)
     reply = other.site.state_sync.answer(call.message, asker.site.me, 0.0)

@@ -5,13 +5,13 @@ from dataclasses import replace
 import pytest
 from sites_of_one_cluster import World, model
 
-from agent.site import state_sync
+from agent.site import member_sync
 from agent.site.state_sync import DOCUMENTS_PER_MESSAGE_MAX
 from agent.wire.mesh_calls import Introduction, SyncReply
 
 
 def test_members_come_in_pages_with_the_answerer_first(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(state_sync, "MEMBERS_PER_MESSAGE_MAX", 4)
+    monkeypatch.setattr(member_sync, "MEMBERS_PER_MESSAGE_MAX", 4)
     world = World()
     hub = world.add()
     count = 9

@@ -192,15 +192,15 @@ def test_members_of_a_removed_issuer_are_refused_and_others_stay() -> None:
     assert any("its issuer" in text for text in third.noted)
 
 
-def test_a_change_of_the_log_changes_the_digest_that_records_carry() -> None:
+def test_a_change_of_the_log_changes_the_digest_that_probes_carry() -> None:
     world = World()
     one, two = meeting(world, 2)
-    assert digest8(one.site.catalog, one.site.trust) == one.site.swim.record.catalog
-    before = one.site.swim.record.catalog
+    assert digest8(one.site.catalog, one.site.trust) == one.site.swim.vitals.catalog
+    before = one.site.swim.vitals.catalog
     revoke(world, one, SiteId(b"\1" * 32))
     world.run(1)
-    assert one.site.swim.record.catalog != before
-    assert two.site.swim.record.catalog == one.site.swim.record.catalog
+    assert one.site.swim.vitals.catalog != before
+    assert two.site.swim.vitals.catalog == one.site.swim.vitals.catalog
 
 
 def test_an_older_version_is_sent_no_entries() -> None:

@@ -9,6 +9,7 @@ from agent.catalog.deployment_site_matching import Placement
 from agent.catalog.document_lifetime import KEPT_DAYS
 from agent.foundation.errors import Refused
 from agent.identity.document_signing import sign_packed
+from agent.membership import member_addresses
 from agent.site.site_events_and_effects import WallClock
 from agent.site.state_sync import DOCUMENTS_PER_MESSAGE_MAX, LISTED_MAX
 from agent.wire.catalog_documents import Key, Stamp, UnknownDocument
@@ -71,7 +72,8 @@ def test_a_site_whose_clock_is_far_from_the_others_signs_nothing_and_says_why() 
     wrong = world.add(offset_s=OFFSET_S + 3600.0)
     for node in (other, wrong):
         world.meet(node, right)
-    world.run(2.0)
+    world.run(60.0)
+    assert right.site.clocks_heard == 2
     assert wrong.site.clocks_heard >= 1
     assert wrong.site.clock_ahead_s == pytest.approx(3600.0, abs=1.0)
     with pytest.raises(Refused, match="3600 s ahead of"):
@@ -103,6 +105,13 @@ def requests_of(node: Node) -> list[SyncRequest]:
     return [ask.message for ask in node.asked if isinstance(ask.message, SyncRequest)]
 
 
+@pytest.fixture
+def without_digests(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Sites take each other for older ones."""
+    monkeypatch.setattr(member_addresses, "_DIGESTS", 0)
+
+
+@pytest.mark.usefixtures("without_digests")
 def test_prints_are_sent_to_whoever_has_said_that_it_knows_them() -> None:
     world = World()
     one, two = world.add(), world.add()
@@ -120,6 +129,7 @@ def test_prints_are_sent_to_whoever_has_said_that_it_knows_them() -> None:
     assert len(one.site.catalog) == len(two.site.catalog) == 7
 
 
+@pytest.mark.usefixtures("without_digests")
 def test_a_site_of_an_older_version_is_sent_heads() -> None:
     world = World()
     one, two = world.add(), world.add()
@@ -184,8 +194,10 @@ def test_one_change_in_a_large_catalog_costs_a_few_hundred_bytes() -> None:
     world.meet(two, one)
     world.run(30.0)
     asked = len(requests_of(one)), len(requests_of(two))
-    world.submit(one, model("new"))
-    world.submit(two, model("other"))
+    for node, other, version in ((one, two, "new"), (two, one, "other")):
+        world.down = {other.site.me}  # so that it misses the packet with the document
+        world.submit(node, model(version))
+    world.down = set()
     world.run(3.0)
     assert len(one.site.catalog) == len(two.site.catalog) == 2 * LISTED_MAX + 2
     compared = [*requests_of(one)[asked[0] :], *requests_of(two)[asked[1] :]]
@@ -208,4 +220,4 @@ def test_a_document_that_was_over_long_ago_is_not_taken_back_from_a_site_that_wa
     world.now += 3600.0
     world.run(100.0)
     assert len(two.site.catalog) == 0
-    assert two.site.swim.record.catalog == one.site.swim.record.catalog
+    assert two.site.swim.vitals.catalog == one.site.swim.vitals.catalog

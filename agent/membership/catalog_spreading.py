@@ -1,0 +1,141 @@
+"""Spreads changes of the catalog and the trust log, and notices those that were missed.
+
+Each site that learns a change tells a few members, once. Small documents travel in that packet; for
+anything else the receiver syncs with the sender. The few sites that nobody tells see a new digest in their
+next probe.
+
+Older sites read digests in records only. The site before each of them on the ring syncs with it, and its new
+record then alerts the other older sites.
+"""
+
+from collections import deque
+
+from agent.foundation.ids import SiteId
+from agent.foundation.randomness import Rng
+from agent.foundation.state_machine_interface import NEVER
+from agent.membership.events import SendGossip, SwimEffect
+from agent.membership.member import Peer
+from agent.membership.member_addresses import has_digests, is_hidden
+from agent.membership.own_record import OwnRecord
+from agent.membership.packet_building import PacketBuilder
+from agent.membership.probe_order_and_tracking import ProbeOrder, next_on_ring
+from agent.membership.roster import Roster
+from agent.membership.rumors import BUDGET_BYTES
+from agent.membership.settings import Settings
+from agent.membership.sync_schedule import SyncPlan
+from agent.wire.catalog_documents import Document
+from agent.wire.gossip import CatalogChange
+from agent.wire.messagepack_codec import pack
+
+FANOUT = 6
+"""Members that get small documents; a share of e^-6 of all sites gets them from nobody."""
+NOTICE_FANOUT = 4
+"""Members that are told to fetch a change; fewer, because each may call this site."""
+DIGESTS_KEPT = 64
+"""Former digests of this site; a member that has one of them is behind, and has nothing to fetch."""
+ARRIVES_S = 1.0
+"""Delay of a sync after a probe has shown a new digest, because the change itself may be about to arrive."""
+SPREADS_S = 8.0
+"""A member that is still behind so long after a change may be unable to fetch it."""
+
+
+class CatalogSpreading:
+    """Sends ``CatalogChange``, and asks for syncs with members whose digest differs."""
+
+    def __init__(
+        self,
+        *,
+        own: OwnRecord,
+        roster: Roster,
+        packets: PacketBuilder,
+        syncs: SyncPlan,
+        order: ProbeOrder,
+        settings: Settings,
+        rng: Rng,
+        out: list[SwimEffect],
+    ) -> None:
+        """Takes the parts of one site's ``Swim``; effects are appended to ``out``."""
+        self._own, self._roster, self._packets, self._syncs = own, roster, packets, syncs
+        self._order, self._settings, self._rng, self._out = order, settings, rng, out
+        self._digests = deque([own.catalog], maxlen=DIGESTS_KEPT)
+        self._changed_at = self._told_at = float("-inf")
+        self._documents: list[Document] = []
+        self._room = BUDGET_BYTES
+        """Bytes left for documents in the next packet; negative if the change does not fit."""
+        self.wake_at = NEVER
+        """When ``run`` is due."""
+
+    def changed(self, now: float) -> None:
+        """This site's digest has changed."""
+        self._digests.append(self._own.catalog)
+        self._changed_at = now
+        self._syncs.catalog_changed()
+
+    def grew(self, documents: tuple[Document, ...], now: float) -> None:
+        """Tell members of a change; changes in quick succession are told together."""
+        if not documents:
+            self._room = -1
+        for document in documents:
+            if self._room >= 0:
+                self._room -= len(pack(document))
+                self._documents.append(document)
+        self.wake_at = max(now, self._told_at + self._settings.record_interval_s)
+
+    def run(self, now: float) -> None:
+        """Tell the members if it is due."""
+        if self.wake_at > now:
+            return
+        documents = tuple(self._documents) if self._room >= 0 else ()
+        self._documents, self._room = [], BUDGET_BYTES
+        self.wake_at, self._told_at = NEVER, now
+        message = CatalogChange(self._packets.vitals(), documents)
+        for site in self._targets(FANOUT if documents else NOTICE_FANOUT):
+            peer = self._roster.get(site)
+            if peer is not None and has_digests(peer.record):
+                self._out.append(SendGossip(site, peer.record.endpoint, message))
+        successor = self._roster.get(next_on_ring(self._own.record.site, self._roster.unmetered()))
+        if successor is not None and not has_digests(successor.record):
+            self.heard(successor, successor.record.catalog, now)
+
+    def _targets(self, count: int) -> list[SiteId]:
+        """Random members, one of which can be called, and those on metered links that this site watches."""
+        roster = self._roster
+        members = roster.unmetered() or roster.reachable()
+        chosen = self._rng.sample(members, min(count, self._settings.rumor_sent_max, len(members)))
+        callable_ = roster.callable()
+        if callable_ and all(self._is_hidden(site) for site in chosen):
+            chosen[0] = self._rng.choice(callable_)
+        if not self._settings.is_metered:
+            chosen += self._order.watched(roster.metered(), roster.unmetered())
+        return list(dict.fromkeys(chosen))
+
+    def _is_hidden(self, site: SiteId) -> bool:
+        peer = self._roster.get(site)
+        return peer is not None and is_hidden(peer.record)
+
+    def heard(self, peer: Peer, digest: bytes, now: float, *, is_notice: bool = False) -> None:
+        """A member has this digest; ``is_notice``: it has said so because its change must be fetched."""
+        if digest == self._own.catalog:
+            self._syncs.catalog_agrees(peer.site)
+        elif digest not in self._digests:
+            self._sync(peer, digest, now if is_notice else now + ARRIVES_S)
+        elif not has_digests(peer.record) or now > self._changed_at + SPREADS_S:
+            self._sync(peer, digest, now + ARRIVES_S)
+
+    def older_record_changed(self, peer: Peer, now: float) -> None:
+        """All sites get this record at once, so each waits a random time; the first to sync tells the others."""
+        digest = peer.record.catalog
+        if digest == self._own.catalog:
+            self._syncs.catalog_agrees(peer.site)
+        elif digest not in self._digests:
+            spread_s = 0.02 + self._roster.sites * self._settings.catalog_jitter_s
+            self._sync(peer, digest, now + self._rng.uniform(0, spread_s))
+
+    def _sync(self, peer: Peer, digest: bytes, at: float) -> None:
+        if not self._syncs.has_joined:
+            return
+        site, callable_ = peer.site, self._roster.callable()
+        needs_relay = is_hidden(peer.record) and is_hidden(self._own.record)
+        if needs_relay and callable_ and not self._syncs.was_tried(digest):
+            site = self._rng.choice(callable_)
+        self._syncs.catalog_differs(site, digest, at)
