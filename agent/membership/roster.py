@@ -33,7 +33,7 @@ from agent.wire.membership_records import Accusation, Signed, SiteRecord
 from agent.wire.model_inventory import apply_changes, matches_record
 
 LOST: frozenset[State] = frozenset(("dead", "left"))
-STARTS, STARTS_WITHIN_S, STARTING_S_MAX = 8, 10.0, 60.0
+STARTS, STARTS_WITHIN_S, STARTING_S_MAX = 32, 10.0, 60.0
 """While so many members start within this time, news of the others is probably on its way too. It is
 awaited for at most ``STARTING_S_MAX``."""
 SCAN_PAUSE_S = 0.0005
@@ -159,8 +159,8 @@ class Roster:
         )
 
     def may_be_starting(self, peer: Peer, now: float) -> bool:
-        """Whether many sites of a large cluster are starting, and this one may not know us yet, or we its new record."""
-        if peer.heard_at is not None or now > peer.known_at + STARTING_S_MAX or not self.is_large:
+        """Whether many sites are starting, and this one may not know us yet, or we its new record."""
+        if peer.heard_at is not None or now > peer.known_at + STARTING_S_MAX:
             return False
         return len(self._starts) == STARTS and now < self._starts[0] + STARTS_WITHIN_S
 

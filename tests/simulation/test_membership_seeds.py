@@ -32,7 +32,7 @@ def unchanged(seed: int) -> MembershipSeedResult:
 
 
 def test_sites_do_not_count_as_agreed_while_one_is_still_stopped():
-    ending = live(1031)
+    ending = live(1046)
     assert any("its clock are stopped for 8 s" in line for line in ending.account)
     assert not ending.broken
 
