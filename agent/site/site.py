@@ -228,11 +228,7 @@ class Site:
         match event:
             case swim_events.Heard():
                 self._members.heard(event, now)
-            case (
-                swim_events.SendFailed()
-                | swim_events.PortRefused()
-                | swim_events.Doubted()
-            ):
+            case swim_events.SendFailed() | swim_events.PortRefused() | swim_events.Doubted():
                 self._members.step(event, now)
             case swim_events.LoopLagged(lag_s):
                 self.gossip_paths.lagged(lag_s)

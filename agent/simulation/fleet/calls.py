@@ -14,7 +14,9 @@ from agent.simulation.fleet.scenario import (
     HANDSHAKE_BYTES,
     HANDSHAKE_S,
     IDLE_S,
-    KEEPALIVE_BYTES_PER_S,
+    PROBE_BYTES,
+    PROBE_IDLE_S,
+    PROBE_WAITING_S,
     STREAM_FACTOR,
 )
 from agent.simulation.nat import SILENT_S
@@ -181,16 +183,16 @@ class Calls:
         self._clock.call_at(at, process.do, cpu_s, action, exchange, *arguments)
 
     def _answered(self, exchange: Exchange, reply: object) -> None:
-        if exchange not in self._open:
-            return
-        del self._open[exchange]
+        """A late answer is dropped, but its connection is kept."""
         connection, caller, now = exchange.connection, exchange.caller, self._clock.now
         assert connection is not None, "connected"
-        self._keep_alive(exchange, now - connection.used_at)
+        self._keep_alive(exchange, (now - connection.used_at) // PROBE_WAITING_S)
         connection.used_at = now
         self._idle.setdefault(caller, {}).setdefault(connection.far.host, []).append(connection)
         self._clock.call_at(now + IDLE_S, self._expire, exchange, now)
-        exchange.ended(reply)
+        if exchange in self._open:
+            del self._open[exchange]
+            exchange.ended(reply)
 
     def _expire(self, exchange: Exchange, used_at: float) -> None:
         connection = exchange.connection
@@ -198,16 +200,16 @@ class Calls:
         pool = self._idle.get(exchange.caller, {})
         idle = pool.get(connection.far.host, [])
         if connection.used_at == used_at and connection in idle:
-            self._keep_alive(exchange, IDLE_S)
+            self._keep_alive(exchange, IDLE_S // PROBE_IDLE_S)
             idle.remove(connection)
         if not idle:
             pool.pop(connection.far.host, None)
 
-    def _keep_alive(self, exchange: Exchange, silent_s: float) -> None:
+    def _keep_alive(self, exchange: Exchange, probes: float) -> None:
         assert exchange.target is not None, "connected"
         for host in (exchange.caller.host, exchange.target):
             purpose = "requests" if exchange.purpose == "requests" else "keepalive"
-            host.sent[purpose] += int(silent_s // 3 * 3 * KEEPALIVE_BYTES_PER_S)
+            host.sent[purpose] += int(probes) * PROBE_BYTES
 
     def _fail(self, exchange: Exchange) -> None:
         if exchange in self._open:

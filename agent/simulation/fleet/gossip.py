@@ -85,7 +85,7 @@ class Gossip:
 
     def _pass(self, process: Process, hop: Hop, packet: _Packet, count: int) -> None:
         links, host, now = self._links, process.host, self._clock.now
-        process.pay(PACKET_S / 2)
+        process.pay(PACKET_S)
         size = packet.size + FORWARD_BYTES * (hop.site != packet.target or count > 1)
         if hop.address is None:
             host.sent["gossip"] += size + SEGMENT_BYTES

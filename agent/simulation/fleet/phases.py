@@ -37,6 +37,7 @@ class _Meter:
     def __init__(self, fleet: Fleet) -> None:
         self._fleet, self._began = fleet, fleet.now
         self._before = {one: Counter(one.sent) for one in fleet.hosts}
+        self._cpu_s = sum(one.cpu_s for one in fleet.running())
 
     def kb(self, host: Host, only: str = "") -> float:
         sent = host.sent - self._before[host]
@@ -48,7 +49,11 @@ class _Meter:
     def rates(self) -> Figures:
         seconds = self._fleet.now - self._began
         most = max(self.kb(one) for one in self._fleet.hosts)
-        return {"sent kB/s": self.mean_kb() / seconds, "busiest site kB/s": most / seconds}
+        running = self._fleet.running()
+        cpu_s = (sum(one.cpu_s for one in running) - self._cpu_s) / len(running)
+        return {
+            "sent kB/s": self.mean_kb() / seconds, "busiest site kB/s": most / seconds, "CPU %": 100 * cpu_s / seconds,
+        }  # fmt: skip
 
 
 def _agrees(fleet: Fleet) -> Callable[[Process], bool]:
@@ -203,6 +208,8 @@ def power(fleet: Fleet) -> Figures:
     meter = _Meter(fleet)
     fleet.power_on(fleet.hosts, 5.0)
     agreed_s = 5.0 + fleet.wait(_serves_all, PATIENCE_S) + fleet.wait(_agrees(fleet), PATIENCE_S)
+    if agreed_s != NEVER and all(one.site.swim.record.serving for one in fleet.running()):
+        fleet.gateways.start_applications("model")
     return {"views agree s": agreed_s, "sent kB": meter.mean_kb()}
 
 

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 # CPU seconds of a control process besides its machine's decisions, as measured at real sites.
-EVENT_S: Final = 0.0001
+EVENT_S: Final = 0.0004
 PACKET_S: Final = 0.0002
 CALL_S: Final = 0.0006
 HANDSHAKE_S: Final = 0.0052
@@ -17,11 +17,13 @@ PACKET_BYTES: Final = 65
 SEGMENT_BYTES: Final = 130
 CALL_BYTES: Final = 276
 HANDSHAKE_BYTES: Final = 2150
-KEEPALIVE_BYTES_PER_S: Final = 52 / 3
+PROBE_BYTES: Final = 52
 STREAM_FACTOR: Final = 1.07
 
 IDLE_S: Final = 37.5
 """An idle connection is kept for so long (``drivers.mesh_client``)."""
+PROBE_IDLE_S, PROBE_WAITING_S = 15.0, 3.0
+"""TCP's keepalive on an idle connection, and while a call waits."""
 CONNECT_TIMEOUT_S: Final = 8.0
 
 
