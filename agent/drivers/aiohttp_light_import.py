@@ -1,7 +1,7 @@
-"""Imports aiohttp without loading certificate authorities. ``agent.daemon`` must import this first.
+"""Imports aiohttp without loading certificate authorities. The control process and the gateway import this first.
 
-On import, aiohttp reads the system's certificate authorities (1 MiB, 40 ms) for connections to the web. This
-process makes none: its TLS contexts trust only the cluster's root.
+On import, aiohttp reads the system's certificate authorities (1 MiB, 40 ms) for connections to the web. These
+processes make none with it: their TLS contexts trust only the cluster's root.
 """
 
 import ssl

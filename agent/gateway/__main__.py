@@ -16,7 +16,13 @@ from typing import TYPE_CHECKING
 import uvloop
 
 import agent
-from agent.drivers import keystore, memory_tuning, tls, uvloop_exceptions
+from agent.drivers import (
+    aiohttp_light_import,  # noqa: F401 - before anything else imports aiohttp
+    keystore,
+    memory_tuning,
+    tls,
+    uvloop_exceptions,
+)
 from agent.drivers.blocking_channel import exit_with_parent
 from agent.drivers.gateway_certificate import ServedCertificate
 from agent.drivers.process_channel import Channel
