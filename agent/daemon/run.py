@@ -87,7 +87,7 @@ from agent.drivers.audit_log import AuditLog
 from agent.drivers.blobs import BlobStore
 from agent.drivers.clock import monotonic_s, second_of_day, wall, wall_s
 from agent.drivers.code_resource_monitor import CodeLimits
-from agent.drivers.cpu_starvation import CpuWait, cpu_wait_s
+from agent.drivers.cpu_starvation import Slowdown, cpu_wait_s
 from agent.drivers.gossip_transport import GossipSocket
 from agent.drivers.hardware_detect import detect_hardware
 from agent.drivers.installed_packages import version_of, wheel_tags
@@ -102,7 +102,6 @@ from agent.drivers.systemd import Notifier
 from agent.drivers.trainer_oom_restart_limit import TrainerMemoryLimits
 from agent.drivers.training_processes import Trainers
 from agent.foundation.errors import ConfigError, StoreFault
-from agent.foundation.hang_criteria import PATIENCE_MAX
 from agent.foundation.ids import SiteId
 from agent.hardware.power_meters import why_unknown
 from agent.hardware.runtime_settings import Hardware
@@ -611,13 +610,10 @@ class _Daemon:
             await asyncio.sleep(WALL_CHECK_S)
 
     async def _watchdog(self) -> None:
-        every_s, wait, slowdown = self._notifier.watchdog_every_s, CpuWait(), 1.0
+        every_s, slowdown = self._notifier.watchdog_every_s, Slowdown()
         while every_s:
-            self._notifier.watchdog(slowdown)
-            began = monotonic_s()
+            self._notifier.watchdog(slowdown.factor())
             await asyncio.sleep(every_s)
-            took_s = monotonic_s() - began
-            slowdown = took_s / max(took_s - wait.take_s(), took_s / PATIENCE_MAX)
 
     # --- end -------------------------------------------------------------------------------------
     async def _close(self) -> None:

@@ -9,10 +9,13 @@ import contextlib
 import os
 from collections.abc import AsyncIterator
 
+from agent.drivers.clock import monotonic_s
 from agent.foundation.hang_criteria import PATIENCE_MAX
 
 SLACK = 0.05
 """A limit is over when less than this share of it is left, or a starved process would get ever shorter extensions."""
+MEASURED_S_MIN = 1.0
+"""The kernel counts a wait only when it ends, so shorter times say little."""
 
 
 def cpu_wait_s(pid: int | None = None) -> float:
@@ -38,6 +41,21 @@ class CpuWait:
         """Return the seconds since the last call."""
         before_s, self._total_s = self._total_s, max(self._total_s, cpu_wait_s(self._pid))
         return self._total_s - before_s
+
+
+class Slowdown:
+    """How many times longer than usual this process takes for its work, for limits that cannot be extended later."""
+
+    def __init__(self) -> None:
+        self._wait, self._measured_at, self._factor = CpuWait(), monotonic_s(), 1.0
+
+    def factor(self) -> float:
+        """From 1 to ``PATIENCE_MAX``, over the time since it was last measured."""
+        now = monotonic_s()
+        if (took_s := now - self._measured_at) >= MEASURED_S_MIN:
+            self._factor = took_s / max(took_s - self._wait.take_s(), took_s / PATIENCE_MAX)
+            self._measured_at = now
+        return self._factor
 
 
 @contextlib.asynccontextmanager

@@ -10,8 +10,6 @@ import socket
 from array import array
 from collections.abc import Mapping, Sequence
 
-from agent.foundation.hang_criteria import PATIENCE_MAX
-
 STATUS_CHARS_MAX = 200
 """One line of ``systemctl status``."""
 USEC_PER_S = 1_000_000
@@ -55,7 +53,7 @@ class Notifier:
         """
         if self._unsent and self._send(*self._unsent):
             self._unsent = ()
-        factor = min(round(slowdown), PATIENCE_MAX)
+        factor = round(slowdown)
         if factor != self._watchdog_factor and self.watchdog_every_s:
             limit_s = factor * REPORTS_PER_LIMIT * self.watchdog_every_s
             if self._send(f"WATCHDOG_USEC={round(limit_s * USEC_PER_S)}"):

@@ -8,6 +8,7 @@ There are two classes. Connections from addresses of known members come first an
 strangers cannot delay them; a TCP source address cannot be forged without seeing the answers. Strangers
 (joining sites, sites with a new address, floods) share the rest at a limited rate. Within each class the
 busiest network is dropped first. A connection without a client certificate is closed after ``STRANGER_S``.
+Time limits grow while this process is short of CPU.
 
 The mesh port serves two processes. A client that wants the gateway says so in its ClientHello, which is read here
 without taking it from the socket; the bare socket then goes to the gateway.
@@ -25,6 +26,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 from weakref import WeakKeyDictionary
 
+from agent.drivers.cpu_starvation import Slowdown
 from agent.drivers.tcp_connect import set_link_options
 from agent.drivers.tls import DATA_ALPN
 from agent.foundation.ids import SiteId
@@ -125,6 +127,7 @@ class HandshakeGate:
         self._anonymous: OrderedDict[asyncio.Transport, asyncio.TimerHandle] = OrderedDict()
         self._stranger_rate = TokenBucket(STRANGER_HANDSHAKES_AT_ONCE, STRANGER_HANDSHAKES_PER_S)
         self._retry: asyncio.TimerHandle | None = None
+        self._slowdown = Slowdown()
         self._is_closed = False
         self._relays: WeakKeyDictionary[asyncio.BaseProtocol, SiteId] = WeakKeyDictionary()
         self.divert: Divert | None = None
@@ -248,7 +251,8 @@ class HandshakeGate:
         loop = asyncio.get_running_loop()
         group = self._members if is_member else self._strangers
         group.waiting[pending] = None
-        pending.timer = loop.call_later(HANDSHAKE_TIMEOUT_S, self._drop, group, pending)
+        timeout_s = HANDSHAKE_TIMEOUT_S * self._slowdown.factor()
+        pending.timer = loop.call_later(timeout_s, self._drop, group, pending)
         loop.add_reader(pending.connection.fileno(), self._ready, group, pending)
         if len(group.waiting) > WAITING_MAX:
             self._drop(group, _oldest_of_busiest(group))
@@ -357,7 +361,7 @@ class HandshakeGate:
         try:
             transport, _ = await loop.connect_accepted_socket(
                 factory, pending.connection, ssl=self._context,
-                ssl_handshake_timeout=timeout_s,
+                ssl_handshake_timeout=timeout_s * self._slowdown.factor(),
             )  # fmt: skip
         except OSError:  # TLS errors and time-outs are also OSErrors
             self.turned_away += 1
@@ -367,7 +371,7 @@ class HandshakeGate:
             raise
         if self._is_for_all or transport.get_extra_info("peercert"):
             return
-        timer = loop.call_later(STRANGER_S, self._end, transport)
+        timer = loop.call_later(STRANGER_S * self._slowdown.factor(), self._end, transport)
         self._anonymous[transport] = timer
         if len(self._anonymous) > STRANGERS_MAX:
             ended = next((one for one in self._anonymous if one.is_closing()), None)

@@ -34,6 +34,9 @@ it is overloaded must not call them all."""
 UNTRUSTED_TIMEOUT_S, TIMEOUT_S = 2.0, 10.0
 """A host on this link answers in milliseconds, a busy one later: each failure doubles the
 timeout."""
+SLOW_TIMEOUT_S = 40.0
+"""After a timeout at a configured address: all new sites may be calling there, and an answer that is given up is made
+again. Where nothing accepts the connection, the attempt still fails within seconds."""
 REPLACED_SHARE = 0.1
 """Chance that a new address replaces an untried one when all places are taken, so that the host
 that announces most cannot keep the others out."""
@@ -93,9 +96,10 @@ class Hint:
     @property
     def timeout_s(self) -> float:
         """Timeout of the next attempt."""
-        if not self.is_untrusted:
-            return TIMEOUT_S
-        return min(TIMEOUT_S, UNTRUSTED_TIMEOUT_S * 2.0 ** min(self.failures, 3))
+        if self.is_untrusted:
+            return min(TIMEOUT_S, UNTRUSTED_TIMEOUT_S * 2.0 ** min(self.failures, 3))
+        is_slow = self.cause is UnreachableReason.TIMED_OUT
+        return SLOW_TIMEOUT_S if is_slow else TIMEOUT_S
 
 
 class Discovery:

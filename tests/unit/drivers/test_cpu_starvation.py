@@ -51,3 +51,10 @@ async def test_patience_has_a_limit(monkeypatch):
     with pytest.raises(TimeoutError):
         async with patient_timeout(0.01):
             await asyncio.sleep(5)
+
+
+@pytest.mark.parametrize(("waited_s", "factor"), [(0.0, 1.0), (1.5, 4.0), (2.5, 10.0)])
+def test_the_slowdown_follows_the_share_of_time_that_is_lost(monkeypatch, waited_s, factor):
+    monkeypatch.setattr(module, "monotonic_s", iter((0.0, 2.0)).__next__)
+    monkeypatch.setattr(CpuWait, "take_s", lambda _: waited_s)
+    assert module.Slowdown().factor() == pytest.approx(factor)

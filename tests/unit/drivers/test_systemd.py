@@ -101,7 +101,7 @@ def test_a_manager_that_is_gone_or_full_stops_nothing(
 
 
 def test_the_watchdog_waits_longer_while_the_processor_is_short(manager, notifier):
-    for slowdown, limit in ((4.2, b"80000000"), (500.0, b"200000000"), (1.1, b"20000000")):
+    for slowdown, limit in ((4.2, b"80000000"), (10.0, b"200000000"), (1.1, b"20000000")):
         notifier.watchdog(slowdown)
         assert manager.recv(999) == b"WATCHDOG_USEC=" + limit
         assert manager.recv(999) == b"WATCHDOG=1"

@@ -265,3 +265,12 @@ def test_a_site_that_hears_nobody_goes_through_its_peer_book_slowly_but_wholly()
             hints.attempt_ended(hint.endpoint, "no answer", None, now)
     assert sum(at < 1.0 for at in tried_at.values()) <= 10
     assert len(tried_at) == 100
+
+
+def test_a_seed_that_was_too_slow_gets_more_time() -> None:
+    hints = discovery()
+    hints.learn(endpoint(), "seed", None, 0.0)
+    (hint,) = hints.take_due(0.0, set())
+    first_s = hint.timeout_s
+    hints.attempt_ended(endpoint(), "late", None, first_s, cause=UnreachableReason.TIMED_OUT)
+    assert hint.timeout_s >= 3 * first_s
