@@ -196,7 +196,7 @@ class Aggregator:
         """Generation of the committee that stores the blobs named by ``_change``; None if it names none."""
         self._stuck_since = NEVER
         self._is_reading = False
-        self._stalled_round = StalledRound()
+        self._stalled_round, self._drawn = StalledRound(), 0
         self._successor_search = SuccessorSearch(env, self._no_successor)
 
     @property
@@ -560,6 +560,9 @@ class Aggregator:
 
     def _fail_if_hopeless(self, have: str, now: float) -> None:
         context, entries = self._context, self.entries.values()
+        if self._drawn != self._cohort.drawn:  # the next sites may do better
+            self._drawn = self._cohort.drawn
+            self._stalled_round.reset()
         # Looking for members that are away goes through all, and matters only once a site has given up.
         is_away = any(one.state == "withdrawn" for one in entries) and context.is_anyone_away()
         why = self._stalled_round.hopeless_because(
@@ -844,7 +847,10 @@ class Aggregator:
             return "a majority of the committee has not answered for a while"
         if self.phase == "collecting" and now - self._cohort.opened_at > OUT_OF_REACH_S:
             missing = self._job.sites_min - len(self._cohort.status().fetched)
-            if missing > 0 and (beyond := self._cohort.out_of_reach()):
+            is_needed = (
+                missing > self._cohort.at_work()
+            )  # of many sites, some are always out of reach
+            if is_needed and (beyond := self._cohort.out_of_reach()):
                 return f"{missing} more updates are needed, and {len(beyond)} living sites are out of reach"
         return ""
 

@@ -44,6 +44,8 @@ REMIND_S = 30.0
 """A sampled round that lacks updates asks its sites this often whether they still train, to replace those that do not."""
 DECLINED_S = 600.0
 """A round that lacks updates, and has no site at work, asks again after this time: a site's call may have gone astray."""
+GIVEN_UP_MAX = 32
+"""When so many sampled sites have given up and none has an update, no more are drawn: the job's code is at fault."""
 FETCH_TIMEOUT_S = 20.0
 """Time after which a fetch without a result is repeated."""
 FETCH_RETRY_S = 0.2
@@ -202,7 +204,7 @@ class Cohort:
 
     def fill_seats(self, now: float, notify: Callable[[SiteId], None]) -> None:
         """In a sampled round, call ``notify`` for the next sites until all seats are taken; also for this site."""
-        if self._seats is None:
+        if self._seats is None or self._fails_everywhere():
             return
         alive, invited = self._context.alive(), []
         for site in self._seats.draw(self._is_seated):
@@ -219,6 +221,15 @@ class Cohort:
                 invited.append(site)
         for site in invited:
             notify(site)
+
+    @property
+    def drawn(self) -> int:
+        """How many different sites this round has sampled so far."""
+        return 0 if self._seats is None else len(self._seats.drawn)
+
+    def _fails_everywhere(self) -> bool:
+        states = Counter(entry.state for entry in self.entries.values())
+        return states["withdrawn"] >= GIVEN_UP_MAX and not states["fetched"] + states["offered"]
 
     def _is_seated(self, site: SiteId) -> bool:
         """Whether a sampled site has delivered its update, or can be expected to."""
@@ -301,6 +312,14 @@ class Cohort:
             if entry.state == "offered" and entry.fetches > FETCHES_TRIED
         }
         return tuple(sorted(site for site in self._unanswered | unfetched if site in alive))
+
+    def at_work(self) -> int:
+        """The number of living sites that have agreed to train, and have no update yet."""
+        alive = self._context.alive()
+        return sum(
+            one.state == "training" and not one.region and one.site in alive
+            for one in self.entries.values()
+        )
 
     def region(self, site: SiteId) -> str:
         """The region for which ``site`` may speak; empty if it takes part by itself."""

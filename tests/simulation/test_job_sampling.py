@@ -51,8 +51,8 @@ class Steady(SimulatedEffects):
 class World(JobWorld):
     """Counts the invitations of each site, and lets a test act when one is sent."""
 
-    def __init__(self, seed: int, scenario: JobScenario) -> None:
-        super().__init__(Random(seed), scenario, JobsUnderTest(effects=Steady))
+    def __init__(self, seed: int, scenario: JobScenario, effects: type[Steady] = Steady) -> None:
+        super().__init__(Random(seed), scenario, JobsUnderTest(effects=effects))
         self.invitations: Counter[int] = Counter()
         self.at_round = {}
 
@@ -170,6 +170,32 @@ def test_a_site_that_trains_without_a_seat_is_caught(monkeypatch: pytest.MonkeyP
 
     monkeypatch.setattr(Participant, "invited", invited)
     assert job_scenarios.first_violations(BAD, "was not sampled")
+
+
+def test_code_that_fails_everywhere_ends_the_job_before_all_sites_have_tried_it() -> None:
+    class Failing(Steady):
+        def train(self, site: JobSite, effect: events.Train) -> None:
+            self.attempts[effect.round] += 1
+            ended = events.AttemptEnded(effect.round, "it failed", cause="code")
+            self._fleet.later(site, self._fleet.network.now + 1.0, ended)
+
+    world = World(1, replace(SAMPLED, sites=60, seconds=40.0, patience_s=0.0), Failing)
+    assert world.run().evidence.chosen[-1].value.state == "failed"
+    assert 32 <= world._effects.attempts[1] <= 36
+
+
+def test_a_job_does_not_fail_while_it_still_asks_for_sites_with_data() -> None:
+    slow = replace(CALM, sites=80, rounds=1, delay_mean_s=0.3, sites_per_round=1, sites_min=1)
+
+    class FailingFirst(Steady):
+        def _is_wrong_start(self, site: JobSite, effect: events.Train) -> bool:  # noqa: ARG002
+            return site.id == first
+
+    world = World(1, slow, FailingFirst)
+    first, *_, last = sampling_order(world.job, 1, world.index)
+    for site in world.sites:
+        site.is_idle = site.id not in (first, last)
+    assert sites_of(rounds_of(world.run())[1]) == {last}
 
 
 def test_no_site_of_a_large_round_fetches_all_updates() -> None:
