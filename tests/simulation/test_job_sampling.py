@@ -224,3 +224,21 @@ def test_means_of_groups_keep_every_rule_under_faults(
         assert report.violations == [], f"seed {seed}"
         grouped += any(one.startswith(b"range") for one in report.evidence.blobs.values())
     assert grouped
+
+
+def test_an_aggregator_stays_if_it_cannot_reach_a_site_that_it_does_not_need() -> None:
+    class Slow(Steady):
+        def _after(self, takes_s, site, action) -> None:  # noqa: ARG002
+            SimulatedEffects._after(self, 30.0, site, action)
+
+    class Unreachable(World):
+        def _ask(self, site: JobSite, effect: events.Ask) -> None:
+            if isinstance(effect.message, Notice) and effect.message.peers and effect.site == lost:
+                self.later(site, self.network.now + 1.0, events.Replied(effect.call, None))
+                epochs.add(effect.message.epoch)
+            else:
+                super()._ask(site, effect)
+
+    world, epochs = Unreachable(1, replace(SAMPLED, rounds=1), Slow), set[int]()
+    lost = min(world.first(1) - set(world.job.committee))
+    assert {rounds_of(world.run())[1].epoch} == epochs
