@@ -13,12 +13,12 @@ from hashlib import sha256
 
 from agent.foundation.ids import JobId, SiteId
 
-STAGGER_ROUND_TRIPS = 3
-"""A claim takes up to three round trips (learn the ballot, prepare, accept) before others can see it."""
-STAGGER_FLOOR_S = 0.1
-"""Least stagger: it covers two commits to slow flash and the event loop's jitter."""
-STAGGER_CEILING_S = 10.0
-"""Even the last of a thousand candidates claims within this time, should it be the only one alive."""
+TURN_ROUND_TRIPS = 1.5
+"""The other members see a claim after half a round trip, and then wait for it; the rest covers uneven starts."""
+TURN_MIN_S = 0.3
+"""Shortest turn: it covers commits to slow flash, and sites that notice a death at slightly different times."""
+RANKS_ONE_BY_ONE = 8
+"""About this many candidates get a turn each; from then on twice as many share one after every so many turns."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,12 +56,15 @@ def _place(job: JobId, epoch: int, candidate: Candidate) -> tuple[float, bytes]:
     return wait, digest
 
 
-def stagger_s(rank: int, rtt_s: float) -> float:
-    """How long the candidate at ``rank`` (0 = first) waits before it claims, in seconds.
+def turn_s(rtt_s: float) -> float:
+    """Time between the claims of two candidates; ``rtt_s``: how long a majority of the committee takes to answer."""
+    return max(TURN_ROUND_TRIPS * rtt_s, TURN_MIN_S)
 
-    Args:
-        rank: place in the result of ``claim_order``.
-        rtt_s: a high percentile of the round trip to the committee, seconds.
+
+def turns_before(rank: int) -> float:
+    """Turns that the candidate at ``rank`` (0 = first) among the sites outside the committee waits.
+
+    It grows with the logarithm of the rank and has no ceiling, so no two sites wait equally long, and the last of
+    10,000 still claims within a hundred turns if it is the only one that can.
     """
-    step_s = max(STAGGER_ROUND_TRIPS * rtt_s, STAGGER_FLOOR_S)
-    return min(rank * step_s, STAGGER_CEILING_S)
+    return RANKS_ONE_BY_ONE * math.log2(1 + rank / RANKS_ONE_BY_ONE)

@@ -47,6 +47,7 @@ BACKOFF_FLOOR_S = 0.02
 """Least back-off: on loopback a round trip is shorter than the scheduling noise, which the back-off must exceed."""
 BACKOFF_CEILING_S = 2.0
 """A committee that cannot be reached is not asked more often than this."""
+PRE_EMPTED = "always pre-empted"
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,6 +136,7 @@ class Proposer:
         tries_max: int = TRIES_MAX,
         after: int = 0,
         is_retry: bool = False,
+        yields: bool = False,
         known: KnownCommittee | None = None,
         roster_of: RosterOf | None = None,
     ) -> None:
@@ -155,6 +157,7 @@ class Proposer:
             is_retry: an earlier proposer of the same operation ended in ``OutcomeUnknown``. What
                 it left behind is superseded before a refusal is reported, so that the refused
                 operation cannot take effect later.
+            yields: give up when another proposer pre-empts this one, instead of pre-empting it in turn.
             known: the sites that hold the register now; None: ``committee``.
             roster_of: reads the roster from a value; None: it never changes.
         """
@@ -163,7 +166,9 @@ class Proposer:
         self._roster_of, self._follows_left = roster_of, FOLLOWED_MAX
         self._voters = Voters(self._known.parts, me)
         self._name = proposer_id(me, boot_epoch, rng)
-        self._timeout_s, self._tries_left = timeout_s, tries_max
+        self.timeout_s = timeout_s
+        """May be changed at any time; it applies from the next phase on."""
+        self._tries_left, self._yields = tries_max, yields
         self._highest = Ballot(after, b"") if after else LOWEST
         self._may_learn = True
         self._phase: Phase = "idle"
@@ -241,9 +246,7 @@ class Proposer:
         self._out.add(site)
         if self._voters.can_have(self._out):
             return []
-        return self._next_try(
-            "always pre-empted" if self._is_preempted else "a majority cannot be reached"
-        )
+        return self._next_try(PRE_EMPTED if self._is_preempted else "a majority cannot be reached")
 
     def _prepare(self) -> list[RegisterEffect]:
         self._tries_left -= 1
@@ -255,7 +258,7 @@ class Proposer:
 
     def _begin(self, phase: Phase) -> None:
         self._phase, self._phase_began_at = phase, self._now
-        self._wake_at = self._now + self._timeout_s
+        self._wake_at = self._now + self.timeout_s
         self._accepts, self._out, self._is_preempted = set(), set(), False
 
     def _promised(self) -> list[RegisterEffect]:
@@ -313,10 +316,12 @@ class Proposer:
         return self._end(Decided(self._value, self._ballot))
 
     def _next_try(self, reason: str) -> list[RegisterEffect]:
-        if self._tries_left <= 0:
-            return self._end(OutcomeUnknown(reason) if self._may_have_changed else NoQuorum(reason))
         is_outdated = self._highest.number > self._ballot.number
-        if self._may_learn and is_outdated and self._phase == "preparing":
+        learns = self._may_learn and is_outdated and self._phase == "preparing"
+        if self._tries_left <= 0 or (self._yields and self._is_preempted and not learns):
+            reason = PRE_EMPTED if self._is_preempted else reason
+            return self._end(OutcomeUnknown(reason) if self._may_have_changed else NoQuorum(reason))
+        if learns:
             # Not a duel, in which both use the same number: this site only did not know the highest ballot.
             self._may_learn = False
             return self._prepare()

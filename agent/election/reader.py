@@ -3,11 +3,12 @@
 A majority that reports one accepted ballot holds a committed value, and no newer one was committed
 before the read began (any two majorities meet). A majority that reports nothing proves that nothing
 was committed. In all other cases (a change is under way, or was abandoned) the reader writes the newest
-value back: the identity change of Rystsov 2018, section 2.2.
+value back: the identity change of Rystsov 2018, section 2.2. Its caller may forbid that, because a write
+pre-empts the change that is under way.
 """
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from agent.election.committee_reconfiguration import (
     FOLLOWED_MAX,
@@ -31,12 +32,14 @@ from agent.election.proposer import (
     RegisterEvent,
     Replied,
 )
+from agent.election.unique_ballots import LOWEST
 from agent.foundation.ids import JobId, SiteId
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import NEVER, Woke
-from agent.wire.mesh_calls import Read, ReadReply
+from agent.wire.mesh_calls import Ballot, Read, ReadReply
 
 NOTHING = Refusal("nothing was ever written")
+UNSETTLED = "a change is under way"
 
 
 def _identity(value: bytes | None) -> bytes | Refusal:
@@ -58,9 +61,16 @@ class Reader:
         timeout_s: float = 2.0,
         known: KnownCommittee | None = None,
         roster_of: RosterOf | None = None,
+        is_abandoned: Callable[[Ballot], bool] = lambda _: True,
+        write_timeout_s: float | None = None,
     ) -> None:
-        """Get ready; arguments as for ``Proposer``."""
-        self._job, self._timeout_s = job, timeout_s
+        """Get ready; arguments as for ``Proposer``.
+
+        ``is_abandoned`` says whether to write back the value of a ballot that no majority reports; if not, the read
+        ends in ``NoQuorum(UNSETTLED)``. ``write_timeout_s`` replaces ``timeout_s`` while it is written back.
+        """
+        self._job, self._timeout_s, self._is_abandoned = job, timeout_s, is_abandoned
+        self._write_timeout_s = write_timeout_s or timeout_s
         self._known = pinned(committee) if known is None else known
         self._committee, self._roster_of = committee, roster_of
         self._follows_left = FOLLOWED_MAX
@@ -138,9 +148,9 @@ class Reader:
         if not self._voters.have(replies):
             everyone = len(self._voters.everyone)
             return self._end(NoQuorum(f"{len(replies)} of {everyone} members answered"))
-        seen = max(
-            (reply.accepted.number for reply in self._replies.values() if reply.accepted), default=0
-        )
+        seen = max(reply.accepted or LOWEST for reply in self._replies.values())
+        if not self._is_abandoned(seen):
+            return self._end(NoQuorum(UNSETTLED))
         self._settling = Proposer(
             job=self._job,
             committee=self._committee,
@@ -149,8 +159,8 @@ class Reader:
             rng=self._rng,
             now=now,
             change=_identity,
-            timeout_s=self._timeout_s,
-            after=seen,
+            timeout_s=self._write_timeout_s,
+            after=seen.number,
             known=self._known,
             roster_of=self._roster_of,
         )

@@ -1,8 +1,13 @@
 """Decides when this site claims the next epoch to become the job's aggregator, or asks others to.
 
 Claims are ordered by rendezvous hashing and staggered, so that normally one site proposes; nothing breaks when
-several do. The committee comes first (its sites are the steadiest, and hold the parameters), then everyone else. If
-epochs pass without a result, the next claim waits longer: a fault that every aggregator meets, such as a full disk
+several do. The committee comes first (its sites are the steadiest, and hold the parameters): its members claim one
+turn apart, and a turn follows their round trips. A member that votes for another site's claim waits for its outcome.
+A claim that is pre-empted gives way, and the next one waits for a random time that doubles. Members that cannot
+aggregate then nominate other sites (``aggregator_nomination``). Only after all that do the other sites that follow the
+job claim by themselves, each after a fresh read.
+
+If epochs pass without a result, the next claim waits longer: a fault that every aggregator meets, such as a full disk
 everywhere, must not cause a storm of claims. A site that cannot call some living site claims later than sites that
 can call all.
 
@@ -13,19 +18,29 @@ a site that is cut off from a living aggregator first asks sites that it can rea
 is gone, and this site claims.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from random import Random
 
-from agent.election.candidate_order import Candidate, claim_order, stagger_s
+from agent.election.candidate_order import Candidate, claim_order, turn_s, turns_before
+from agent.election.unique_ballots import quorum_of
+from agent.federation.aggregator_nomination import Nominations
 from agent.federation.effect_queue import JobEnv
-from agent.federation.job_register import Outcome, Register
+from agent.federation.job_register import Committed, Outcome, Register
 from agent.federation.job_register_transitions import JobValue, claim
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.code_report_filter import NEEDS_DATA
 from agent.wire.mesh_calls import Declined, Done, Reply, TakeOver
 
-CLAIM_RTT_S = 0.1
-"""Stagger between claim ranks where no round-trip time is known: two round trips of a WAN."""
+NOMINATION_TURNS = 6
+"""Turns that sites outside the committee leave for a nominated site to read the register and claim."""
+RIVAL_TURNS = 3
+"""Turns that a member waits after it has voted for another site: both phases of that claim, and a read."""
+RIVALS_MAX = 8
+"""Most votes that postpone one claim; a site that proposes without end must not keep all others from claiming."""
+BACKOFF_MAX_TURNS = 32
+NOMINATED_S = 60.0
+"""For this long a nominated site follows the job, and claims without waiting for others."""
 IDLE_EPOCH_PAUSE_S = 1.0
 IDLE_EPOCH_PAUSE_MAX_S = 60.0
 CUT_OFF_PAUSE_S = 1.0
@@ -33,7 +48,7 @@ CUT_OFF_PAUSE_S = 1.0
 TAKE_OVER_S = 10.0
 """Time that a site which agreed to take over has to do it."""
 
-ASK_TIMEOUT_S = 2.0
+ASK_TIMEOUT_S = 5.0
 ASKED_MAX = 4
 """Most sites asked in one epoch; if none of them takes over, this site claims."""
 NOT_REACHED = "the aggregator cannot be reached from here either"
@@ -57,16 +72,27 @@ class AggregatorClaim:
     """Schedules and makes this site's claims of one job."""
 
     def __init__(
-        self, env: JobEnv, register: Register, settled: Callable[[Outcome, float], None]
+        self,
+        env: JobEnv,
+        register: Register,
+        rng: Random,
+        settled: Callable[[Outcome, float], None],
     ) -> None:
-        """``settled`` is called with the outcome of each claim."""
+        """``settled`` is called with the outcome of each claim, or of the read that has made it needless."""
         self._job, self._me, self._outbox, self._context = env
-        self._register, self._settled = register, settled
+        self._register, self._rng, self._settled = register, rng, settled
+        self.nominations = Nominations(env)
+        self.nominated_until = 0.0
+        self.failures = 0
+        """Claims in a row that no majority has decided."""
+        self._rivals = 0
+        self._undecided: tuple[int, bytes] | None = None
+        """Expected epoch and operation of the last claim, if it may still be committed."""
         self._at = NEVER
         self.is_under_way = self.is_paused = False
         self._idle_epochs = 0
         """Epochs in a row in which the job made no progress."""
-        self._requests = TakeoverRequests(env)
+        self._requests = TakeoverRequests(env, register.timeout_s)
         self._asking: tuple[int, ...] | None = None
         """Progress of the register when this site began to ask others to take over."""
         self._is_asked = False
@@ -79,8 +105,26 @@ class AggregatorClaim:
         self._unable_until = now + UNABLE_S
         self._unable_because = (CODE_FAILED if is_of_code else UNABLE) + fault
 
+    @property
+    def may(self) -> bool:
+        """Whether this site may aggregate the job."""
+        context, job = self._context, self._job
+        return (
+            context.can_aggregate()
+            and context.may_hold(job, self._me)
+            and context.may_run(job)
+            and all(map(context.is_held, context.needed(job)))
+        )
+
+    def nominated(self, now: float) -> Reply:
+        """Answer a committee member that looks for an aggregator."""
+        if not self.may or now < self._unable_until:
+            return Declined(self.why_not(now))
+        self.nominated_until, self._at = now + NOMINATED_S, NEVER
+        return Done()
+
     def why_not(self, now: float) -> str:
-        """Why this site does not take over, for the aggregator that has asked."""
+        """Why this site does not take over, for the site that has asked."""
         if now < self._unable_until:
             return self._unable_because[:400]
         context, job = self._context, self._job
@@ -103,6 +147,8 @@ class AggregatorClaim:
     ) -> bool:
         """Schedule a claim, unless one is scheduled; the lower this site ranks among living sites, the later.
 
+        A committee member that may not aggregate schedules nominations instead.
+
         Args:
             value: what the register holds, as far as is known.
             now: monotonic time, seconds.
@@ -113,18 +159,16 @@ class AggregatorClaim:
         Returns:
             Whether this site may aggregate, and so will claim sooner or later.
         """
-        may = (
-            self._context.can_aggregate()
-            and self._context.may_hold(self._job, self._me)
-            and self._context.may_run(self._job)
-            and all(map(self._context.is_held, self._context.needed(self._job)))
-        )
+        may = self.may
         has_begun = value is not None and value.parameters is not None
         if self.is_paused or (has_resigned and not has_begun and now < self._unable_until):
             return False
-        is_planned = self._at != NEVER and not is_asked_by_it
-        if not may or is_planned or self.is_under_way or self._asking is not None:
+        # What is under way may concern an earlier epoch, and an aggregator that is told "yes" does not ask again.
+        is_planned = (self._at != NEVER or self.is_under_way) and not is_asked_by_it
+        if is_planned or self._asking is not None:
             return may
+        if not may and not (self._register.is_held_here and self.nominations.is_due(now)):
+            return False
         pause_s = 0.0
         if has_resigned and not is_asked_by_it:
             pause_s = min(
@@ -132,14 +176,43 @@ class AggregatorClaim:
             )
         if self._is_cut_off(value):
             pause_s += CUT_OFF_PAUSE_S
-        self._is_asked = has_resigned
-        self._at = now + pause_s + stagger_s(self._order(value).index(self._me), CLAIM_RTT_S)
+        self._is_asked, self._rivals = has_resigned, 0
+        turns = self._turns(value, now, are_all_asked=is_asked_by_it)
+        if self.failures:
+            turns += self._rng.uniform(0.0, min(2 ** min(self.failures, 10), BACKOFF_MAX_TURNS))
+        self._at = min(self._at, now + pause_s + turns * turn_s(self._register.round_trip_s))
         return may
+
+    def _turns(self, value: JobValue | None, now: float, *, are_all_asked: bool) -> float:
+        """Turns that this site leaves to others; ``are_all_asked``: no site has to be nominated first."""
+        if now < self.nominated_until:
+            return 0
+        members = self._register.members
+        if self._me in members:
+            alive = self._context.alive()
+            living = {site: alive[site] for site in members if site in alive}
+            if len(living) < quorum_of(len(members)):
+                # This site has just started and sees few others; by such views every member would be first.
+                living = dict.fromkeys(members, 1.0)
+            order = self._order(value, living)
+            return order.index(self._me) + (0 if self.may else len(order))
+        others = [site for site in self._order(value) if site not in members]
+        nominating = 0 if are_all_asked else len(members) + NOMINATION_TURNS
+        return len(members) + nominating + turns_before(others.index(self._me))
+
+    def voted(self, now: float) -> None:
+        """Postpone the scheduled claim: this site has voted for a change that some other site proposes."""
+        if self._at != NEVER and self._rivals < RIVALS_MAX:
+            self._rivals += 1
+            turns = RIVAL_TURNS + self._rng.random()
+            self._at = max(self._at, now + turns * turn_s(self._register.round_trip_s))
 
     def moved(self, before: JobValue | None, value: JobValue) -> None:
         """Cancel the scheduled claim: the register has moved, so some site aggregates."""
-        self._at, self._asking = NEVER, None
-        self._requests.withdraw()
+        self.stop()
+        self.failures = 0
+        if before is not None and before.epoch != value.epoch:
+            self.nominated_until = 0.0
         has_progressed = before is None or before.achieved != value.achieved
         self._idle_epochs = 0 if has_progressed else self._idle_epochs + 1
 
@@ -147,12 +220,39 @@ class AggregatorClaim:
         """Cancel the scheduled claim, as the job is over."""
         self._at, self._asking = NEVER, None
         self._requests.withdraw()
+        self.nominations.stop()
 
     def woke(self, value: JobValue | None, now: float) -> None:
         """When the claim is due, make it or ask another site to take over."""
-        if now < self._at:
+        if now < self.wake_at():
             return
         self._at = NEVER
+        if not self.may:
+            if self._register.is_held_here and self.nominations.is_due(now):
+                members = self._register.members
+                order = [site for site in self._order(value) if site not in members]
+                self.nominations.ask(order, self._register.timeout_s, now)
+        elif self._register.is_held_here or now < self.nominated_until:
+            self._take_over(value, now)
+        else:
+            self._read_first(value, now)
+
+    def _read_first(self, value: JobValue | None, now: float) -> None:
+        """Claim only if the committee is still silent; only its members see other sites' claims."""
+        self.is_under_way = True
+
+        def read(outcome: Outcome, at: float) -> None:
+            self.is_under_way = False
+            if not isinstance(outcome, Committed):
+                self._settled(outcome, at)
+            elif outcome.value != value:
+                self._settled(Committed(outcome.value, is_ours=False), at)
+            elif not self.is_paused:
+                self._take_over(value, at)
+
+        self._register.read(now, read)
+
+    def _take_over(self, value: JobValue | None, now: float) -> None:
         others = self._context.alive().keys() - {self._me}
         if value is not None and value.aggregator in others and not self._is_asked:
             self._ask_others(value, now)
@@ -177,17 +277,30 @@ class AggregatorClaim:
     def _claim(self, value: JobValue | None, now: float) -> None:
         self.is_under_way = True
         expected = value.epoch if value is not None else 0
+        if self._undecided is None or self._undecided[0] != expected:
+            self._undecided = expected, self._outbox.operation()
+        operation = self._undecided[1]
 
         def settled(outcome: Outcome, at: float) -> None:
             self.is_under_way = False
+            if isinstance(outcome, Committed) and outcome.is_ours:
+                self._undecided = None
+            self.failures = 0 if isinstance(outcome, Committed) else self.failures + 1
             self._settled(outcome, at)
 
-        change = claim(self._job, self._me, expected, self._outbox.operation())
-        self._register.change(change, now, settled)
+        change = claim(self._job, self._me, expected, operation)
+        self._register.change(change, now, settled, yields=True)
+
+    def has_won(self, value: JobValue) -> bool:
+        """Whether ``value`` holds a claim of this process that gave way and was completed by another site; true once."""
+        if self.is_under_way or self._undecided is None:
+            return False
+        (expected, operation), self._undecided = self._undecided, None
+        return value.epoch == expected + 1 and operation in value.operations
 
     def wake_at(self) -> float:
         """When the claim is due."""
-        return self._at
+        return NEVER if self.is_under_way else self._at
 
     def _is_cut_off(self, value: JobValue | None) -> bool:
         """Whether some living site besides the aggregator cannot be called from here."""
@@ -198,10 +311,13 @@ class AggregatorClaim:
             if site not in (gone, self._me)
         )
 
-    def _order(self, value: JobValue | None) -> list[SiteId]:
-        """Sites in the order in which they should claim next."""
+    def _order(
+        self, value: JobValue | None, living: Mapping[SiteId, float] | None = None
+    ) -> list[SiteId]:
+        """The ``living`` sites (None: all) in the order in which they should claim next."""
         gone = value.aggregator if value is not None and value.aggregator != self._me else None
-        alive = {s: weight for s, weight in self._context.alive().items() if s != gone}
+        living = self._context.alive() if living is None else living
+        alive = {s: weight for s, weight in living.items() if s != gone}
         alive.setdefault(self._me, 1.0)
         epoch = value.epoch + 1 if value is not None else 1
         order = claim_order(self._job.id, epoch, [Candidate(s, w) for s, w in alive.items()])
@@ -212,8 +328,10 @@ class AggregatorClaim:
 class TakeoverRequests:
     """Asks other sites to take over from an aggregator that this one cannot reach."""
 
-    def __init__(self, env: JobEnv) -> None:
+    def __init__(self, env: JobEnv, timeout_s: Callable[[], float]) -> None:
+        """``timeout_s`` returns how long to wait for a site's answer."""
         self._job, self._me, self._outbox, self._context = env
+        self._timeout_s = timeout_s
         self._epoch = -1
         self._asked: set[SiteId] = set()
         self._asking = 0
@@ -258,7 +376,7 @@ class TakeoverRequests:
             else:
                 self.ask(value, order, at, then)
 
-        self._outbox.ask(site, TakeOver(self._job.id, value.epoch), ASK_TIMEOUT_S, answered)
+        self._outbox.ask(site, TakeOver(self._job.id, value.epoch), self._timeout_s(), answered)
 
     def _may_ask(self, site: SiteId, value: JobValue) -> bool:
         return (

@@ -8,7 +8,6 @@ import contextlib
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from random import Random
 
 from agent.election.acceptor import Acceptor, PersistThenReply
@@ -27,6 +26,7 @@ from agent.election.proposer import (
     Replied,
 )
 from agent.election.reader import Reader
+from agent.election.round_trips import RoundTrips
 from agent.federation.effect_queue import Outbox
 from agent.federation.events import Persist
 from agent.federation.job_register_transitions import (
@@ -47,7 +47,10 @@ from agent.wire.catalog_documents import Job
 Report = CommitteeRoster | mesh_calls.Buried | JobValue
 """A report of another site: who holds the register, how the job has ended, or what the register holds."""
 RegisterRow = Mapping[str, Scalar]
-ASK_TIMEOUT_S = 2.0
+SIGHTINGS_OF_MEMBER = 2
+SIGHTINGS_OF_OTHERS = 6
+"""Reads in a row that have to find the same unfinished change before this site completes it. Members go first: a
+thousand sites that all wrote it back would pre-empt each other, and the change itself."""
 CHANGES_REMEMBERED = 256
 REPORTERS_MIN = 2
 ANSWERS_MIN = 20
@@ -124,6 +127,12 @@ class Register:
         self._unsaved: dict[int, PersistThenReply] = {}
         self._own_votes: dict[int, int] = {}
         self._cannot_propose_because = ""
+        self._reads, self._votes = RoundTrips(rng), RoundTrips(rng)
+        self._last_calls: dict[tuple[int, SiteId], mesh_calls.Call] = {}
+        """The newest unanswered call of each conversation to each site."""
+        self._unfinished: mesh_calls.Ballot | None = None
+        self.sightings = 0
+        """Reads in a row that have found the same unfinished change."""
         self._highest = self._acceptor.state.promised.number
 
     @property
@@ -135,6 +144,20 @@ class Register:
     def members(self) -> tuple[SiteId, ...]:
         """The present committee, without members that are to join it."""
         return self._known.roster.members
+
+    @property
+    def is_held_here(self) -> bool:
+        """Whether this site is a member of the committee, is about to be one, or may still vote."""
+        return any(self._me in part for part in self._known.parts)
+
+    @property
+    def round_trip_s(self) -> float:
+        """How long a majority has lately taken to answer."""
+        return max(one.majority_s(self.members) for one in (self._reads, self._votes))
+
+    def timeout_s(self) -> float:
+        """How long to wait for a majority's votes, or for any other site that works under the same conditions."""
+        return max(one.phase_timeout_s(self.members) for one in (self._reads, self._votes))
 
     def voters(self) -> Voters:
         """Return the quorum rule, which applies to sites that keep a blob as it does to votes."""
@@ -151,10 +174,16 @@ class Register:
         """Read the committed value; ``then`` takes the outcome."""
         reader = Reader(
             job=self._job.id, committee=self._job.committee, me=self._me,
-            boot_epoch=self._boot_epoch, rng=self._rng, now=now, timeout_s=ASK_TIMEOUT_S,
-            known=self._known, roster_of=roster_of,
+            boot_epoch=self._boot_epoch, rng=self._rng, now=now,
+            timeout_s=self._reads.phase_timeout_s(self.members), write_timeout_s=self.timeout_s(),
+            known=self._known, roster_of=roster_of, is_abandoned=self._is_abandoned,
         )  # fmt: skip
         self._open(reader, then, now)
+
+    def _is_abandoned(self, ballot: mesh_calls.Ballot) -> bool:
+        self.sightings = self.sightings + 1 if ballot == self._unfinished else 1
+        self._unfinished = ballot
+        return self.sightings >= (SIGHTINGS_OF_MEMBER if self.is_held_here else SIGHTINGS_OF_OTHERS)
 
     def accepted(self) -> JobValue | None:
         """The value that this site's acceptor accepted last; it may be committed though no site has read it.
@@ -171,6 +200,7 @@ class Register:
         then: Then,
         *,
         is_retry: bool = False,
+        yields: bool = False,
         recovered: KnownCommittee | None = None,
         after: int = 0,
     ) -> None:
@@ -181,6 +211,7 @@ class Register:
             now: monotonic time, seconds.
             then: takes the outcome.
             is_retry: its outcome was unknown before.
+            yields: give up as soon as another site's change pre-empts it.
             recovered: the members that an operator has named after the loss of a majority; no other
                 site is asked, whatever a value says.
             after: highest ballot number seen elsewhere.
@@ -191,7 +222,7 @@ class Register:
         proposer = Proposer(
             job=self._job.id, committee=self._job.committee, me=self._me,
             boot_epoch=self._boot_epoch, rng=self._rng, now=now, change=_readable(change),
-            timeout_s=ASK_TIMEOUT_S, is_retry=is_retry,
+            timeout_s=self.timeout_s(), is_retry=is_retry, yields=yields,
             after=max(after, self._highest, self._acceptor.state.promised.number),
             known=recovered or self._known, roster_of=None if recovered else roster_of,
         )  # fmt: skip
@@ -304,9 +335,7 @@ class Register:
                 case Ask(site, call) if site == self._me:
                     self._ask_myself(number, call, now)
                 case Ask(site, call):
-                    self._outbox.ask(
-                        site, call, ASK_TIMEOUT_S, partial(self._replied, number, site)
-                    )
+                    self._ask(number, site, call, now)
                 case Decided(value, ballot):
                     if ballot is not None:
                         self._highest = max(self._highest, ballot.number)
@@ -319,11 +348,28 @@ class Register:
                 case NoQuorum(reason) | OutcomeUnknown(reason):
                     self._close(number, NoMajority(reason), now)
 
+    def _ask(self, number: int, site: SiteId, call: mesh_calls.Call, asked_at: float) -> None:
+        trips = self._reads if isinstance(call, mesh_calls.Read) else self._votes
+        self._last_calls[number, site] = call
+
+        def ended(reply: mesh_calls.Reply | None, now: float) -> None:
+            (trips.unanswered if reply is None else trips.answered)(site, now - asked_at)
+            conversation = self._conversations.get(number)
+            if conversation is not None and isinstance(conversation[0], Proposer):
+                conversation[0].timeout_s = self.timeout_s()
+            if self._last_calls.get((number, site)) is call:
+                del self._last_calls[number, site]
+            elif reply is None:
+                return  # it outlasted its try, and says nothing about the present one
+            self._replied(number, site, reply, now)
+
+        self._outbox.ask(site, call, trips.call_timeout_s(site, self.members), ended)
+
     def ask_for_report(self, site: SiteId, now: float) -> None:
         """Ask ``site`` who holds the register and what it holds, since no majority answers."""
         self.hear(self._me, self._newest(), now)
         self._outbox.ask(
-            site, mesh_calls.Read(self._job.id, wants_committed=True), ASK_TIMEOUT_S,
+            site, mesh_calls.Read(self._job.id, wants_committed=True), self.timeout_s(),
             lambda reply, now: self._take_report(site, reply, now, is_answer=True),
         )  # fmt: skip
 

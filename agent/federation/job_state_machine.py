@@ -13,6 +13,7 @@ from random import Random
 from typing import assert_never
 
 from agent.election.committee_reconfiguration import CommitteeRoster
+from agent.election.reader import UNSETTLED
 from agent.federation.aggregator import Aggregator, SharedParts
 from agent.federation.aggregator_takeover import (
     NOT_KNOWN,
@@ -197,7 +198,7 @@ class JobMachine:
             for kind in (CodeCopy, BaseCopy, WheelsCopy)
             if kind.named(job)
         ]
-        self._claims = AggregatorClaim(env, self.register, self._on_claimed)
+        self._claims = AggregatorClaim(env, self.register, rng, self._on_claimed)
         self._watching = AggregatorWatch(
             job,
             outbox,
@@ -424,6 +425,8 @@ class JobMachine:
         self.register.read(now, self._on_read)
 
     def _look(self, now: float, pause_s: float) -> None:
+        if self.is_over:
+            return
         if pause_s > 0:
             self._refresh_at = min(self._refresh_at, now + pause_s)
         else:
@@ -433,7 +436,10 @@ class JobMachine:
         self._reading = False
         if self.is_over:
             return
-        if not isinstance(outcome, Committed):
+        if not isinstance(outcome, Committed) and outcome.reason == UNSETTLED:
+            pause_s = max(self.register.round_trip_s, READ_PAUSE_S) * 2**self.register.sightings
+            self._look(now, pause_s * self._rng.uniform(0.5, 1.0))
+        elif not isinstance(outcome, Committed):
             is_quiet = self._is_passive or self.job.is_paused
             quiet_s = PASSIVE_QUIET_S if is_quiet else QUIET_S
             self._look(now, quiet_s + self._rng.uniform(0, quiet_s))
@@ -441,7 +447,7 @@ class JobMachine:
                 self.participant.unreadable(now)
             self._ask_around(now)
         elif outcome.value is None:
-            if not self._is_passive:
+            if self.value is None and not self._is_passive:
                 self._claims.consider(None, now)
         else:
             self._adopt(outcome.value, now)
@@ -507,6 +513,8 @@ class JobMachine:
         if value.aggregator != self._me:
             self._watching.watch(value, now)
             self._look_for(value, now)
+        elif self.aggregation is None and self._claims.has_won(value):
+            self._on_claimed(Committed(value, is_ours=True), now)
         elif self.aggregation is None:
             self._claims.consider(value, now)  # an earlier process of this site held the epoch
 
@@ -703,13 +711,15 @@ class JobMachine:
         reply: mesh_calls.Reply | None = None  # None: the part that takes the call answers it
         match message:
             case mesh_calls.Prepare() | mesh_calls.Accept() | mesh_calls.Read():
-                reply = self._vote(sender, message)
+                reply = self._vote(sender, message, now)
             case mesh_calls.Notice():
                 self._noticed(call, sender, message, now)
             case mesh_calls.Offer():
                 reply = self._collect(sender, message, now)
             case mesh_calls.TakeOver():
                 reply = self._asked_to_take_over(sender, message, now)
+            case mesh_calls.Nominate():
+                reply = self._nominated(sender, now)
             case mesh_calls.CohortWanted() if self.aggregation is not None:
                 reply = self.aggregation.report()
             case mesh_calls.Withdraw() if (
@@ -735,12 +745,30 @@ class JobMachine:
             self._outbox.emit(SendReply(call, reply))
 
     def _vote(
-        self, sender: SiteId, message: mesh_calls.Prepare | mesh_calls.Accept | mesh_calls.Read
+        self,
+        sender: SiteId,
+        message: mesh_calls.Prepare | mesh_calls.Accept | mesh_calls.Read,
+        now: float,
     ) -> mesh_calls.Reply:
         if self.job.is_cancelled:
             # The caller does not know of the cancellation, or has a newer document that lacks it.
             return tombstone_of(self.value, is_cancelled=True).reply(self.job.id)
-        return self.register.called(sender, message)
+        reply = self.register.called(sender, message)
+        is_rival = self.value is None or self.value.aggregator != sender
+        if is_rival and isinstance(reply, mesh_calls.Promise | mesh_calls.Accepted):
+            self._claims.voted(now)
+            if isinstance(reply, mesh_calls.Accepted):
+                self._look(now, self.register.round_trip_s + READ_PAUSE_S)
+        return reply
+
+    def _nominated(self, sender: SiteId, now: float) -> mesh_calls.Reply:
+        if self.is_over or self.job.is_paused:
+            return mesh_calls.Declined(ENDED_HERE if self.is_over else PAUSED)
+        reply = self._claims.nominated(now)
+        if isinstance(reply, mesh_calls.Done):
+            self._informant = sender
+            self._refresh(now)
+        return reply
 
     def _refusal(self) -> str:
         """Why this site declines an invitation; empty if it does not."""
@@ -805,6 +833,8 @@ class JobMachine:
         is_reached = not self._watching.is_doubtful and value.aggregator in self._context.alive()
         if not is_it and not is_reached:
             return mesh_calls.Declined(NOT_REACHED)
+        if not is_it and not self.register.is_held_here:
+            self._claims.nominated(now)  # the caller has tried the committee first
         if not self._claims.consider(value, now, has_resigned=True, is_asked_by_it=is_it):
             return mesh_calls.Declined(self._claims.why_not(now))
         return mesh_calls.Done()

@@ -341,6 +341,8 @@ def _best(evidence: JobRecording) -> Iterator[str]:
     highest = max(scores.values(), default=None)
     if (best is None) != (highest is None):
         yield "the best round is not known, or no round was evaluated"
+    elif best is not None and best.round not in scores:
+        yield f"round {best.round} is called the best, and has no score"
     elif best is not None and highest is not None and scores[best.round] < highest - ROUNDING:
         yield f"round {best.round} is called the best, and another has a higher score"
 

@@ -502,6 +502,16 @@ class TakeOver:
 
 
 @dataclass(frozen=True, slots=True)
+class Nominate:
+    """A committee member that cannot aggregate finds no aggregator: look at the job, and claim it if that is so.
+
+    The reply is ``Done`` if the receiver can aggregate, else ``Declined``.
+    """
+
+    job: JobName
+
+
+@dataclass(frozen=True, slots=True)
 class Have:
     """Asks which of these blobs the receiver has completely."""
 
@@ -662,7 +672,7 @@ Call = (
     SyncRequest | Push | Prepare | Accept | Read | Notice | Offer | Withdraw | Keep | Watch | Have
     | IssuerKeyWanted | Testify | ReceiptWanted | SumRange | InventoriesWanted
     | DialBack | TakeOver | ModelReasonWanted | CohortWanted | SiteAsked
-    | Volunteer
+    | Volunteer | Nominate
 )  # fmt: skip
 Reply = (
     SyncReply
@@ -709,6 +719,7 @@ CALLS = Tagged(
         19: ModelReasonWanted,
         20: CohortWanted,
         21: SiteAsked,
+        35: Nominate,
         38: Volunteer,
     }
 )

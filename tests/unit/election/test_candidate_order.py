@@ -2,11 +2,11 @@ import math
 from collections import Counter
 
 from agent.election.candidate_order import (
-    STAGGER_CEILING_S,
-    STAGGER_FLOOR_S,
+    TURN_MIN_S,
     Candidate,
     claim_order,
-    stagger_s,
+    turn_s,
+    turns_before,
 )
 from agent.foundation.ids import JobId, SiteId
 
@@ -50,9 +50,14 @@ def test_nobody_is_first_among_nobody() -> None:
     assert claim_order(JOB, 1, []) == []
 
 
-def test_the_first_does_not_wait_and_the_others_let_a_whole_claim_pass() -> None:
-    assert stagger_s(0, 0.2) == 0.0
-    assert math.isclose(stagger_s(1, 0.2), 0.6)
-    assert math.isclose(stagger_s(2, 0.2), 1.2)
-    assert stagger_s(1, 0.0001) == STAGGER_FLOOR_S
-    assert stagger_s(999, 0.2) == STAGGER_CEILING_S
+def test_a_turn_follows_the_round_trips() -> None:
+    assert turn_s(0.0001) == TURN_MIN_S
+    assert math.isclose(turn_s(2.0), 3.0)
+
+
+def test_no_two_candidates_wait_equally_long_and_the_last_not_for_ever() -> None:
+    turns = [turns_before(rank) for rank in range(10_000)]
+    assert turns == sorted(set(turns))
+    assert turns[0] == 0
+    assert sum(one < 8 for one in turns) <= 8
+    assert turns[-1] < 100

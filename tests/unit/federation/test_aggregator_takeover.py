@@ -2,11 +2,11 @@ from random import Random
 
 from federated_site import ANNA, BERT, CARL, ME, Around, asked, job, new_outbox, of, site_id, value
 
-from agent.election.candidate_order import stagger_s
+from agent.election.candidate_order import TURN_MIN_S
 from agent.federation.aggregator_takeover import (
-    CLAIM_RTT_S,
     CUT_OFF_PAUSE_S,
     IDLE_EPOCH_PAUSE_MAX_S,
+    NOMINATION_TURNS,
     NOT_REACHED,
     TAKE_OVER_S,
     AggregatorClaim,
@@ -21,20 +21,21 @@ from agent.wire.mesh_calls import Declined, Done, TakeOver
 class Bench:
     def __init__(self, *committee: bytes) -> None:
         self.outbox, self.around = new_outbox(), Around(ANNA, BERT, CARL)
-        the_job = job(committee=committee or (ANNA, BERT, CARL))
+        the_job = job(committee=committee or (ME, ANNA, BERT))
         self.register = Register(the_job, ME, 1, self.outbox, Random(1), None)
         self.outcomes: list[Outcome] = []
         self.claims = AggregatorClaim(
             JobEnv(the_job, ME, self.outbox, self.around),
             self.register,
+            Random(1),
             lambda outcome, _: self.outcomes.append(outcome),
         )
 
 
 def test_a_site_outside_the_committee_lets_all_living_members_go_first() -> None:
-    bench = Bench()
+    bench = Bench(ANNA, BERT, CARL)
     bench.claims.consider(None, 0.0)
-    assert bench.claims.wake_at() == stagger_s(3, CLAIM_RTT_S)
+    assert bench.claims.wake_at() == (2 * 3 + NOMINATION_TURNS) * TURN_MIN_S
 
 
 def test_sites_outside_the_committee_take_turns_too() -> None:
@@ -45,20 +46,23 @@ def test_sites_outside_the_committee_take_turns_too() -> None:
         outbox = new_outbox()
         the_job = job(committee=(ANNA, BERT, CARL))
         register = Register(the_job, me, 1, outbox, Random(1), None)
-        claims = AggregatorClaim(JobEnv(the_job, me, outbox, around), register, lambda *_: None)
+        claims = AggregatorClaim(
+            JobEnv(the_job, me, outbox, around), register, Random(1), lambda *_: None
+        )
         claims.consider(value(), 0.0)
         times.append(claims.wake_at())
     assert len(set(times)) == len(times)
 
 
 def test_the_aggregator_that_has_gone_is_left_out_of_the_order() -> None:
-    bench = Bench()
-    bench.claims.consider(value(aggregator=ANNA), 0.0)
-    assert bench.claims.wake_at() == stagger_s(2, CLAIM_RTT_S)
+    for epoch in range(1, 20):
+        bench = Bench()
+        bench.claims.consider(value(aggregator=ANNA, epoch=epoch), 0.0)
+        assert bench.claims.wake_at() in (0, TURN_MIN_S)
 
 
 def test_a_site_that_cannot_aggregate_or_hold_the_job_never_claims() -> None:
-    bench = Bench()
+    bench = Bench(ANNA, BERT, CARL)
     bench.around.aggregates = False
     bench.claims.consider(None, 0.0)
     bench.around.aggregates = True

@@ -13,7 +13,7 @@ ORDER = (ME, ANNA, BERT, CARL, DORA)
 class Bench:
     def __init__(self) -> None:
         self.outbox, self.around = new_outbox(), Around(ANNA, BERT, CARL, DORA)
-        self.requests = TakeoverRequests(JobEnv(job(), ME, self.outbox, self.around))
+        self.requests = TakeoverRequests(JobEnv(job(), ME, self.outbox, self.around), lambda: 2.0)
         self.taken: list[bool] = []
 
     def ask(self, epoch: int = 1) -> None:

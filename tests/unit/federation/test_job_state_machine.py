@@ -247,6 +247,7 @@ def claimed(bench: Bench) -> list[JobEffect]:
     """Wake until the site proposes."""
     for _ in range(50):
         effects = bench.wake()
+        effects += tell(bench, effects, bench.machine.value)
         if asked(effects, Prepare):
             return effects
     raise AssertionError("the site never claims")
