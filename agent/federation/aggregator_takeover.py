@@ -83,6 +83,8 @@ class AggregatorClaim:
         self._register, self._rng, self._settled = register, rng, settled
         self.nominations = Nominations(env)
         self.nominated_until = 0.0
+        self._is_hurried = False
+        """This site was nominated after it had scheduled its claim."""
         self.failures = 0
         """Claims in a row that no majority has decided."""
         self._rivals = 0
@@ -120,7 +122,7 @@ class AggregatorClaim:
         """Answer a committee member that looks for an aggregator."""
         if not self.may or now < self._unable_until:
             return Declined(self.why_not(now))
-        self.nominated_until, self._at = now + NOMINATED_S, NEVER
+        self.nominated_until, self._is_hurried = now + NOMINATED_S, True
         return Done()
 
     def why_not(self, now: float) -> str:
@@ -164,8 +166,8 @@ class AggregatorClaim:
         if self.is_paused or (has_resigned and not has_begun and now < self._unable_until):
             return False
         # What is under way may concern an earlier epoch, and an aggregator that is told "yes" does not ask again.
-        is_planned = (self._at != NEVER or self.is_under_way) and not is_asked_by_it
-        if is_planned or self._asking is not None:
+        is_planned = (self._at != NEVER and not self._is_hurried) or self.is_under_way
+        if (is_planned and not is_asked_by_it) or self._asking is not None:
             return may
         if not may and not (self._register.is_held_here and self.nominations.is_due(now)):
             return False
@@ -176,7 +178,8 @@ class AggregatorClaim:
             )
         if self._is_cut_off(value):
             pause_s += CUT_OFF_PAUSE_S
-        self._is_asked, self._rivals = has_resigned, 0
+        self._is_asked = has_resigned or (self._is_asked and self._at != NEVER)
+        self._rivals, self._is_hurried = 0, False
         turns = self._turns(value, now, are_all_asked=is_asked_by_it)
         if self.failures:
             turns += self._rng.uniform(0.0, min(2 ** min(self.failures, 10), BACKOFF_MAX_TURNS))

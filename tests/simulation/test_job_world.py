@@ -103,7 +103,8 @@ def test_sites_that_do_not_ask_who_reaches_both_never_finish(
     monkeypatch.setattr(AggregatorClaim, "_ask_others", AggregatorClaim._claim)
     monkeypatch.setattr(Aggregator, "resigned_because", lambda *_: "")
     monkeypatch.setattr(AggregatorClaim, "_is_cut_off", lambda *_: False)
-    assert first_violations(STAR, saying="not over", seeds=range(1, 6))
+    # The hub may be elected first; after it was killed, a site that reaches no other is.
+    assert first_violations(replace(STAR, kills=3, seconds=30.0), saying="not over")
 
 
 def test_one_seed_gives_one_trace() -> None:
