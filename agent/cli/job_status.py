@@ -89,6 +89,7 @@ def show(args: argparse.Namespace) -> int:
     for line in (*_outcome(answer), *_settings(answer)):
         print(line)
     print(f"committee: {clean(answer['committee'])}")
+    _print_election(answer.get("election"))
     if answer["state"] not in ENDED:
         for line in _dates(answer):
             print(line)
@@ -113,6 +114,7 @@ def show(args: argparse.Namespace) -> int:
             + (f"; cut off for {region['alone']} rounds" if region["alone"] > 1 else "")
             + (f"; waiting for {clean(region['waiting_for'])}" if region["waiting_for"] else "")
         )
+        _print_election(region.get("election"))
         _print_participants(region["participants"])
     return 0
 
@@ -122,6 +124,20 @@ def _settings(answer: dict[str, Any]) -> Iterator[str]:
         yield f"code: {clean(code[:12])}"
     if sampled := answer.get("sites_per_round"):
         yield f"sites per round: {sampled}, drawn at random; each round's metrics come from one such sample"
+
+
+def _print_election(election: dict[str, Any] | None) -> None:
+    """Print since when and why there is no aggregator, and the members of the committee that are the cause."""
+    if election is None:
+        return
+    print(
+        f"no aggregator since {_instant(election['since'])} ({election['for_s']:.0f} s): {clean(election['why'])}"
+    )
+    for member in election["committee"]:
+        if member["reason"]:
+            print(f"  {clean(member['name'])}: {clean(member['reason'])}")
+    if election["mend"]:
+        print(f"  what to do: {clean(election['mend'])}")
 
 
 def _print_missing(answer: dict[str, Any]) -> None:

@@ -8,12 +8,13 @@ from aiohttp import web
 
 from agent.admin_api.json_bodies import Json, answer, read_object
 from agent.audit.hash_chain import Decision
+from agent.daemon.admin_job_observation import observe
 from agent.daemon.site_names import name_of
 from agent.daemon.state_machine_driver import Driver
 from agent.drivers.audit_log import AuditLog
 from agent.drivers.clock import wall_s
 from agent.election.unique_ballots import quorum_of
-from agent.federation.events import RecoverRegister, ReplaceMember
+from agent.federation.events import Observed, RecoverRegister, ReplaceMember
 from agent.federation.job_state_machine import JobMachine
 from agent.foundation.errors import Busy, NotFound, Refused, UsageError
 from agent.foundation.ids import SiteId
@@ -43,7 +44,7 @@ class AdminCommittees:
             Refused: the job is over or unclaimed, ``gone`` is no member, ``by`` is or may hold nothing.
             Busy: it is not done yet; it goes on.
         """
-        machine = self._running(job)
+        machine = await self._running(job)
         old = self._member(machine, gone)
         if old is None and gone and by and self._member(machine, by) is not None:
             return self._committee(machine)  # a repeated command
@@ -86,7 +87,7 @@ class AdminCommittees:
             Refused: a majority is left, or a member that is left out is not revoked.
             Busy: it is not done yet.
         """
-        machine = self._running(job, is_claimed=False)
+        machine = await self._running(job, is_claimed=False)
         site, new = self._driver.site, tuple(self._site(name) for name in members)
         if len(set(new)) != len(new):
             raise Refused("a site is named twice", mend="each member has one vote")
@@ -141,8 +142,9 @@ class AdminCommittees:
             unwatch()
 
     # --- names -----------------------------------------------------------------------------------
-    def _running(self, job: str, *, is_claimed: bool = True) -> JobMachine:
+    async def _running(self, job: str, *, is_claimed: bool = True) -> JobMachine:
         machine = self._driver.site.site_jobs.find(job)
+        await observe(self._driver, [machine], Observed(is_watching=True))
         if machine.is_over:
             raise Refused(f"{job} is over", why="the committee of a finished job does not change")
         if is_claimed and machine.value is None:

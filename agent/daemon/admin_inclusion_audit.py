@@ -5,24 +5,26 @@ import asyncio
 from aiohttp import web
 
 from agent.admin_api.json_bodies import Json, answer
+from agent.daemon.admin_job_observation import observe
 from agent.daemon.effect_runner import SMALL_BLOB_BYTES_MAX
 from agent.daemon.site_names import name_of
 from agent.daemon.startup_state_loading import read_small_blob
+from agent.daemon.state_machine_driver import Driver
 from agent.daemon.store_queries import read_rows
 from agent.drivers.blobs import BlobStore
 from agent.drivers.store import Store
+from agent.federation.events import Observed
 from agent.federation.inclusion_audit import RegionAudit, UpdateOutcome, verify, verify_region
 from agent.federation.participant import Update
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import Digest
-from agent.site.site import Site
 
 
 class AdminInclusionAudit:
     """Audits the committed rounds of jobs."""
 
-    def __init__(self, site: Site, store: Store, blobs: BlobStore) -> None:
-        self._site, self._store, self._blobs = site, store, blobs
+    def __init__(self, driver: Driver, store: Store, blobs: BlobStore) -> None:
+        self._driver, self._site, self._store, self._blobs = driver, driver.site, store, blobs
 
     async def audit(self, job: str) -> Json:
         """Check the committed rounds, and this site's part in them, from the blobs themselves.
@@ -36,6 +38,7 @@ class AdminInclusionAudit:
             NotFound: no such job in the catalog.
         """
         whole = self._site.site_jobs.find(job)
+        await observe(self._driver, [whole], Observed(wants_rounds=True))
         region = self._site.site_jobs.region(whole.job.id)
         machine = whole if region is None else region  # whose rounds this site's updates are in
         rows = await read_rows(self._store, "SELECT * FROM updates WHERE job = ?", machine.job.id)

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from agent.admin_api.job_results import Part
 from agent.config.settings import DatasetPart
+from agent.daemon.admin_job_observation import observe
 from agent.daemon.state_machine_driver import Driver
 from agent.drivers.blobs import BlobStore
 from agent.drivers.mesh_client import MeshClient, RemoteBlobs
@@ -14,6 +15,7 @@ from agent.drivers.trainer_client import JobFiles
 from agent.drivers.training_processes import Trainers
 from agent.federation.effect_queue import sources
 from agent.federation.evaluation import PERSONAL, SiteEvaluation, SiteEvaluations, not_reached
+from agent.federation.events import Observed
 from agent.federation.job_register_transitions import NO_FINDINGS, JobValue
 from agent.federation.job_state_machine import JobMachine
 from agent.foundation.errors import AtollError, Corruption, NotFound, Refused, Unreachable
@@ -53,6 +55,8 @@ class AdminJobResults:
     async def result(self, job: str, part: Part) -> Path:
         """See ``ResultOperations.result``."""
         machine = self._driver.site.site_jobs.find(job)
+        if not machine.is_over:
+            await observe(self._driver, [machine], Observed())
         value = self._ended(machine)
         if part == "best":
             if value.best is None:

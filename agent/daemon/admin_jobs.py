@@ -17,6 +17,7 @@ from agent.admin_api.job_spec import JobSpec, parse_job_spec
 from agent.admin_api.json_bodies import Json, answer, read_object
 from agent.daemon.admin_context import AdminContext
 from agent.daemon.admin_http_server import stream_json
+from agent.daemon.admin_job_election import election
 from agent.daemon.admin_job_metrics import (
     by_site,
     final_sites,
@@ -26,18 +27,21 @@ from agent.daemon.admin_job_metrics import (
     outcome,
     underway,
 )
+from agent.daemon.admin_job_observation import observe
 from agent.daemon.admin_job_participants import JobCohorts
 from agent.daemon.admin_job_warnings import job_warnings
 from agent.daemon.site_names import name_of
 from agent.daemon.store_queries import read_rows
 from agent.drivers.clock import monotonic_s, wall_s
 from agent.election.committee_selection import SIZES, Seat, choose_committee, choose_regions
+from agent.federation.events import Observed
 from agent.federation.history import split_pooled
 from agent.federation.job_register_transitions import JobValue
 from agent.federation.job_state_machine import JobMachine
 from agent.federation.tombstone import Tombstone
 from agent.foundation.errors import Busy
 from agent.foundation.ids import JobId, SiteId
+from agent.foundation.state_machine_interface import NEVER
 from agent.membership.member_addresses import is_hidden, is_reachable
 from agent.site.jobs import without_data
 from agent.wire.catalog_documents import BODIES, Job
@@ -46,6 +50,9 @@ from agent.wire.residency_matching import is_within
 
 PROGRESS_EVERY_S = 10.0
 """Interval at which watchers of a job get this site's training progress."""
+LIST_AGE_S = 0.5
+VACANT_S = 5.0
+"""An election normally takes less, so lists and watchers are told only of longer ones."""
 SETTLE_S = 1.0
 """In a quick round the awaited site changes all the time, so watchers are told only of waits that last this long."""
 
@@ -64,8 +71,8 @@ class AdminJobs:
         self._name = partial(name_of, parts.site)
         self._cohorts = JobCohorts(parts.site, parts.mesh, parts.obstacles)
 
-    def jobs(self) -> list[Json]:
-        """Every training job of the catalog.
+    async def jobs(self, age_s: float = LIST_AGE_S) -> list[Json]:
+        """Every training job of the catalog, as it was at most ``age_s`` ago.
 
         Keys of each: id, recipe, code (digest of the job's own, or empty), dataset,
         state (``waiting`` | ``running`` | ``finished`` | ``failed`` | ``cancelled``), epoch, round (rounds committed), rounds, aggregator (site
@@ -74,7 +81,14 @@ class AdminJobs:
         trained (share of this site's present training, or None), left_s (seconds until the job is over, or
         None).
         """
-        site_jobs, now = self._site.site_jobs, monotonic_s()
+        site_jobs = self._site.site_jobs
+        running = [
+            machine
+            for job, machine in site_jobs.machines.items()
+            if not machine.is_over and site_jobs.is_whole(job)
+        ]
+        await observe(self._parts.driver, running, Observed(age_s))
+        now = monotonic_s()
         return [
             {
                 **self._brief(machine),
@@ -109,6 +123,8 @@ class AdminJobs:
             reason = "" if value is None else value.reason
         elif job.is_paused and not machine.is_over:
             reason = "atoll job resume lets it go on"
+        elif value is not None and (machine.vacant_s(monotonic_s()) or 0.0) >= VACANT_S:
+            reason = f"no aggregator is at work; atoll job show {job.id} says why"
         elif not reason and not machine.is_over:
             refusal = self._site.site_jobs.refusal(job)
             reason = f"this site takes no part: {refusal}" if refusal else ""
@@ -125,12 +141,13 @@ class AdminJobs:
         """One job in full; ``rounds_max``: only its last rounds.
 
         Keys: those of ``jobs()``, and committee [site name], committee_trouble (why a change of it
-        waits), recoveries, sites_per_round (None: all), value (the register's value as a dict, or None), participants [{site, name, state, reason}],
+        waits), election (None, or why there is no aggregator: see ``admin_job_election``), recoveries,
+        sites_per_round (None: all), value (the register's value as a dict, or None), participants [{site, name, state, reason}],
         warnings [{site, name, text}] (about its columns or its GPU),
         rounds_done [{round, epoch, aggregator, parameters, committed_at,
         counted [{site, name, samples, update, and of a late one round, of a region's region and
         until, and its metrics by name}], accuracy and loss (or None), metrics}], region (None, or what this site's region does: id, name, aggregator,
-        committee, epoch, round, started_from, alone, activity, waiting_for, participants), changes_took_s (the
+        committee, epoch, round, started_from, alone, activity, waiting_for, participants, election), changes_took_s (the
         last changes of the register from this site, seconds each), final_sites [{name, metrics}] (what each site has
         found of the last parameters); and what ``watch_job`` says of the result.
 
@@ -139,7 +156,10 @@ class AdminJobs:
         """
         machine = self._site.site_jobs.find(job)
         results = self._parts.results
-        participants, waiting_for = await self._cohorts.participants(machine)
+        await observe(self._parts.driver, [machine], Observed(wants_rounds=True))
+        (participants, waiting_for), vacancy, region = await asyncio.gather(
+            self._cohorts.participants(machine), self._election(machine), self._region(machine)
+        )
         rows = (await read_rows(self._parts.store, _LAST_ROUNDS, job, rounds_max))[::-1]
         value = machine.value
         rounds = self._rounds(machine.job, rows, value)
@@ -147,7 +167,8 @@ class AdminJobs:
             **self._brief(machine),
             "committee": [self._name(site) for site in machine.committee],
             "committee_trouble": machine.committee_change.trouble,
-            "region": await self._region(machine),
+            "election": vacancy,
+            "region": region,
             "changes_took_s": list(machine.register.took_s),
             "recoveries": 0 if value is None else value.recoveries,
             "sites_per_round": machine.job.sites_per_round or None,
@@ -170,6 +191,9 @@ class AdminJobs:
             "final_sites": final_sites(machine.job, await results.by_site(machine), self._name),
         }
 
+    async def _election(self, machine: JobMachine) -> Json | None:
+        return await election(self._site, self._parts.mesh, machine)
+
     async def _region(self, machine: JobMachine) -> Json | None:
         """What this site's region does for the job; None if the site takes part on its own."""
         region = self._site.site_jobs.region(machine.job.id)
@@ -186,6 +210,7 @@ class AdminJobs:
             "activity": region.participant.activity,
             "waiting_for": work.waiting_for if work is not None else "",
             "participants": (await self._cohorts.participants(region))[0],
+            "election": await self._election(region),
         }  # fmt: skip
 
     def _party(self, one: Json) -> str:
@@ -241,13 +266,21 @@ class AdminJobs:
         unwatch = self._parts.driver.watch(changed.set)
         last: Json = {}
         sent_at = 0.0
+        looked_at, vacancy = -NEVER, None
         try:
             while True:
                 changed.clear()
-                update = self._watched_state(machine)
+                if monotonic_s() - looked_at >= VACANT_S:
+                    looked_at = monotonic_s()
+                    await observe(self._parts.driver, [machine], Observed(is_watching=True))
+                    is_long = (machine.vacant_s(monotonic_s()) or 0.0) >= VACANT_S
+                    vacancy = await self._election(machine) if is_long else None
+                if machine.is_over:
+                    await observe(self._parts.driver, [machine], Observed())
+                update = self._watched_state(machine, vacancy)
                 if last and update != last and _without_waiting(update) == _without_waiting(last):
                     await asyncio.sleep(SETTLE_S)
-                    update = self._watched_state(machine)
+                    update = self._watched_state(machine, vacancy)
                 now = monotonic_s()
                 is_over = machine.is_over  # it may end while the reader takes this update
                 progress = underway(machine, self._site.site_jobs, now)
@@ -258,13 +291,17 @@ class AdminJobs:
                 if is_over:
                     return
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(changed.wait(), PROGRESS_EVERY_S)
+                    await asyncio.wait_for(changed.wait(), VACANT_S)
         finally:
             unwatch()
 
-    def _watched_state(self, machine: JobMachine) -> Json:
+    def _watched_state(self, machine: JobMachine, vacancy: Json | None) -> Json:
+        brief = self._brief(machine)
+        if vacancy is not None and machine.vacant_s(monotonic_s()) is not None:
+            told = "; ".join(filter(None, (vacancy["why"], vacancy["mend"])))
+            brief["reason"] = f"no aggregator: {told}"
         return {
-            **self._brief(machine), **newest(machine), **outcome(machine),
+            **brief, **newest(machine), **outcome(machine),
             "sites": by_site(machine, self._name),
         }  # fmt: skip
 
@@ -345,7 +382,7 @@ class AdminJobs:
         """Routes of the admin API, for ``AdminServer.start``."""
 
         async def jobs(_: web.Request) -> web.Response:
-            return answer({"jobs": self.jobs()})
+            return answer({"jobs": await self.jobs()})
 
         async def show(request: web.Request) -> web.Response:
             return answer(await self.job(request.match_info["job"]))

@@ -15,6 +15,8 @@ from agent.drivers.clock import monotonic_s
 from agent.drivers.memory_tuning import resident_bytes
 from agent.foundation.countries import folded
 
+JOBS_AGE_S = 10.0
+"""Monitoring may ask for the status at every site; one that does not follow a job reads it at most this often."""
 _RELEASED_NAMES = {"fork-server": "nursery"}
 """What ``atoll status --json`` has called processes since the first release."""
 
@@ -25,7 +27,7 @@ class AdminStatus:
     def __init__(self, parts: AdminContext, jobs: AdminJobs, commands: AdminCommands) -> None:
         self._parts, self._jobs, self._commands = parts, jobs, commands
 
-    def status(self) -> Json:
+    async def status(self) -> Json:
         """State of this site.
 
         Keys: site, name, cluster, region, tier, jurisdiction, version, uptime_s,
@@ -46,6 +48,7 @@ class AdminStatus:
         gossip {sent, received, dropped (not authentic, not new, or not a message), limited (of
         members that send too many), malformed, forged} (datagrams; the last two are statements).
         """
+        jobs = await self._jobs.jobs(JOBS_AGE_S)
         parts, site = self._parts, self._parts.site
         claims = site.identity.claims
         states = [member.state for member in site.swim.members().values()]
@@ -63,7 +66,7 @@ class AdminStatus:
             "processes": self._processes(),
             "hardware": parts.hardware.summary(),
             "models": parts.models.status(),
-            "jobs": self._jobs.jobs(),
+            "jobs": jobs,
             "certificate": parts.renewing.summary(),
             "trust": parts.admin_trust.summary(),
             "loop_lag": parts.driver.lag.summary(),
@@ -144,6 +147,6 @@ class AdminStatus:
         """Routes of the admin API, for ``AdminServer.start``."""
 
         async def show(_: web.Request) -> web.Response:
-            return answer(self.status())
+            return answer(await self.status())
 
         return [web.get("/1/status", show)]

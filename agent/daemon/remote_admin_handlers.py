@@ -44,7 +44,7 @@ class AdminQuestions:
         questions.register("undrain", partial(self._drain, is_draining=False))
 
     async def _show_status(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
-        return self._status.status()
+        return await self._status.status()
 
     async def _run_checks(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
         return {"checks": await self._doctor.doctor()}

@@ -388,7 +388,7 @@ class _Daemon:
             AdminBlobs(driver, effect_runner, blobs),
             AdminCommittees(driver, audit),
             AdminDatabase(store, audit, settings.store_path),
-            AdminInclusionAudit(site, store, blobs),
+            AdminInclusionAudit(driver, store, blobs),
             AdminJobLog(driver, parts.trainers.logs),
             AdminPublishing(site, blobs, parts.mesh, inference.workers.plan, inference.code_workers),
         )  # fmt: skip

@@ -99,6 +99,11 @@ class Driver:
             for effect in waiting:
                 self._effect_runner.perform(effect)
 
+    @property
+    def is_writing(self) -> bool:
+        """Whether rows are on their way to the disk."""
+        return self._writing is not None
+
     def _enqueue(self, effects: list[SiteEffect]) -> None:
         assert len(self._backlog) < BACKLOG_MAX
         self._backlog.append(effects)

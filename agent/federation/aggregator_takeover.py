@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
 
 from agent.election.candidate_order import Candidate, claim_order, turn_s, turns_before
+from agent.election.proposer import PRE_EMPTED
 from agent.election.unique_ballots import quorum_of
 from agent.federation.aggregator_nomination import Nominations
 from agent.federation.effect_queue import JobEnv
@@ -40,7 +41,7 @@ RIVALS_MAX = 8
 """Most votes that postpone one claim; a site that proposes without end must not keep all others from claiming."""
 BACKOFF_MAX_TURNS = 32
 NOMINATED_S = 60.0
-"""For this long a nominated site follows the job, and claims without waiting for others."""
+"""For this long a nominated site claims without waiting for others."""
 IDLE_EPOCH_PAUSE_S = 1.0
 IDLE_EPOCH_PAUSE_MAX_S = 60.0
 CUT_OFF_PAUSE_S = 1.0
@@ -82,11 +83,13 @@ class AggregatorClaim:
         self._job, self._me, self._outbox, self._context = env
         self._register, self._rng, self._settled = register, rng, settled
         self.nominations = Nominations(env)
-        self.nominated_until = 0.0
+        self._nominated_until = 0.0
         self._is_hurried = False
         """This site was nominated after it had scheduled its claim."""
         self.failures = 0
         """Claims in a row that no majority has decided."""
+        self.collisions = 0
+        """The last of those, as far as they were pre-empted."""
         self._rivals = 0
         self._undecided: tuple[int, bytes] | None = None
         """Expected epoch and operation of the last claim, if it may still be committed."""
@@ -122,7 +125,7 @@ class AggregatorClaim:
         """Answer a committee member that looks for an aggregator."""
         if not self.may or now < self._unable_until:
             return Declined(self.why_not(now))
-        self.nominated_until, self._is_hurried = now + NOMINATED_S, True
+        self._nominated_until, self._is_hurried = now + NOMINATED_S, True
         return Done()
 
     def why_not(self, now: float) -> str:
@@ -188,7 +191,7 @@ class AggregatorClaim:
 
     def _turns(self, value: JobValue | None, now: float, *, are_all_asked: bool) -> float:
         """Turns that this site leaves to others; ``are_all_asked``: no site has to be nominated first."""
-        if now < self.nominated_until:
+        if now < self._nominated_until:
             return 0
         members = self._register.members
         if self._me in members:
@@ -213,9 +216,9 @@ class AggregatorClaim:
     def moved(self, before: JobValue | None, value: JobValue) -> None:
         """Cancel the scheduled claim: the register has moved, so some site aggregates."""
         self.stop()
-        self.failures = 0
+        self.failures = self.collisions = 0
         if before is not None and before.epoch != value.epoch:
-            self.nominated_until = 0.0
+            self._nominated_until = 0.0
         has_progressed = before is None or before.achieved != value.achieved
         self._idle_epochs = 0 if has_progressed else self._idle_epochs + 1
 
@@ -235,7 +238,7 @@ class AggregatorClaim:
                 members = self._register.members
                 order = [site for site in self._order(value) if site not in members]
                 self.nominations.ask(order, self._register.timeout_s, now)
-        elif self._register.is_held_here or now < self.nominated_until:
+        elif self._register.is_held_here or now < self._nominated_until:
             self._take_over(value, now)
         else:
             self._read_first(value, now)
@@ -288,7 +291,11 @@ class AggregatorClaim:
             self.is_under_way = False
             if isinstance(outcome, Committed) and outcome.is_ours:
                 self._undecided = None
-            self.failures = 0 if isinstance(outcome, Committed) else self.failures + 1
+            if isinstance(outcome, Committed):
+                self.failures = self.collisions = 0
+            else:
+                self.failures += 1
+                self.collisions = self.collisions + 1 if outcome.reason == PRE_EMPTED else 0
             self._settled(outcome, at)
 
         change = claim(self._job, self._me, expected, operation)
@@ -456,7 +463,7 @@ class SuccessorSearch:
         if self._tries < SEARCHES_MAX:
             self._again_at = now + SEARCH_PAUSE_S
             return
-        if None in replies or STILL_FETCHING in reasons:
+        if None in replies or STILL_FETCHING in reasons or NOT_KNOWN in reasons:
             return
         if faults := _starting_with(CODE_FAILED, (self._own_reason, *reasons)):
             self._failed(

@@ -226,11 +226,23 @@ class LookAgain:
     """Makes the whole job's machine read the register: the region has lost its aggregator, and the job may be over."""
 
 
+@dataclass(frozen=True, slots=True)
+class Observed:
+    """An operator at this site looks at the job, which this site may not follow."""
+
+    age_s: float = 0.0
+    """A value that was read this long ago will do."""
+    wants_rounds: bool = False
+    """All rounds are wanted, not only the last."""
+    is_watching: bool = False
+    """The operator waits for changes; this is repeated for as long as that is so."""
+
+
 JobEvent = (
     Called | Replied | ViewChanged | BlobStored | BlobFailed | BlobLoaded | Trained | Advanced
     | AttemptEnded | Evaluated | Checked | WorkDone | WorkFailed | Persisted | Cancelled | Paused
     | ReplaceMember
-    | RecoverRegister | FromWhole | FromRegion | LookAgain | Woke
+    | RecoverRegister | FromWhole | FromRegion | LookAgain | Observed | Woke
 )  # fmt: skip
 
 

@@ -1,7 +1,8 @@
 """Which updates every committed round counted, as this site knows it.
 
 The register names the last round's contributions by digest, and each of them names the one before:
-a site that was away follows the chain back and ends with the same history as everybody else.
+a site that was away follows the chain back and ends with the same history as everybody else. A site that does
+not take part in every round fetches only the rounds that it needs, until an operator asks there.
 """
 
 import json
@@ -142,6 +143,8 @@ class RoundHistory:
         """Digests of the contributions of all rounds known here."""
         self._head: tuple[int, Digest] | None = None
         self._complete = self._recoveries = 0
+        self._since = 1
+        """The first round that is wanted."""
         self._unreadable: set[Digest] = set()
         self._seeking: Digest | None = None
         self._retry_at = NEVER
@@ -177,13 +180,31 @@ class RoundHistory:
         self._rounds[counted.round] = counted
         self.names.add(counted.contributions)
 
-    def follow(self, value: JobValue) -> None:
-        """Fetch the contributions that ``value`` names, and those of every round before."""
+    def follow(self, value: JobValue, since: int = 1) -> None:
+        """Fetch the contributions that ``value`` names, and those of every round before, back to round ``since``."""
         if value.recoveries > self._recoveries:
             self._recovered(value)
+        # Rounds that a recovery may have replaced can be checked only along the whole chain.
+        self._since = 1 if self._is_doubted and self._rounds else max(1, since)
         if value.contributions is not None and (self._head is None or value.round > self._head[0]):
             self._head = value.round, value.contributions
         self._seek_gap()
+
+    def lacks(self, value: JobValue) -> bool:
+        """Whether a wanted round up to that of ``value`` is not known here."""
+        wanted = range(max(self._since, self._complete + 1), value.round + 1)
+        return value.contributions is not None and any(n not in self._rounds for n in wanted)
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether a round is on its way; False between two tries."""
+        return self._seeking is not None and self._retry_at == NEVER
+
+    def resume(self, value: JobValue, since: int) -> None:
+        """As ``follow``, for an operator who looks at a job that is over; other sites may have deleted its rounds."""
+        if since < self._since or self.has_given_up:
+            self.has_given_up, self._tries, self._tries_max = False, 0, TRIES_CANCELLED_MAX
+            self.follow(value, min(since, self._since))
 
     def _recovered(self, value: JobValue) -> None:
         """Check all rounds again after a recovery: rounds that only the lost members knew are run again."""
@@ -315,7 +336,7 @@ class RoundHistory:
         if self._seeking is not None or self._head is None:
             return
         round_, digest = self._head
-        while round_ > self._complete and digest not in self._unreadable:
+        while round_ > max(self._complete, self._since - 1) and digest not in self._unreadable:
             known = self._rounds.get(round_)
             if known is None or known.contributions != digest:
                 self._seek(digest)

@@ -151,6 +151,11 @@ class Register:
         return any(self._me in part for part in self._known.parts)
 
     @property
+    def barred_because(self) -> str:
+        """Why this site does not vote; empty if it does."""
+        return self._barred_because
+
+    @property
     def round_trip_s(self) -> float:
         """How long a majority has lately taken to answer."""
         return max(one.majority_s(self.members) for one in (self._reads, self._votes))

@@ -4,10 +4,13 @@ Theory of operation. The register (CASPaxos, on the job's committee) is the only
 sites is a hint to read it. A site that finds no aggregator, or finds it gone, claims the next epoch; claims are
 ordered by rendezvous hashing and staggered, so that normally one site proposes, and nothing breaks when several do.
 The site that holds the epoch runs ``Aggregator``; every site runs ``Participant`` and keeps ``RoundHistory``.
+Sites that have no part in the open round are bystanders: they do not read, watch or claim (``job_following``), and
+are told of the end (``end_announcement``).
 
 A finished job costs nothing: no packet, no timer.
 """
 
+from collections import Counter
 from dataclasses import dataclass, replace
 from random import Random
 from typing import assert_never
@@ -38,6 +41,7 @@ from agent.federation.effect_queue import (
     living_sources,
     sources,
 )
+from agent.federation.end_announcement import EndAnnouncement
 from agent.federation.evaluation import Evaluator
 from agent.federation.events import (
     Advanced,
@@ -57,6 +61,7 @@ from agent.federation.events import (
     JobEvent,
     Label,
     LookAgain,
+    Observed,
     Paused,
     Persist,
     Persisted,
@@ -73,9 +78,17 @@ from agent.federation.events import (
     finished,
 )
 from agent.federation.history import CommittedRound, RoundHistory, RoundSummary, tries_max
-from agent.federation.job_register import Committed, Outcome, Register, RegisterRow
-from agent.federation.job_register_transitions import ENDED, Contributions, JobValue
+from agent.federation.job_following import Following, Role
+from agent.federation.job_register import (
+    SIGHTINGS_OF_OTHERS,
+    Committed,
+    Outcome,
+    Register,
+    RegisterRow,
+)
+from agent.federation.job_register_transitions import ENDED, Contributions, JobValue, encode_value
 from agent.federation.participant import Participant, Update
+from agent.federation.read_schedule import QUIET_S, ReadSchedule
 from agent.federation.region import RegionPlace, region_of, regional
 from agent.federation.region_job_bridge import RegionDelegate, WholeJobLink
 from agent.federation.sharded_averaging import RangeWorker
@@ -92,14 +105,8 @@ from agent.wire import mesh_calls
 from agent.wire.catalog_documents import Job
 from agent.wire.messagepack_codec import pack
 
-REFRESH_S = 10.0
-"""Without a working watch, the register is read this often while the job runs."""
-PASSIVE_REFRESH_S = 60.0
-"""The same for a site whose region's aggregator takes part for it, and tells it of the job's end."""
-PASSIVE_QUIET_S = 10.0
 PAUSED = "the job is paused"
 LOOK_AGAIN_S = 0.5
-QUIET_S = 0.5
 READ_PAUSE_S = 0.05
 """Pause before a read that was requested while another was running, because changes come in bursts."""
 
@@ -129,7 +136,7 @@ class References:
 class JobMachine:
     """The state machine of one job at one site (``Machine[JobEvent, JobEffect]``)."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0915 - one statement a part
         self,
         job: Job,
         me: SiteId,
@@ -140,15 +147,17 @@ class JobMachine:
         now: float,
         restored: Restored,
         place: RegionPlace | None = None,
+        *,
+        is_new: bool = False,
     ) -> None:
         """``outbox`` is this job's own; ``restored`` is empty for a job never seen here.
 
-        ``place``: the machine's role in a job with regions.
+        ``place``: the machine's role in a job with regions. ``is_new``: the job was submitted a moment ago.
         """
         place = place or RegionPlace()
         self.job, self._me, self._outbox, self._context = job, me, outbox, context
         env = JobEnv(job, me, outbox, context)
-        self._rng, self._began_at = rng, now
+        self._rng, self._began_at, self._now = rng, now, now
         self.value: JobValue | None = restored.value
         has_ended = restored.value is not None and restored.value.state in ENDED
         self.is_over = job.is_cancelled or place.is_over or has_ended
@@ -194,7 +203,7 @@ class JobMachine:
         """A fetch has failed since then."""
         self.committee_change = CommitteeChange(env, self.register, self._adopt)
         self._submitted = [
-            kind(env, rng, self._sources_of_submitted, self._refresh)
+            kind(env, rng, self._sources_of_submitted, self._files_arrived)
             for kind in (CodeCopy, BaseCopy, WheelsCopy)
             if kind.named(job)
         ]
@@ -202,7 +211,7 @@ class JobMachine:
         self._watching = AggregatorWatch(
             job,
             outbox,
-            lambda: None if self.is_over or self.job.is_paused else self.value,
+            lambda: None if self.is_over or self.job.is_paused or self.is_passive else self.value,
             self._look,
             self._on_doubt,
             self._on_resigned,
@@ -214,9 +223,17 @@ class JobMachine:
         self._seen: SiteId | None = None
         self._informant: SiteId | None = None
         """The site that last said that the register has moved: it can be reached, and knows more."""
-        self._reading = self._read_again = self._has_tidied = False
-        self._refresh_at = NEVER if self.is_over else now + rng.uniform(0.0, QUIET_S)
+        self._read_again = self._has_tidied = False
+        self._schedule, self._announcement = ReadSchedule(context, rng), EndAnnouncement(env, rng)
+        self._reading_since: float | None = None
+        self.read_at = -NEVER
+        """When the last read began that has found a value, or no majority."""
+        self._vacant_since = now if restored.value is None else NEVER
+        self._following = Following(env, self.register, self.participant, lambda: self.value)
         self._restore(restored)
+        self._refresh_at = (
+            NEVER if self.is_over else now + self._schedule.first_s(self._role, is_new=is_new)
+        )
 
     def _restore(self, restored: Restored) -> None:
         """Continue from what the last process stored; effects go out with the first step."""
@@ -234,7 +251,7 @@ class JobMachine:
         self._blob_pins.restore(value, contents)
         if value is not None:
             self.range_worker.moved(value, self._began_at)
-            self.history.follow(value)
+            self._follow_history(value)
         if self.is_over:
             self._end_parts(self._began_at)
         self._seek_submitted(self._began_at)
@@ -246,6 +263,7 @@ class JobMachine:
     # --- the machine -----------------------------------------------------------------------------
     def step(self, event: JobEvent, now: float) -> list[JobEffect]:  # noqa: C901, PLR0912, PLR0915 - one case an event
         """Take one event; effects in order, ``Persist`` before what depends on it."""
+        self._now = now
         match event:
             case Called():
                 self._called(event, now)
@@ -290,9 +308,10 @@ class JobMachine:
                     self.committee_change.recover(survivors, members, self.value, now)
             case FromWhole() | FromRegion() | LookAgain():
                 self._on_news(event, now)
+            case Observed():
+                self._observed(event, now)
             case Cancelled():
-                self.job = replace(self.job, is_cancelled=True)
-                self._end(now)
+                self._cancel(now)
             case Paused():
                 self._pause(event, now)
             case Woke():
@@ -301,6 +320,8 @@ class JobMachine:
                 assert_never(event)
         if self._volunteering.is_left_out and not self.is_over:
             self._volunteering.consider(self._refusal(), now)
+        if self._vacant_since != NEVER and self.vacant_s(now) is None:
+            self._vacant_since = NEVER
         if self.is_over and not self._has_tidied:
             self._tidy()
         if self.whole is not None:
@@ -416,41 +437,41 @@ class JobMachine:
         if self.is_over:
             return
         self._seek_submitted(now)  # the operator may have approved the code
-        is_quiet = self._is_passive or self.job.is_paused
-        self._refresh_at = now + (PASSIVE_REFRESH_S if is_quiet else REFRESH_S)
-        if self._reading:
+        self._refresh_at = now + self._schedule.next_s(
+            self._role, is_vacant=self.value is None, is_paused=self.job.is_paused
+        )
+        if self._reading_since is not None:
             self._read_again = True
             return
-        self._reading = True
+        self._reading_since = now
         self.register.read(now, self._on_read)
 
     def _look(self, now: float, pause_s: float) -> None:
-        if self.is_over:
-            return
-        if pause_s > 0:
-            self._refresh_at = min(self._refresh_at, now + pause_s)
-        else:
+        if pause_s <= 0:
             self._refresh(now)
+        elif not self.is_over:
+            self._refresh_at = min(self._refresh_at, now + pause_s)
 
     def _on_read(self, outcome: Outcome, now: float) -> None:
-        self._reading = False
-        if self.is_over:
+        began_at, self._reading_since = self._reading_since, None
+        if self.is_over or began_at is None:
             return
         if not isinstance(outcome, Committed) and outcome.reason == UNSETTLED:
-            pause_s = max(self.register.round_trip_s, READ_PAUSE_S) * 2**self.register.sightings
+            doublings = min(self.register.sightings, SIGHTINGS_OF_OTHERS)
+            pause_s = max(self.register.round_trip_s, READ_PAUSE_S) * 2**doublings
             self._look(now, pause_s * self._rng.uniform(0.5, 1.0))
         elif not isinstance(outcome, Committed):
-            is_quiet = self._is_passive or self.job.is_paused
-            quiet_s = PASSIVE_QUIET_S if is_quiet else QUIET_S
-            self._look(now, quiet_s + self._rng.uniform(0, quiet_s))
+            self.read_at, self._vacant_since = began_at, min(self._vacant_since, began_at)
+            self._look(now, self._schedule.retry_s(self._role, is_paused=self.job.is_paused))
             if isinstance(self.participant, RegionDelegate):
                 self.participant.unreadable(now)
             self._ask_around(now)
-        elif outcome.value is None:
-            if self.value is None and not self._is_passive:
-                self._claims.consider(None, now)
         else:
-            self._adopt(outcome.value, now)
+            self.read_at, self._schedule.failures = began_at, 0
+            if outcome.value is not None:
+                self._adopt(outcome.value, now)
+            elif self.value is None:
+                self._consider_claim(now)
         if self._read_again:
             self._read_again = False
             self._look(now, READ_PAUSE_S)
@@ -481,14 +502,19 @@ class JobMachine:
         self._blob_pins.moved(value)
         self.range_worker.moved(value, now)
         self._watchers.answer(mesh_calls.Done())
-        self.history.follow(value)
+        self._vacant_since = NEVER
+        self._follow_history(value)
         self._prune()
         if self.aggregation is not None and self.aggregation.epoch != value.epoch:
             self._drop_aggregation()
         if self.aggregation is not None:
             self.aggregation.announce(value)
         if value.state in ENDED:
+            # A site that comes to the job after its end has no news for the others.
+            has_news = self._announcement.is_awaited or (before is not None and not self.is_passive)
             self._end(now)
+            if has_news and self.whole is None:
+                self._announcement.pass_on(value)
             return
         if self.aggregation is not None:
             if before is not None and before.progress[:-1] == value.progress[:-1]:
@@ -504,11 +530,13 @@ class JobMachine:
         self._outbox.emit(Persist((Put("jobs", row),)), Progressed())
 
     def _carry_on(self, value: JobValue, now: float) -> None:
+        self._follow_history(value)
         self.participant.follow(value, now)
         if isinstance(self.participant, Participant):
             self._volunteering.follow(value)
         self.committee_change.consider(value, now, is_aggregator=self.aggregation is not None)
-        if self._is_passive or self.job.is_paused:
+        if self.is_passive or self.job.is_paused:
+            self._claims.stop()
             return
         if value.aggregator != self._me:
             self._watching.watch(value, now)
@@ -516,7 +544,7 @@ class JobMachine:
         elif self.aggregation is None and self._claims.has_won(value):
             self._on_claimed(Committed(value, is_ours=True), now)
         elif self.aggregation is None:
-            self._claims.consider(value, now)  # an earlier process of this site held the epoch
+            self._consider_claim(now)  # an earlier process of this site held the epoch
 
     def _pause(self, event: Paused, now: float) -> None:
         """Stop, or go on as after a start of this site: the first site that resumes claims the next epoch."""
@@ -536,7 +564,21 @@ class JobMachine:
         self._outbox.emit(Progressed())
         if self.value is not None:
             self._carry_on(self.value, now)
-        self._refresh(now)
+        if not self.is_passive:
+            self._refresh(now)
+
+    def _cancel(self, now: float) -> None:
+        is_behind = not self.is_over and self.is_passive
+        self.job = replace(self.job, is_cancelled=True)
+        self._end(now)
+        if is_behind and self.whole is None:
+            self._announcement.ask_how_far(self.committee, self._note_last)
+
+    def _note_last(self, value: JobValue) -> None:
+        """Take the last value of a cancelled job."""
+        if self.value is None or value.progress > self.value.progress:
+            self._note(value)
+            self._follow_history(value)
 
     def _end(self, now: float) -> None:
         if self.is_over:
@@ -581,8 +623,7 @@ class JobMachine:
 
     def _tidy(self) -> None:
         """Forget what only the running job needed, once no round's contributions are missing."""
-        value, known = self.value, len(self.history.rounds)
-        is_short = value is not None and value.contributions is not None and known < value.round
+        is_short = self.value is not None and self.history.lacks(self.value)
         if not is_short or self.history.has_given_up:
             self._has_tidied = True
             self.participant.give_up()
@@ -590,21 +631,50 @@ class JobMachine:
             self._blob_pins.end(named, has_result=self.whole is None)
             self.history.summarise()
 
-    # --- regions ---------------------------------------------------------------------------------
+    # --- who follows the job ---------------------------------------------------------------------
     @property
-    def _is_passive(self) -> bool:
-        """Whether this site only follows: it neither offers its region's updates nor holds the register."""
-        delegate = self.participant
-        return (
-            isinstance(delegate, RegionDelegate)
-            and not delegate.speaks
-            and self.aggregation is None
-            and self._me not in self.holders
-        )
+    def _role(self) -> Role:
+        return self._following.role(self._now)
 
+    @property
+    def is_passive(self) -> bool:
+        """Whether this site is a bystander: it neither watches the aggregator nor tries to replace it."""
+        return self._role == "bystander"
+
+    def _follow_history(self, value: JobValue) -> None:
+        self.history.follow(value, self._following.first_round_wanted(value, self._now))
+
+    def _observed(self, event: Observed, now: float) -> None:
+        """Bring a bystander up to date for its operator."""
+        must_read = not self.is_current(now - event.age_s) or (
+            event.is_watching and self.is_passive
+        )
+        self._following.observed(event, now)
+        if must_read:
+            self._refresh(now)
+        if self.value is not None and self.is_over:
+            self.history.resume(self.value, self._following.first_round_wanted(self.value, now))
+        elif self.value is not None:
+            self._follow_history(self.value)
+
+    def is_current(self, since: float) -> bool:
+        """Whether this site follows the job closely, or has tried to read its register at or after ``since``."""
+        role = self._role
+        is_told = role == "member" or (role == "follower" and self.value is not None)
+        return self.is_over or is_told or self.read_at >= since
+
+    def _files_arrived(self, now: float) -> None:
+        """This site may be able to train or aggregate now."""
+        self._seek_submitted(now)
+        if not self.is_passive:
+            self._refresh(now)
+        elif self._claims.may:
+            self._look(now, self._schedule.soon_s())
+
+    # --- regions ---------------------------------------------------------------------------------
     def _on_news(self, news: FromWhole | FromRegion | LookAgain, now: float) -> None:
         """Take news from the other machine: the region's, or the whole job's."""
-        delegate, was_passive = self.participant, self._is_passive
+        delegate, was_passive = self.participant, self.is_passive
         if isinstance(news, FromWhole):
             if self.whole is None or self.is_over:
                 return
@@ -619,7 +689,7 @@ class JobMachine:
             self._look(now, LOOK_AGAIN_S)
         elif isinstance(delegate, RegionDelegate):
             delegate.from_region(news, now)
-            if was_passive and not self._is_passive:
+            if was_passive and not self.is_passive:
                 self._refresh(now)
 
     def _prune(self) -> None:
@@ -677,7 +747,37 @@ class JobMachine:
             self.aggregation.withdrawn(sender, message, now)
 
     def _on_resigned(self, now: float) -> None:
-        self._claims.consider(self.value, now, has_resigned=True)
+        self._consider_claim(now, has_resigned=True)
+
+    def _consider_claim(self, now: float, *, has_resigned: bool = False) -> None:
+        """The job seems to have no aggregator."""
+        self._vacant_since = min(self._vacant_since, now)
+        self._claims.consider(self.value, now, has_resigned=has_resigned)
+
+    def vacant_s(self, now: float) -> float | None:
+        """For how long this site has known no aggregator that can commit; None if it knows one, or none is needed."""
+        value = self.value
+        has_one = (
+            value is not None
+            and not self._schedule.failures
+            and not self._watching.is_doubtful
+            and (self.aggregation is not None or value.aggregator != self._me)
+            and (self.aggregation is not None or value.aggregator in self._context.alive())
+        )
+        if has_one or self.is_over or self.job.is_paused:
+            return None
+        return max(0.0, now - self._vacant_since)
+
+    def standing(self, now: float) -> mesh_calls.Standing:
+        """How far the job is, and what keeps this site from electing an aggregator."""
+        claims = self._claims
+        declined = Counter(claims.nominations.declined.values())
+        return mesh_calls.Standing(
+            None if self.value is None else encode_value(self.value), self.vacant_s(now),
+            self.register.barred_because, "" if claims.may else claims.why_not(now), claims.collisions,
+            not self._schedule.failures and claims.failures == claims.collisions,
+            tuple(declined.most_common(mesh_calls.DECLINES_TOLD_MAX)),
+        )  # fmt: skip
 
     def _on_doubt(self, now: float, doubts: int) -> None:
         if self.whole is not None:
@@ -685,7 +785,7 @@ class JobMachine:
         value = self.value
         # One broken connection may be an accident.
         if doubts > 1 or value is None or value.aggregator not in self._context.alive():
-            self._claims.consider(value, now)
+            self._consider_claim(now)
 
     def _view_changed(self, now: float) -> None:
         if isinstance(self.participant, RegionDelegate):
@@ -695,7 +795,10 @@ class JobMachine:
             if self.value is not None:
                 self.committee_change.consider(self.value, now, is_aggregator=True)
         value = self.value
-        if value is not None and value.aggregator != self._me and not self._is_passive:
+        if self.is_passive:
+            if self._following.sees_committee_again():  # it may have missed the end meanwhile
+                self._look(now, self._schedule.soon_s())
+        elif value is not None and value.aggregator != self._me:
             self._look_for(value, now)
 
     def _look_for(self, value: JobValue, now: float) -> None:
@@ -703,7 +806,7 @@ class JobMachine:
         if value.aggregator in self._context.alive():
             self._seen = value.aggregator
         elif self._seen == value.aggregator:
-            self._claims.consider(value, now)
+            self._consider_claim(now)
 
     # --- calls from other sites ------------------------------------------------------------------
     def _called(self, event: Called, now: float) -> None:  # noqa: C901, PLR0912 - one case a call
@@ -712,6 +815,10 @@ class JobMachine:
         match message:
             case mesh_calls.Prepare() | mesh_calls.Accept() | mesh_calls.Read():
                 reply = self._vote(sender, message, now)
+            case mesh_calls.Notice() if message.has_ended:
+                reply = self._told_of_end(sender, now)
+            case mesh_calls.StandingWanted():
+                reply = self.standing(now)
             case mesh_calls.Notice():
                 self._noticed(call, sender, message, now)
             case mesh_calls.Offer():
@@ -761,12 +868,22 @@ class JobMachine:
                 self._look(now, self.register.round_trip_s + READ_PAUSE_S)
         return reply
 
+    def _told_of_end(self, sender: SiteId, now: float) -> mesh_calls.Reply:
+        if self.is_over:
+            if self.value is not None and self.value.state in ENDED:
+                self._announcement.pass_on(self.value)
+        elif not self._announcement.is_awaited or self._reading_since is None:
+            self._announcement.is_awaited, self._informant = True, sender
+            self._refresh(now)
+        return mesh_calls.Done()
+
     def _nominated(self, sender: SiteId, now: float) -> mesh_calls.Reply:
         if self.is_over or self.job.is_paused:
             return mesh_calls.Declined(ENDED_HERE if self.is_over else PAUSED)
         reply = self._claims.nominated(now)
         if isinstance(reply, mesh_calls.Done):
             self._informant = sender
+            self._following.asked_to_aggregate(now)
             self._refresh(now)
         return reply
 
@@ -802,10 +919,22 @@ class JobMachine:
             roster = CommitteeRoster(notice.generation, notice.members, notice.others)
             self.register.hear(sender, roster, now)
         self._informant = sender
+        if notice.epoch:
+            self._follow_notice(notice, now, takes_part=not reason)
+
+    def _follow_notice(self, notice: mesh_calls.Notice, now: float, *, takes_part: bool) -> None:
         value, news = self.value, (notice.epoch, notice.round)
         known = (0, 0) if value is None else (value.epoch, value.round)
+        # After the last round an aggregator of an older version asks all sites, and tells only some of the end.
+        is_last = notice.evaluate is not None
+        if takes_part or is_last:
+            self._following.invited(notice.round + 1)
+        if self.is_passive and not is_last:
+            return
         if news > known or (news == known and (value is None or value.is_between_rounds)):
             self._refresh(now)
+        elif value is not None and value.aggregator != self._me and not self.is_passive:
+            self._watching.watch(value, now)  # it may have been a bystander until now
 
     def _watched(self, call: int, watch: mesh_calls.Watch, now: float) -> mesh_calls.Reply | None:
         resigned = None if self.aggregation is None else self.aggregation.resigned_because(now)
@@ -837,6 +966,7 @@ class JobMachine:
             self._claims.nominated(now)  # the caller has tried the committee first
         if not self._claims.consider(value, now, has_resigned=True, is_asked_by_it=is_it):
             return mesh_calls.Declined(self._claims.why_not(now))
+        self._following.asked_to_aggregate(now)
         return mesh_calls.Done()
 
     @property

@@ -270,7 +270,7 @@ class Fleet:
             tombstones=self._parts.tombstones(site),
             jobs_kept=self.scenario.jobs_kept,
         )  # fmt: skip
-        site.site_jobs.open(job, self.network.now)
+        site.site_jobs.open(job, self.network.now, is_new=not self.network.now)
         self._open_again(site)
         self.views_change()
         self._arm(site)
@@ -604,7 +604,7 @@ class Fleet:
     # --- calls -----------------------------------------------------------------------------------
     def _ask(self, site: JobSite, effect: job_events.Ask) -> None:
         self.asks += 1
-        if isinstance(effect.message, Notice):
+        if isinstance(effect.message, Notice) and not effect.message.has_ended:
             book = self.books[JobId(effect.message.job)]
             book.invitations.add((effect.message.epoch, site.id))
             book.asked.add((effect.site, effect.message.round + 1))

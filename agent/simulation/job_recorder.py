@@ -67,7 +67,9 @@ class JobRecorder:
                 self._count(site, self._fleet.index[target], kind)
                 job = whole(JobId(getattr(message, "job", "")))
                 machine = None if site.site_jobs is None else site.site_jobs.machines.get(job)
-                if site.is_over(job) and machine is not None and machine.is_over:
+                # The news of the end may be passed on; ``JobWorld`` checks that this stops, too.
+                is_news = getattr(message, "has_ended", False) or kind == "StandingWanted"
+                if site.is_over(job) and machine is not None and machine.is_over and not is_news:
                     self._fleet.evidence.after_the_end.append(
                         f"site {site.index} sends {kind} after the end"
                     )

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from random import Random
 
-from agent.federation.events import LookAgain, RecoverRegister, ViewChanged
+from agent.federation.events import LookAgain, Observed, RecoverRegister, ViewChanged
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.simulation.job_checks import (
@@ -72,10 +72,18 @@ class JobWorld(Fleet):
         deadline = scenario.seconds + scenario.patience_s
         while self.network.now < deadline and not self._is_complete():
             self.network.run_until(self.network.now + 1.0)
+            self._show_ended_job()
         if self._is_complete():
             self.finished_at = self.network.now
         self._judge_end()
         return self._report()
+
+    def _show_ended_job(self) -> None:
+        """Have each site's operator look at the job once it is over there: bystanders fetch its rounds only then."""
+        for site in self.sites:
+            if site.is_up and site.is_over() and site.machine is not None:
+                for job in list(site.site_jobs.machines if site.site_jobs else ()):
+                    self.feed(site, Observed(wants_rounds=True), job)
 
     def _submit_code(self) -> None:
         """Give the job's code and base, if any, to one site, and have each site's operator approve it later."""

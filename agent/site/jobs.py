@@ -3,6 +3,7 @@
 ``SiteJobContext`` tells them what they need to know of members, blobs and settings.
 """
 
+from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from difflib import get_close_matches
@@ -36,6 +37,10 @@ from agent.wire.residency_matching import covers, is_within
 
 JOBS_MAX = 10_000
 """Far more jobs than a site trains; bounds the memory that signed jobs can use."""
+MISSED_MAX = 64
+"""Calls about unknown jobs that are remembered; a job's document is a few seconds behind such a call."""
+NEW_JOB_S = 30.0
+"""A job whose document is older when it arrives may be over already."""
 
 
 def without_data(dataset: str, known: Collection[str]) -> str:
@@ -264,19 +269,30 @@ class SiteJobs:
         """When each active job is due next."""
         self._calls: dict[int, JobId] = {}
         self._tokens: dict[int, JobId] = {}
+        self._missed: deque[JobId] = deque(maxlen=MISSED_MAX)
 
-    def open(self, job: Job, now: float) -> None:
-        """Create the machines of a job that has become known or was read from the database."""
+    def open(self, job: Job, now: float, *, is_new: bool = False) -> None:
+        """Create the machines of a job that has become known or was read from the database.
+
+        ``is_new``: it was submitted a moment ago, while this site ran.
+        """
         if job.id in self.machines or len(self.machines) >= JOBS_MAX:
             return
         if self.tombstone(job.id) is not None:
             return
+        is_new = is_new and job.id not in self._missed
         own = region_of(job, self._context.region(self._me))
-        whole = self._open(job, self._context, now, RegionPlace("" if own is None else own.name))
+        place = RegionPlace("" if own is None else own.name)
+        whole = self._open(job, self._context, now, place, is_new=is_new)
         if own is not None:
             within = RegionContext(self._context, job, own.name)
             place = RegionPlace(parent=job.id, is_over=whole.is_over)
-            self._regions[job.id] = self._open(regional(job, own), within, now, place).job.id
+            part = self._open(regional(job, own), within, now, place, is_new=is_new)
+            self._regions[job.id] = part.job.id
+
+    def missed(self, job: JobId) -> None:
+        """Note a call about a job that is not known yet; its machine will read the register at once."""
+        self._missed.append(job)
 
     def pause(self, job: Job, now: float) -> list[JobEffect]:
         """Pause or continue the job, and its region's job here, as its document says."""
@@ -298,14 +314,20 @@ class SiteJobs:
         return job not in self._regions.values()
 
     def _open(
-        self, job: Job, context: effect_queue.JobContext, now: float, place: RegionPlace
+        self,
+        job: Job,
+        context: effect_queue.JobContext,
+        now: float,
+        place: RegionPlace,
+        *,
+        is_new: bool,
     ) -> JobMachine:
         restored = self._stored.pop(job.id, Restored())
         restored = replace(restored, barred_because=self.barred_because)
         prefix = self._me[:8] + self._boot_epoch.to_bytes(4, "big")
         machine = JobMachine(
             job, self._me, self._boot_epoch, effect_queue.Outbox(self._next_call, prefix), context,
-            self._rng, now, restored, place,
+            self._rng, now, restored, place, is_new=is_new,
         )  # fmt: skip
         self.machines[job.id], self._contexts[job.id] = machine, context
         self._wakes[job.id] = machine.wake_at()

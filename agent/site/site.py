@@ -35,7 +35,7 @@ from agent.membership.settings import Settings as SwimSettings
 from agent.site.blob_garbage_collection import BlobRetention
 from agent.site.code_permission import CodePermission, not_run
 from agent.site.inbound_reachability import NOT_LISTENING
-from agent.site.jobs import SiteJobContext, SiteJobs
+from agent.site.jobs import NEW_JOB_S, SiteJobContext, SiteJobs
 from agent.site.membership_discovery_and_sync import SiteMembership, record_of
 from agent.site.model_and_blob_reconciliation import SiteBlobs
 from agent.site.model_load_overrides import ModelOverrides
@@ -153,7 +153,7 @@ class Site:
         self.me = me = identity.site
         self.identity, self.settings = identity, settings
         self.identities, self.trust = identities, trust
-        self._wall_offset_s = wall_offset_s
+        self._wall_offset_s, self._began_at = wall_offset_s, now
         self.catalog, self._clock = Catalog(), HybridClock()
         start = boot_epoch << 32
         may_relay = settings.relays and settings.listens and not swim_settings.is_metered
@@ -513,6 +513,7 @@ class Site:
                     self._outbox.append(
                         SendReply(event.call, Declined("this site knows no such job"))
                     )
+                    self.site_jobs.missed(JobId(message.job))
                     self._members.sync_with(event.sender)
                     return
                 called = job.Called(event.call, event.sender, message)
@@ -549,8 +550,9 @@ class Site:
             documents, self.wall_s(now), is_submitted=is_submitted
         )
         self._outbox += effects
-        for _, body in changed:
-            self._body_changed(body, now)
+        for document, body in changed:
+            age_s = self.wall_s(now) - document.stamp.wall_ms / 1000
+            self._body_changed(body, now, is_new=age_s < min(NEW_JOB_S, now - self._began_at))
         if changed:
             self._announce_digest(now)
             if has_more:
@@ -560,10 +562,10 @@ class Site:
                 self.site_blobs.update_models(now)
         return errors
 
-    def _body_changed(self, body: Body, now: float) -> None:
+    def _body_changed(self, body: Body, now: float, *, is_new: bool) -> None:
         match body:
             case Job():
-                self.site_jobs.open(body, now)
+                self.site_jobs.open(body, now, is_new=is_new)
                 if body.is_cancelled:
                     self._job_effects(self.site_jobs.step(body.id, job.Cancelled(), now), now)
                 else:

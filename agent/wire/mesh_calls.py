@@ -330,6 +330,8 @@ class Notice:
     ``verdict``."""
     peers: Annotated[tuple[Site, ...], AtMost(PEERS_MAX)] = omitted(())
     """Some other sites of the round; they fetch the same parameters, and can share them."""
+    has_ended: bool = omitted(False)
+    """No invitation: the job is over. The receiver answers ``Done``, and tells others once it has read the end."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -512,6 +514,38 @@ class Nominate:
 
 
 @dataclass(frozen=True, slots=True)
+class StandingWanted:
+    """Asks a committee member how far the job is, and why it has no aggregator."""
+
+    job: JobName
+
+
+DECLINES_TOLD_MAX = 8
+
+
+@dataclass(frozen=True, slots=True)
+class Standing:
+    """A job as one site sees it."""
+
+    committed: Value | None
+    """The last committed value known there."""
+    vacant_s: Annotated[float, Range(0.0, 1e12)] | None = None
+    """For how long it has known no working aggregator; None: it knows one."""
+    cannot_vote: Annotated[str, AtMost(400)] = ""
+    """Why it does not vote; empty if it does."""
+    cannot_aggregate: Annotated[str, AtMost(400)] = ""
+    """Why it does not claim; empty if it does."""
+    collisions: Counter = 0
+    """Its claims in a row that were pre-empted."""
+    has_majority: bool = True
+    """A majority has answered its last read and its last claim."""
+    declined: Annotated[
+        tuple[tuple[Annotated[str, AtMost(400)], Counter], ...], AtMost(DECLINES_TOLD_MAX)
+    ] = ()
+    """Reasons of the sites that it has nominated in vain, and how many gave each."""
+
+
+@dataclass(frozen=True, slots=True)
 class Have:
     """Asks which of these blobs the receiver has completely."""
 
@@ -672,7 +706,7 @@ Call = (
     SyncRequest | Push | Prepare | Accept | Read | Notice | Offer | Withdraw | Keep | Watch | Have
     | IssuerKeyWanted | Testify | ReceiptWanted | SumRange | InventoriesWanted
     | DialBack | TakeOver | ModelReasonWanted | CohortWanted | SiteAsked
-    | Volunteer | Nominate
+    | Volunteer | Nominate | StandingWanted
 )  # fmt: skip
 Reply = (
     SyncReply
@@ -682,6 +716,7 @@ Reply = (
     | Accepted
     | Conflict
     | ReadReply
+    | Standing
     | NoticeReply
     | OfferReply
     | HaveReply
@@ -720,6 +755,7 @@ CALLS = Tagged(
         20: CohortWanted,
         21: SiteAsked,
         35: Nominate,
+        36: StandingWanted,
         38: Volunteer,
     }
 )
@@ -745,5 +781,6 @@ REPLIES = Tagged(
         18: DialedBack,
         19: CohortReport,
         20: SiteAnswered,
+        35: Standing,
     }
 )

@@ -132,6 +132,11 @@ function showJob(place, site, id) {
       ["Committee", job.committee.join(", ")],
     ];
     if (job.sites_per_round) told.push(["Sites per round", `${job.sites_per_round}, drawn at random`]);
+    const election = job.election ?? job.region?.election;
+    if (election) {
+      const since = new Date(election.since * 1000).toLocaleString();
+      told[2] = [`No aggregator${job.election ? "" : " in this region"}`, [`Since ${since}: ${election.why}`, election.mend].filter(Boolean).join("; ")];
+    }
     if (!isOver) told.splice(3, 0, ["No update yet", outstanding(job.participants)]);
     setFacts(now, told);
     const metrics = [...new Set(job.rounds_done.flatMap((one) => Object.keys(one.metrics)))];

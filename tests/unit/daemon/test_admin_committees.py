@@ -4,6 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -19,6 +20,12 @@ from agent.site.site_events_and_effects import JobEventReceived
 NAMES = ("berlin", "paris", "rome", "oslo")
 BERLIN, PARIS, ROME, OSLO = SITES = tuple(SiteId(name.encode().ljust(32, b".")) for name in NAMES)
 JOB = "digits-00000001"
+
+
+@pytest.fixture(autouse=True)
+def _up_to_date(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The stand-in for the job's machine needs no read of the register."""
+    monkeypatch.setattr("agent.daemon.admin_committees.observe", AsyncMock())
 
 
 @dataclass

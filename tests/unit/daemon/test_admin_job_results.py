@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import AsyncMock
 
 import pytest
 from sites_for_outside import JOB
@@ -67,6 +68,12 @@ class World:
         return AdminJobResults(
             cast("Driver", driver), self.blobs, cast("MeshClient", None), cast("Trainers", self), {}
         )
+
+
+@pytest.fixture(autouse=True)
+def _up_to_date(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The stand-in for the job's machine needs no read of the register."""
+    monkeypatch.setattr("agent.daemon.admin_job_results.observe", AsyncMock())
 
 
 def ended(parameters: Digest | None, **more: Any) -> JobValue:

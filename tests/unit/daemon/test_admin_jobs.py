@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -13,7 +14,7 @@ from agent.daemon.admin_jobs import AdminJobs
 
 class Driver:
     def __init__(self) -> None:
-        self.machine = SimpleNamespace(is_over=False)
+        self.machine = SimpleNamespace(is_over=False, vacant_s=lambda _: None)
         self.site = SimpleNamespace(site_jobs=SimpleNamespace(find=lambda _: self.machine))
 
     def watch(self, changed: Callable[[], None]) -> Callable[[], None]:
@@ -26,10 +27,11 @@ def test_a_watcher_is_told_of_each_round_and_of_a_wait_that_lasts(
 ) -> None:
     monkeypatch.setattr(admin_jobs, "SETTLE_S", 0.2)
     monkeypatch.setattr(admin_jobs, "underway", lambda *_: {"trained": None})
+    monkeypatch.setattr(admin_jobs, "observe", AsyncMock())
     driver, now = Driver(), {"round": 0, "reason": "", "activity": ""}
     parts = SimpleNamespace(driver=driver, site=driver.site, mesh=None, obstacles=dict)
     operations = AdminJobs(parts)  # type: ignore[arg-type]
-    monkeypatch.setattr(operations, "_watched_state", lambda _: dict(now))
+    monkeypatch.setattr(operations, "_watched_state", lambda *_: dict(now))
 
     async def run() -> list[Any]:
         changes = operations.watch_job("job")

@@ -1,0 +1,71 @@
+"""Tells all sites that a job is over, at the same cost for each.
+
+Every site needs the end: it derives the published model from it. A site that has read the end tells the next one in
+the order of ids, which reaches all, and two random ones, which makes it quick (rumor mongering, Demers et al. 1987).
+The notice is only a hint: a site passes it on after it has read the end itself.
+
+A cancellation comes with the catalog instead. A bystander then asks the committee how far the job had come.
+"""
+
+import contextlib
+from bisect import bisect
+from collections.abc import Callable, Sequence
+from random import Random
+
+from agent.federation.effect_queue import JobEnv
+from agent.federation.job_register_transitions import JobValue, decode
+from agent.foundation.errors import Malformed
+from agent.foundation.ids import SiteId
+from agent.wire.mesh_calls import Done, Notice, Reply, Standing, StandingWanted
+
+RANDOM_SITES = 2
+SKIPPED_MAX = 8
+"""Most sites in a row that are passed over because they do not answer, or are of a version that tells no others."""
+CALL_TIMEOUT_S = 5.0
+
+
+class EndAnnouncement:
+    """One site's part in spreading the end of one job."""
+
+    def __init__(self, env: JobEnv, rng: Random) -> None:
+        self._job, self._me, self._outbox, self._context = env
+        self._rng = rng
+        self.is_awaited = False
+        """Some site has told this one of the end, and counts on it to tell the next."""
+        self._is_passed_on = False
+
+    def pass_on(self, value: JobValue) -> None:
+        """Tell other sites that the job has ended with ``value``; only the first call does."""
+        if self._is_passed_on:
+            return
+        self._is_passed_on = True
+        others = [site for site in self._context.alive() if site != self._me]
+        start = bisect(others, self._me)
+        ring = others[start:] + others[:start]
+        notice = Notice(self._job.id, value.epoch, value.round, value.aggregator, has_ended=True)
+        self._tell_first(ring[:SKIPPED_MAX], notice)
+        for site in self._rng.sample(ring[1:], min(RANDOM_SITES, len(ring[1:]))):
+            self._tell_first([site], notice)
+
+    def _tell_first(self, sites: Sequence[SiteId], notice: Notice) -> None:
+        def answered(reply: Reply | None, _now: float) -> None:
+            if not isinstance(reply, Done):
+                self._tell_first(sites[1:], notice)
+
+        if sites:
+            self._outbox.ask(sites[0], notice, CALL_TIMEOUT_S, answered)
+
+    def ask_how_far(self, members: Sequence[SiteId], then: Callable[[JobValue], None]) -> None:
+        """Call ``then`` with the last value of a cancelled job, from the first of ``members`` that knows one."""
+        if not members:
+            return
+        member = self._rng.choice(members)
+
+        def answered(reply: Reply | None, _now: float) -> None:
+            with contextlib.suppress(Malformed):  # written by a newer version
+                if isinstance(reply, Standing) and (value := decode(reply.committed)) is not None:
+                    then(value)
+                    return
+            self.ask_how_far([site for site in members if site != member], then)
+
+        self._outbox.ask(member, StandingWanted(self._job.id), CALL_TIMEOUT_S, answered)
