@@ -122,7 +122,7 @@ class AggregatorClaim:
         )
 
     def nominated(self, now: float) -> Reply:
-        """Answer a committee member that looks for an aggregator."""
+        """Answer a site that wants this one to aggregate; if it can, its claim waits for no other."""
         if not self.may or now < self._unable_until:
             return Declined(self.why_not(now))
         self._nominated_until, self._is_hurried = now + NOMINATED_S, True
@@ -179,6 +179,8 @@ class AggregatorClaim:
             pause_s = min(
                 IDLE_EPOCH_PAUSE_S * 2 ** min(self._idle_epochs, 10), IDLE_EPOCH_PAUSE_MAX_S
             )
+        if now < self._nominated_until:  # the site that has asked does not wait for long
+            pause_s = min(pause_s, TAKE_OVER_S / 2)
         if self._is_cut_off(value):
             pause_s += CUT_OFF_PAUSE_S
         self._is_asked = has_resigned or (self._is_asked and self._at != NEVER)

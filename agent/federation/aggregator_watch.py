@@ -151,10 +151,11 @@ class Watchers:
 
     def woke(self, now: float) -> None:
         """Answer the calls that were held long enough."""
-        for call in [call for call, at in self._held.items() if now >= at]:
+        while now >= self.wake_at():
+            call = next(iter(self._held))
             del self._held[call]
             self._outbox.emit(SendReply(call, Declined(NO_CHANGE)))
 
     def wake_at(self) -> float:
-        """When the next held call is due to be answered."""
-        return min(self._held.values(), default=NEVER)
+        """When the next held call is due to be answered; they are held equally long, so it is the oldest."""
+        return next(iter(self._held.values()), NEVER)

@@ -481,7 +481,9 @@ class JobMachine:
         others = [site for site in self._context.alive() if site != self._me]
         if not others:
             return
-        asked = {self._rng.choice(others)}
+        asked = {
+            self._rng.choice([one for one in others if self._context.is_callable(one)] or others)
+        }
         if self._informant in others:
             asked.add(self._informant)
         for site in sorted(asked):
@@ -962,8 +964,8 @@ class JobMachine:
         is_reached = not self._watching.is_doubtful and value.aggregator in self._context.alive()
         if not is_it and not is_reached:
             return mesh_calls.Declined(NOT_REACHED)
-        if not is_it and not self.register.is_held_here:
-            self._claims.nominated(now)  # the caller has tried the committee first
+        if not is_it:
+            self._claims.nominated(now)  # the caller has tried the sites before this one
         if not self._claims.consider(value, now, has_resigned=True, is_asked_by_it=is_it):
             return mesh_calls.Declined(self._claims.why_not(now))
         self._following.asked_to_aggregate(now)

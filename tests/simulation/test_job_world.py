@@ -338,7 +338,7 @@ def test_a_commit_before_a_majority_keeps_the_parameters_is_caught(
 def test_late_updates_are_counted_once_and_the_optimizer_goes_on_where_it_was() -> None:
     late, seeds = 0, portion(12, 3)
     for seed in range(1, 1 + seeds):
-        report = simulate(seed, replace(LATE, sites=14))
+        report = simulate(seed, replace(LATE, rounds=12, seconds=80.0))
         assert report.violations == []
         rounds = contents(report.evidence).values()
         late += sum(bool(entry.round) for content in rounds for entry in content.entries)
