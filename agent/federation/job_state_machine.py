@@ -437,8 +437,10 @@ class JobMachine:
         if self.is_over:
             return
         self._seek_submitted(now)  # the operator may have approved the code
+        # Without a value there is no watch, and a region has to notice soon that it is cut off.
+        is_eager = self.value is None or isinstance(self.participant, RegionDelegate)
         self._refresh_at = now + self._schedule.next_s(
-            self._role, is_vacant=self.value is None, is_paused=self.job.is_paused
+            self._role, is_eager=is_eager, is_paused=self.job.is_paused
         )
         if self._reading_since is not None:
             self._read_again = True

@@ -11,7 +11,7 @@ from agent.federation.effect_queue import JobContext
 from agent.federation.job_following import Role
 
 REFRESH_S = 10.0
-"""Pause between the reads of a member, and of a follower that knows no aggregator."""
+"""Pause between the reads of a member."""
 QUIET_REFRESH_S = 60.0
 """The same for a follower, which has its watch, and for a paused job."""
 BYSTANDER_S_PER_SITE = 2.0
@@ -46,11 +46,11 @@ class ReadSchedule:
         """Before a read that many sites may want at once."""
         return self._rng.uniform(0.0, max(QUIET_S, SPREAD_S_PER_SITE * self._sites))
 
-    def next_s(self, role: Role, *, is_vacant: bool = False, is_paused: bool = False) -> float:
-        """Between two reads without a cause; ``is_vacant``: no site has claimed the job yet."""
+    def next_s(self, role: Role, *, is_eager: bool = False, is_paused: bool = False) -> float:
+        """Between two reads without a cause; ``is_eager``: a follower reads as often as a member."""
         if role == "bystander":
             pause_s = max(QUIET_REFRESH_S, BYSTANDER_S_PER_SITE * self._sites)
-        elif not is_paused and (role == "member" or is_vacant):
+        elif not is_paused and (role == "member" or is_eager):
             return REFRESH_S
         else:
             pause_s = QUIET_REFRESH_S

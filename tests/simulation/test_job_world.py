@@ -2,6 +2,7 @@
 
 from argparse import ArgumentParser
 from dataclasses import replace
+from itertools import product
 from typing import Literal
 
 import pytest
@@ -472,8 +473,8 @@ def test_a_calm_job_of_regions_counts_each_once_a_round_and_leaves_nothing_behin
 def test_regions_that_were_cut_off_go_on_alone_and_are_counted_late_and_once() -> None:
     late = alone = 0
     seeds = portion(24, 8)
-    for seed in range(1, seeds + 1):
-        report = simulate(seed, REGIONS)
+    for seed, scenario in product(range(1, seeds + 1), (REGIONS, AWAY)):
+        report = simulate(seed, scenario)
         assert report.violations == [], f"seed {seed}"
         rounds = contents(report.evidence).values()
         late += sum(bool(e.region and e.round) for content in rounds for e in content.entries)
