@@ -291,11 +291,16 @@ class GatewayProcess:
 
     def _post_applications(self) -> bool:
         self._applications_number += 1
-        self._applications_sent = self._applications()
-        message = gateway_control_messages.Applications(
-            self._applications_number, self._applications_sent
+        tokens = self._applications_sent = self._applications()
+        size = gateway_control_messages.TOKENS_AT_ONCE
+        return all(
+            self._post(
+                gateway_control_messages.Applications(
+                    self._applications_number, tokens[at : at + size], at + size < len(tokens)
+                )
+            )
+            for at in range(0, max(len(tokens), 1), size)
         )
-        return self._post(message)
 
     def _applications_taken(self, number: int) -> None:
         if (waiter := self._taken.get(number)) is not None and not waiter.done():

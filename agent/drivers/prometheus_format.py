@@ -1,16 +1,22 @@
 """Writes metrics in the Prometheus text format."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from agent.drivers.histogram import Histogram
 
 
 def metric_family(name: str, kind: str, help_text: str, samples: Mapping[str, object]) -> str:
     """Return one metric; ``samples``: numbers or histograms by their labels, which may be empty."""
-    lines = [f"# HELP {name} {help_text}", f"# TYPE {name} {kind}"]
+    return "".join(metric_parts(name, kind, help_text, samples))
+
+
+def metric_parts(
+    name: str, kind: str, help_text: str, samples: Mapping[str, object]
+) -> Iterator[str]:
+    """Yield the text of ``metric_family``, one sample at a time."""
+    yield f"# HELP {name} {help_text}\n# TYPE {name} {kind}\n"
     for labels, value in samples.items():
         if isinstance(value, Histogram):
-            lines += value.lines(name, f"{labels}," if labels else "")
+            yield "\n".join(value.lines(name, f"{labels}," if labels else "")) + "\n"
         else:
-            lines.append(f"{name}{{{labels}}} {value}" if labels else f"{name} {value}")
-    return "\n".join(lines) + "\n"
+            yield f"{name}{{{labels}}} {value}\n" if labels else f"{name} {value}\n"

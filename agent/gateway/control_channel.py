@@ -118,6 +118,8 @@ class ControlChannel:
         self._last_metrics = ""
         self._reported_view: ViewInUse | None = None
         """What the control process knows of the view in use."""
+        self._tokens: dict[int, TokenAuthenticator] = {}
+        """The tokens of the call whose last message is still to come."""
         self._frozen_entries = 0
         self._number = 0
         self._entries: dict[int, _AuditWrite] = {}
@@ -200,7 +202,7 @@ class ControlChannel:
         if self._journal is not None:
             self._journal.close()
 
-    async def serve(self) -> None:  # noqa: C901, PLR0912, PLR0915 - one case for each message
+    async def serve(self) -> None:  # noqa: C901, PLR0912 - one case for each message
         """Handle messages until the control process ends."""
         state = self._state
         while (frame := await self._channel.receive()) is not None:
@@ -228,13 +230,7 @@ class ControlChannel:
                     self._apply(message)
                     await asyncio.sleep(0)  # ``receive`` does not wait while frames are buffered
                 case Applications():
-                    state.access = TokenAuthenticator(
-                        is_required=state.limits.is_token_required, tokens=message.tokens
-                    )
-                    with contextlib.suppress(
-                        Busy
-                    ):  # a control process that is behind no longer waits
-                        await self._channel.send(FROM_GATEWAY.pack(ApplicationsTaken(message.call)))
+                    await self._take_tokens(message)
                 case LivenessCheck():
                     with contextlib.suppress(Busy):  # a control process that is behind pings again
                         await self._channel.send(FROM_GATEWAY.pack(Pong()))
@@ -257,6 +253,18 @@ class ControlChannel:
                     self._metrics_reply = None
                 case _:
                     raise AssertionError(f"the gateway does not handle {type(message).__name__}")
+
+    async def _take_tokens(self, message: Applications) -> None:
+        is_required = self._state.limits.is_token_required
+        access = self._tokens.get(message.call) or TokenAuthenticator(is_required=is_required)
+        access.add(message.tokens)
+        self._tokens = {message.call: access} if message.has_more else {}
+        if message.has_more:
+            await asyncio.sleep(0)
+            return
+        self._state.access = access
+        with contextlib.suppress(Busy):  # a control process that is behind no longer waits
+            await self._channel.send(FROM_GATEWAY.pack(ApplicationsTaken(message.call)))
 
     def _apply(self, change: ViewChange) -> None:
         state = self._state

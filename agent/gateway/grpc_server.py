@@ -320,12 +320,18 @@ class GrpcServer:
         return response
 
     async def _statistics(self, request: Any, _: Context) -> Any:
-        found = self._metadata.statistics(request.name or None, request.version or None)
-        return message("ModelStatisticsResponse")(**found)
+        kind = message("ModelStatisticsResponse")
+        response = kind()
+        async for some in self._metadata.statistics(request.name or None, request.version or None):
+            response.MergeFrom(kind(model_stats=some))
+        return response
 
     async def _index(self, request: Any, _: Context) -> Any:
-        models = self._metadata.repository(is_ready_only=request.ready)
-        return message("RepositoryIndexResponse")(models=models)
+        kind = message("RepositoryIndexResponse")
+        response = kind()
+        async for some in self._metadata.repository(is_ready_only=request.ready):
+            response.MergeFrom(kind(models=some))
+        return response
 
     async def _load(self, request: Any, context: Context) -> Any:
         await self._repository.load(

@@ -1,5 +1,6 @@
 """Answers metadata requests about the server and its models, for HTTP and gRPC."""
 
+from collections.abc import AsyncIterator
 from dataclasses import replace
 from itertools import islice
 from typing import Any
@@ -8,15 +9,19 @@ import agent
 from agent.drivers.clock import monotonic_s
 from agent.foundation.errors import NotFound
 from agent.gateway.forwarding import Forwarding
+from agent.gateway.long_responses import in_turns
 from agent.gateway.shared_state import SiteState
 from agent.routing.site_eligibility import RoutingRequest, evaluate_local
 from agent.serving.error_responses import OK, error_message, error_of
 from agent.serving.model_signature import Signature, signature_of_metadata
+from agent.wire.gateway_control_messages import KnownModel
 
 EXTENSIONS = (
     "binary_tensor_data", "classification", "model_repository", "statistics", "model_configuration", "schedule_policy",
 )  # fmt: skip
 METADATA_TIMEOUT_S = 5.0
+NAMED_MAX = 5
+"""Sites that the repository index names for a model."""
 KNOWN_MAX = 1024
 """Signatures that are kept; most have a few hundred bytes."""
 
@@ -47,30 +52,30 @@ class ServerMetadata:
             return True
         return state.router.can_answer(routing, monotonic_s())
 
-    def repository(self, *, is_ready_only: bool) -> list[dict[str, str]]:
-        """List the models of the catalog and their state here (model repository extension)."""
-        listed = []
-        for known in self._state.view.known.values():
-            local = self._state.local(known.key)
-            where = [remote.name for remote in islice(self._state.router.serving(known.key), 5)]
-            is_ready = self.is_ready(RoutingRequest(known))
-            if is_ready or not is_ready_only:
-                reason = local.reason if local is not None and not local.is_ready else ""
-                if local is None:
-                    elsewhere = f"served by {', '.join(where)}" if where else "served nowhere"
-                    reason = "; ".join(part for part in (known.unloaded, elsewhere) if part)
-                listed.append(
-                    {
-                        "name": known.name,
-                        "version": known.version,
-                        "state": "READY" if is_ready else "UNAVAILABLE",
-                        "reason": reason,
-                    }
-                )
-        return listed
+    async def repository(self, *, is_ready_only: bool) -> AsyncIterator[list[dict[str, str]]]:
+        """List the models of the catalog and their state here, some at a time (model repository extension)."""
+        async for some in in_turns(self._state.view.all_versions()):
+            listed = map(self._listed, some)
+            yield [one for one in listed if one["state"] == "READY" or not is_ready_only]
 
-    def statistics(self, name: str | None, version: str | None) -> dict[str, Any]:
-        """Return the counters of requests that came through this site (statistics extension).
+    def _listed(self, known: KnownModel) -> dict[str, str]:
+        local = self._state.local(known.key)
+        reason = local.reason if local is not None and not local.is_ready else ""
+        if local is None:
+            where = [one.name for one in islice(self._state.router.serving(known.key), NAMED_MAX)]
+            elsewhere = f"served by {', '.join(where)}" if where else "served nowhere"
+            reason = "; ".join(part for part in (known.unloaded, elsewhere) if part)
+        return {
+            "name": known.name,
+            "version": known.version,
+            "state": "READY" if self.is_ready(RoutingRequest(known)) else "UNAVAILABLE",
+            "reason": reason,
+        }
+
+    async def statistics(
+        self, name: str | None, version: str | None
+    ) -> AsyncIterator[list[dict[str, Any]]]:
+        """List the counters of requests that came through this site, some models at a time (statistics extension).
 
         Args:
             name: a model's name; None means all models.
@@ -79,25 +84,23 @@ class ServerMetadata:
         Raises:
             NotFound: there is no such model or version.
         """
-        known = [
-            model
-            for model in self._state.view.known.values()
-            if name in (None, model.name) and version in (None, model.version)
-        ]
-        if name is not None and not known:
+        view, metrics = self._state.view, self._state.metrics
+        if name is not None and not any(
+            version in (None, one.version) for one in view.versions(name)
+        ):
             raise NotFound(
                 f"Request for unknown model {name!r}" + (f" version {version!r}" if version else "")
             )
-        return {
-            "model_stats": [
+        async for some in in_turns(view.all_versions() if name is None else view.versions(name)):
+            yield [
                 {
-                    "name": model.name,
-                    "version": model.version,
-                    **self._state.metrics.of(model.name, model.version).statistics(),
+                    "name": one.name,
+                    "version": one.version,
+                    **metrics.statistics(one.name, one.version),
                 }
-                for model in known
+                for one in some
+                if version in (None, one.version)
             ]
-        }
 
     async def signature(self, routing: RoutingRequest, request_id: str) -> Signature:
         """Return the model's inputs and outputs, and its other versions that any site can run now.
@@ -108,7 +111,7 @@ class ServerMetadata:
         model = routing.model
         others = tuple(
             known.version
-            for known in sorted(self._state.view.versions(model.name), key=lambda one: one.version)
+            for known in self._state.view.versions(model.name)
             if known.key != model.key
             and self.is_ready(replace(routing, model=known))
         )  # fmt: skip

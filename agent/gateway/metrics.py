@@ -7,7 +7,7 @@ from typing import Any
 
 from agent.catalog.rollout_gates import BOUNDS_S, NO_COUNTS, RequestCounts
 from agent.drivers.histogram import REQUEST_BOUNDS_S, Histogram
-from agent.drivers.prometheus_format import metric_family
+from agent.drivers.prometheus_format import metric_family, metric_parts
 from agent.serving import fair_queue
 from agent.serving.admission import OTHERS
 from agent.serving.error_responses import (
@@ -188,6 +188,9 @@ class ModelMetrics:
         }
 
 
+_UNUSED = ModelMetrics()
+
+
 class VersionCounts:
     """Requests that one model version has run at this site; rollouts are judged by them."""
 
@@ -260,22 +263,22 @@ class GatewayMetrics:
         self._models[name] = found  # last, as the most recently used
         return found
 
-    def render(self, gauges: Iterable[tuple[str, str, float]]) -> str:
-        """Return the metrics in the Prometheus text format; ``gauges`` are (name, help, value)."""
-        families = [*self._model_families(), *self._application_families()]
+    def statistics(self, model: str, version: str) -> dict[str, Any]:
+        """Return ``ModelMetrics.statistics``; a model without requests takes no place from those with counters."""
+        return self._models.get((model, version), _UNUSED).statistics()
+
+    def render(self, gauges: Iterable[tuple[str, str, float]]) -> Iterator[str]:
+        """Yield the metrics in the Prometheus text format, in small parts; ``gauges`` are (name, help, value)."""
+        yield from self._model_families()
+        yield from self._application_families()
         decisions = {f'decision="{name}"': count for name, count in self.routing.items()}
-        families.append(
-            metric_family(
-                "atoll_routing_total", "counter", "Decisions about other sites", decisions
-            )
+        yield metric_family(
+            "atoll_routing_total", "counter", "Decisions about other sites", decisions
         )
         for name, text in _TOTALS.items():
-            total = {"": getattr(self, name)}
-            families.append(metric_family(f"atoll_{name}_total", "counter", text, total))
-        families += (
-            metric_family(name, "gauge", text, {"": f"{now:g}"}) for name, text, now in gauges
-        )
-        return "".join(families)
+            yield metric_family(f"atoll_{name}_total", "counter", text, {"": getattr(self, name)})
+        for name, text, now in gauges:
+            yield metric_family(name, "gauge", text, {"": f"{now:g}"})
 
     def _model_families(self) -> Iterator[str]:
         models = {
@@ -284,24 +287,24 @@ class GatewayMetrics:
         }
         for column, (name, text) in _COUNTERS.items():
             counts = {labels: getattr(one, column) for labels, one in models.items()}
-            yield metric_family(name, "counter", text, counts)
+            yield from metric_parts(name, "counter", text, counts)
         failures = {
             f'{labels},reason="{reason}"': count
             for labels, one in models.items()
             for reason, count in one.failures.items()
         }
         text = "Requests answered with an error"
-        yield metric_family("nv_inference_request_failure", "counter", text, failures)
+        yield from metric_parts("nv_inference_request_failure", "counter", text, failures)
         for place, (name, text) in enumerate(_TIMES):
             times = {labels: one.times[place] for labels, one in models.items()}
-            yield metric_family(name, "histogram", text, times)
+            yield from metric_parts(name, "histogram", text, times)
         runs = {
             f'{labels},requests="{size}"': count
             for labels, one in models.items()
             for size, count in one.sizes.items()
         }
         text = "Runs of the model by how many requests shared them"
-        yield metric_family("atoll_model_runs_total", "counter", text, runs)
+        yield from metric_parts("atoll_model_runs_total", "counter", text, runs)
 
     def _application_families(self) -> Iterator[str]:
         for column, text in (
@@ -340,8 +343,8 @@ class QueueMetrics:
         """Record that a request was refused because it would have waited too long."""
         self._refused[self._label(application), priority] += 1
 
-    def render(self) -> str:
-        """Return the metrics in the Prometheus text format."""
+    def render(self) -> Iterator[str]:
+        """Yield the metrics in the Prometheus text format, in small parts."""
         waits = {
             _flow_labels(application, priority): histogram
             for priority in Priority
@@ -350,8 +353,8 @@ class QueueMetrics:
         refused = {_flow_labels(*flow): count for flow, count in self._refused.items()}
         about_waits = "Time of a request before its work began here"
         about_refused = "Requests refused because they would have waited too long"
-        text = metric_family("atoll_queue_seconds", "histogram", about_waits, waits)
-        return text + metric_family("atoll_refused_total", "counter", about_refused, refused)
+        yield from metric_parts("atoll_queue_seconds", "histogram", about_waits, waits)
+        yield from metric_parts("atoll_refused_total", "counter", about_refused, refused)
 
     def _label(self, application: str) -> str:
         if application not in self._names and len(self._names) >= fair_queue.APPLICATIONS_MAX:

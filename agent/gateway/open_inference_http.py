@@ -8,9 +8,10 @@ Source: kserve/open-inference-protocol ``inference_rest.md``; triton-inference-s
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
+from itertools import chain
 from math import ceil
 from typing import Any
 
@@ -26,6 +27,7 @@ from agent.gateway.answer_streams import FRAMES, Encoding, events, send_answers
 from agent.gateway.authorization import APPLICATION, Authorizer, describe_caller
 from agent.gateway.inference import InferenceHandler
 from agent.gateway.inference_dataclasses import InferenceRequest, InferenceResponse
+from agent.gateway.long_responses import in_turns, json_list, long_response
 from agent.gateway.metadata import ServerMetadata
 from agent.gateway.model_openapi import model_document
 from agent.gateway.model_repository import PUSH, Repository, read_parameters, read_ready_only
@@ -200,10 +202,18 @@ class Endpoints:
             ("atoll_ready", "Whether requests are taken", float(not state.why_not_ready)),
             ("atoll_wait_seconds", "Predicted wait", state.admission.wait_s(state.runners)),
         )
-        text = state.metrics.render(gauges) + state.render_workers()
-        text += state.lag.render() + state.queue_metrics.render()
-        text += await self._control_metrics()
-        return web.Response(text=text, content_type="text/plain", charset="utf-8")
+        parts = chain(
+            state.metrics.render(gauges),
+            (state.render_workers(), state.lag.render()),
+            state.queue_metrics.render(),
+        )
+
+        async def pieces() -> AsyncIterator[bytes]:
+            async for some in in_turns(parts):
+                yield "".join(some).encode()
+            yield (await self._control_metrics()).encode()
+
+        return await long_response(pieces(), "text/plain; charset=utf-8")
 
     async def repository_index(self, request: web.Request) -> web.Response:
         """``POST /v2/repository/index``: the models of the catalog and their state here."""
@@ -211,7 +221,7 @@ class Endpoints:
             request, request[APPLICATION], REPOSITORY_BODY_BYTES_MAX
         ) as body:
             is_ready_only = read_ready_only(body)
-        return json_response(self._server_metadata.repository(is_ready_only=is_ready_only))
+        return await json_list(self._server_metadata.repository(is_ready_only=is_ready_only))
 
     async def repository_load(self, request: web.Request) -> web.Response:
         """``POST /v2/repository/models/M/load``: serve a model here; the response comes when it is ready."""
@@ -270,9 +280,8 @@ class Endpoints:
     async def statistics(self, request: web.Request) -> web.Response:
         """``GET /v2/models[/M[/versions/V]]/stats``: counters of requests that came through this site."""
         found = request.match_info
-        return json_response(
-            self._server_metadata.statistics(found.get("model"), found.get("version"))
-        )
+        models = self._server_metadata.statistics(found.get("model"), found.get("version"))
+        return await json_list(models, b'{"model_stats":', b"}")
 
     def _routing(self, request: web.Request, *, is_data: bool = False) -> RoutingRequest:
         return read_routing(

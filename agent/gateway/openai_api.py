@@ -12,7 +12,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import partial
-from itertools import compress
 from typing import Any
 
 import orjson
@@ -26,6 +25,7 @@ from agent.gateway.answer_streams import EVENTS, Encoding, send_answers
 from agent.gateway.authorization import APPLICATION, Authorizer
 from agent.gateway.inference import InferenceHandler, takes_no_key
 from agent.gateway.inference_dataclasses import InferenceRequest, InferenceResponse
+from agent.gateway.long_responses import in_turns, json_list
 from agent.gateway.metadata import ServerMetadata
 from agent.gateway.open_inference_http import Endpoints, errors_as_json, json_response
 from agent.gateway.openai_document import OPERATIONS, openai_document
@@ -120,16 +120,22 @@ class OpenAiApi:
 
     async def models(self, request: web.Request, application: Application) -> web.Response:
         """``GET /v1/models``: the models that the application may use through these routes."""
-        allowed = []
-        for one in self._state.view.known.values():
-            if one.is_default and (one.is_language or one.is_code):
-                with suppress(ScopeLacking):
-                    application.require((READ, infer(one.name)))
-                    allowed.append(one)
         request_id = read_request_id(request.headers)
-        is_listed = await asyncio.gather(*(self._is_listed(one, request_id) for one in allowed))
-        found = [_described(one) for one in compress(allowed, is_listed)]
-        return json_response({"object": "list", "data": found})
+        allowed: list[tuple[KnownModel, asyncio.Task[bool] | None]] = []
+        async with asyncio.TaskGroup() as asking:
+            async for some in in_turns(self._state.view.all_versions()):
+                for one in some:
+                    if one.is_default and (one.is_language or one.is_code):
+                        with suppress(ScopeLacking):
+                            application.require((READ, infer(one.name)))
+                            asked = (
+                                None
+                                if one.is_language
+                                else asking.create_task(self._is_listed(one, request_id))
+                            )
+                            allowed.append((one, asked))
+        found = (_described(one) for one, asked in allowed if asked is None or asked.result())
+        return await json_list(in_turns(found), b'{"object":"list","data":', b"}")
 
     async def _is_listed(self, model: KnownModel, request_id: str) -> bool:
         """Whether it is a language model, or code that transcribes; a site that has the code knows."""
@@ -289,9 +295,8 @@ class OpenAiApi:
         name, _, version = model.partition(":")
         view = self._state.view
         if not any(version in ("", one.version) for one in view.versions(name)):
-            for one in view.known.values():
-                upstream_name = one.name_at_upstream
-                if one.is_default and upstream_name and is_same_model(upstream_name, model):
+            for one in view.upstream_models():
+                if one.is_default and is_same_model(one.name_at_upstream, model):
                     return one.name, ""
         return name, version
 

@@ -151,7 +151,7 @@ def resolve(view: View, name: str, version: str | None) -> KnownModel:
         if model.is_default:
             return model
     if len(versions) == 1:
-        return next(iter(versions))
+        return versions[0]
     raise NotFound(f"model {name!r} has no deployed version", mend="name a version")
 
 

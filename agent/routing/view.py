@@ -1,7 +1,9 @@
 """What the gateway knows of its site and the cluster, kept up to date by the control process's changes."""
 
 import sys
-from collections.abc import Collection, Iterable
+from bisect import bisect_left, insort
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
 
 from agent.foundation.ids import Digest, SiteId
 from agent.wire.catalog_documents import Policy
@@ -25,7 +27,9 @@ class View:
         self.revoked: set[SiteId] = set()
         self.policies: tuple[Policy, ...] = ()
         """Active policies, sorted by name."""
-        self._versions: dict[str, dict[bytes, KnownModel]] = {}
+        self._versions: dict[str, tuple[KnownModel, ...]] = {}
+        self._names: list[str] = []
+        """Of all models, sorted."""
         self._named: dict[str, SiteId] = {}
         self._labels: dict[Digest, str] = {}
         """Joined by commas: the garbage collector skips a dict that holds only bytes and strings."""
@@ -58,13 +62,20 @@ class View:
             self.set_label(label)
 
     def _apply_known(self, models: Iterable[KnownModel], gone: Iterable[bytes]) -> None:
+        changed: defaultdict[str, dict[str, KnownModel | None]] = defaultdict(dict)
         for key in gone:
             if (model := self.known.pop(key, None)) is not None:
-                del self._versions[model.name][key]
-                if not self._versions[model.name]:
-                    del self._versions[model.name]
+                changed[model.name][model.version] = None
         for model in models:
-            self.known[model.key] = self._versions.setdefault(model.name, {})[model.key] = model
+            self.known[model.key] = changed[model.name][model.version] = model
+        for name, changes in changed.items():
+            versions = {one.version: one for one in self.versions(name)} | changes
+            found = tuple(filter(None, map(versions.get, sorted(versions))))
+            if name not in self._versions:
+                insort(self._names, name)
+            self._versions[name] = found
+            if not found:
+                del self._versions[name], self._names[bisect_left(self._names, name)]
 
     def _apply_sites(self, sites: Iterable[RemoteSite], gone: Iterable[SiteId]) -> None:
         for site in gone:
@@ -74,9 +85,19 @@ class View:
         for remote in sites:
             self.sites[remote.site], self._named[remote.name] = remote, remote.site
 
-    def versions(self, name: str) -> Collection[KnownModel]:
-        """Return all published versions of a model."""
-        return self._versions.get(name, {}).values()
+    def versions(self, name: str) -> tuple[KnownModel, ...]:
+        """Return the published versions of a model, sorted."""
+        return self._versions.get(name, ())
+
+    def all_versions(self) -> Iterator[KnownModel]:
+        """Yield the versions of all models, sorted; the view may change meanwhile."""
+        for name in tuple(self._names):
+            yield from self.versions(name)
+
+    def upstream_models(self) -> list[KnownModel]:
+        """Return the versions that stand for a model at an upstream server, sorted."""
+        found = (one for one in self.known.values() if one.name_at_upstream)
+        return sorted(found, key=lambda one: (one.name, one.version))
 
     def site_named(self, name: str) -> SiteId | None:
         """Return the id of this site or a member; None if none has the name."""

@@ -119,7 +119,12 @@ class TokenAuthenticator:
     def __init__(self, *, is_required: bool, tokens: Iterable[ApplicationToken] = ()) -> None:
         self.is_required = is_required
         # The timing of a look-up reveals at most the start of a hash, not the secret.
-        self._by_start = {
+        self._by_start: dict[bytes, tuple[ApplicationToken, Application]] = {}
+        self.add(tokens)
+
+    def add(self, tokens: Iterable[ApplicationToken]) -> None:
+        """Accept further tokens."""
+        self._by_start |= {
             token.hash[:_START_BYTES]: (
                 token,
                 Application(token.name, frozenset(token.scopes)),

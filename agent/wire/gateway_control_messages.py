@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Annotated, Literal
 
 from agent.wire.catalog_documents import BlobDigest, Policy
-from agent.wire.limits import DOCUMENTS_MAX, FLEET_TOKENS_MAX, INVENTORY_MAX
+from agent.wire.limits import DOCUMENTS_MAX, INVENTORY_MAX
 from agent.wire.membership_records import (
     INVENTORY_ENTRY_BYTES,
     Counter,
@@ -28,6 +28,8 @@ IdempotencyKey = Annotated[bytes, Length(16)]
 """Digest of the application and the key it sent."""
 GOSSIPED_LOAD_SITES_MAX = 16
 """In larger clusters, membership hears of a site's load too rarely to route by it, so only answers tell."""
+TOKENS_AT_ONCE = 128
+"""Tokens in one message; the gateway reads them in a millisecond."""
 KNOWN_MAX = 256
 """Entries about other sites; enough for what a person reads in ``atoll route explain``."""
 
@@ -252,7 +254,9 @@ class Applications:
     """
 
     call: Counter
-    tokens: Annotated[tuple[ApplicationToken, ...], AtMost(256 + FLEET_TOKENS_MAX)]
+    tokens: Annotated[tuple[ApplicationToken, ...], AtMost(TOKENS_AT_ONCE)]
+    has_more: bool = False
+    """The next message has further tokens of the same ``call``."""
 
 
 @dataclass(frozen=True, slots=True)

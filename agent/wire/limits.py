@@ -83,8 +83,8 @@ NAME_CHARS_MAX = 64
 """Names of sites, models and jobs: ``[a-z0-9]([a-z0-9._-]*)``; never a path."""
 
 FLEET_TOKENS_MAX = 10_000
-"""Application tokens valid at every site, ten for each of 1,000 sites; the gateway gets them in one
-message of 1 MB. Sites of the first release use only 1,024 of them."""
+"""Application tokens valid at every site, ten for each of 1,000 sites.
+Sites of the first release use only 1,024 of them."""
 
 GOLDEN_CHARS_MAX = 24 << 10
 """Size of a golden request with its expected answer; a whole document may have 32 KiB."""

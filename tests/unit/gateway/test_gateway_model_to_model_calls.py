@@ -164,7 +164,7 @@ async def test_a_call_runs_here_with_the_properties_of_its_request(site: Site) -
     metrics = site.state.metrics
     assert (metrics.requests, metrics.of_application("camera").requests) == (1, 1)
     assert 'atoll_queue_seconds_count{application="camera",priority="high"} 1' in (
-        site.state.queue_metrics.render().splitlines()
+        "".join(site.state.queue_metrics.render()).splitlines()
     )
     assert (metrics.of("reader", "1").success, metrics.of("det", "3").success) == (1, 1)
 

@@ -24,7 +24,7 @@ def test_counters_are_rendered_with_their_labels() -> None:
     metrics.of("smol", "1").succeeded(1, NOW_S, RunStats(0, 9, prompt_tokens=20, answer_tokens=7))
     metrics.of("m", "1").failed(503, 0, NOW_S)
     metrics.of('odd"\n', "1").failed(418, 0, NOW_S)
-    text = metrics.render([("atoll_slots", "Slots", 8)])
+    text = "".join(metrics.render([("atoll_slots", "Slots", 8)]))
     lines = text.splitlines()
     assert 'nv_inference_request_success{model="m",version="1"} 2' in lines
     assert 'nv_inference_count{model="m",version="1"} 1' in lines
@@ -93,7 +93,7 @@ def test_times_of_each_model_are_histograms_and_runs_are_counted_by_size() -> No
     model.succeeded(0.004, NOW_S, RunStats(600, 2000, 2, is_first=True))
     model.succeeded(0.004, NOW_S, RunStats(600, 2000, 2, is_first=False))
     model.succeeded(0.03, NOW_S, RunStats())  # by another site
-    lines = metrics.render([]).splitlines()
+    lines = "".join(metrics.render([])).splitlines()
     labels = 'model="m",version="1"'
     assert f'atoll_model_request_seconds_bucket{{{labels},le="0.005"}} 2' in lines
     assert f"atoll_model_request_seconds_count{{{labels}}} 3" in lines
@@ -107,7 +107,7 @@ def test_label_values_are_bounded() -> None:
     metrics = GatewayMetrics()
     for number in range(MODELS_MAX + 10):
         metrics.of(f"m{number}", "1").failed(500, 0, NOW_S)
-    lines = metrics.render(()).splitlines()
+    lines = "".join(metrics.render(())).splitlines()
     assert len([one for one in lines if one.startswith("nv_inference_count{")]) == MODELS_MAX
     assert any("m1009" in one for one in lines), "the newest are counted by their names"
     assert metrics.of("m9", "1").failures["BACKEND"] == 0, "the oldest give way"
@@ -120,7 +120,7 @@ def test_applications_are_counted_by_name_within_a_bound(monkeypatch: pytest.Mon
         metrics.of_application(name).requests += 1
     metrics.of_application("late").errors += 1
     metrics.turned_away["unknown"] += 3
-    lines = metrics.render(()).splitlines()
+    lines = "".join(metrics.render(())).splitlines()
     assert 'atoll_application_requests_total{application="local"} 2' in lines
     assert r'atoll_application_requests_total{application="site \"a\""} 1' in lines
     assert 'atoll_application_requests_total{application="others"} 2' in lines
@@ -150,7 +150,9 @@ def test_counts_are_taken_once() -> None:
 
 
 def samples(queue_metrics: QueueMetrics) -> list[str]:
-    return [line for line in queue_metrics.render().splitlines() if not line.startswith("#")]
+    return [
+        line for line in "".join(queue_metrics.render()).splitlines() if not line.startswith("#")
+    ]
 
 
 def test_each_flow_has_its_histogram_and_its_refusals() -> None:
