@@ -8,7 +8,7 @@ Pure: time (monotonic seconds) and randomness are passed in.
 """
 
 from collections.abc import Iterator, Mapping
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 from agent.foundation.errors import AtollError
@@ -168,7 +168,10 @@ class Router:
             if len(self._rankings) >= CACHED_MAX:
                 del self._rankings[next(iter(self._rankings))]
             among = self._allowed_sites(request) & ~self._index.draining
-            sites = self._index.quickest(request.model.key, among)
+            suspect, quickest = among & self._index.suspect, self._index.quickest
+            sites = chain(
+                quickest(request.model.key, among ^ suspect), quickest(request.model.key, suspect)
+            )
             found = self._rankings[name] = _Ranking(sites, request)
         return found
 

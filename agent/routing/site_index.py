@@ -41,7 +41,7 @@ class SiteIndex:
         self._by_model: dict[bytes, dict[int, int]] = {}
         """By key and pace."""
         self.by_jurisdiction: dict[str, int] = {}
-        self.draining = 0
+        self.draining = self.suspect = 0
 
     def put(self, remote: RemoteSite) -> None:
         """Add a site, or replace it."""
@@ -65,6 +65,7 @@ class SiteIndex:
             _toggle(self.by_jurisdiction, one.jurisdiction, bit)
             _toggle(self._by_rtt, _rtt_step_ms(one.rtt_ms), bit)
             self.draining ^= bit * one.is_draining
+            self.suspect ^= bit * (one.status == "suspect")
         for entry in _differing(_models(former), _models(remote)):
             key, pace = entry[:KEY_BYTES], entry[KEY_BYTES]
             if pace != REFUSED:

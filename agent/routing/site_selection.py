@@ -36,8 +36,6 @@ from agent.wire.gateway_control_messages import KNOWN_MAX, LoadKnown, PairKnown,
 
 FEW: Final = 5
 """Sites that are compared at least, if so many may answer."""
-COMPARED_MAX: Final = 256
-"""Sites that are compared at most, which takes a millisecond. If so many have a queue, the cluster is overloaded."""
 LOADS_MAX: Final = 1024
 """Queues of other sites whose load is remembered; the one heard longest ago is dropped."""
 LATENESS_MAX: Final = 4096
@@ -219,7 +217,8 @@ class SiteLatency:
     ) -> list[tuple[Eligibility, Prediction]]:
         """Return the best of the other eligible sites, in the order in which to try them.
 
-        ``sites``: by round trip plus run time; they are read only until no further one can be better.
+        ``sites``: by the time that the view predicts, suspects last. They are read only until no further one can be clearly
+        better, so beyond ``FEW`` only as many as this sender knows to be failing, busy or late.
         ``also``: further sites to compare.
         """
         scored = [
@@ -239,8 +238,8 @@ class SiteLatency:
             scored.append((one, prediction))
             if not is_last:
                 compared, best_ms = compared + 1, min(best_ms, prediction.total_ms)
-                is_enough = compared >= FEW and best_ms <= _near_ms(prediction.idle_ms)
-                if is_enough or compared >= COMPARED_MAX:
+                floor_ms = prediction.idle_ms + prediction.penalty_ms + (one.wait_us or 0) / 1000
+                if compared >= FEW and best_ms <= _near_ms(floor_ms):
                     break
         scored.sort(
             key=lambda pair: (self._is_last(pair[0].site, now_s), pair[1].total_ms, pair[0].site)

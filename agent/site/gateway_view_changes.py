@@ -4,7 +4,7 @@ Changes that fit into one message take effect together. Larger ones are ordered 
 safe: restrictions come first, a version becomes the default after the sites that serve it, and removals come last.
 """
 
-from collections import Counter, defaultdict, deque
+from collections import defaultdict, deque
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Final
@@ -58,10 +58,8 @@ class ViewChanges:
         """By field of ``ViewChange``, and key."""
         self._told_own: ViewChange | None = None
         self._told_position: tuple[bool, ...] = ()
-        self._ready_at: dict[SiteId, frozenset[bytes]] = {}
-        self._replicas = Counter[bytes]()
-        """How many living members serve each version."""
-        self._is_own_stale = self._are_defaults_stale = True
+        self._told_ready_changes = 0
+        self._is_own_stale = True
         self._members: set[SiteId] = set()
         self._blobs = set(self._site.labels)
         self._pieces: Iterator[ViewChange] = iter(())
@@ -126,8 +124,9 @@ class ViewChanges:
             yield from self._compare("policies", {one.name: one for one in policies(site)}, gone)
             yield from self._compare("local", {one.key: one for one in local_models(site)}, gone)
         yield from self._member_entries()
-        if is_own_stale or self._are_defaults_stale:
-            self._are_defaults_stale = False
+        # Default versions depend on whether any member serves a version, not on who does.
+        if is_own_stale or self._told_ready_changes != site.site_blobs.index.ready_changes:
+            self._told_ready_changes = site.site_blobs.index.ready_changes
             # For a moment, a model may have two default versions, but never none.
             known = sorted(known_models(site), key=lambda one: not one.is_default)
             yield from self._compare("known", {one.key: one for one in known}, gone)
@@ -154,7 +153,6 @@ class ViewChanges:
             self._members.update(site.swim.members())
         members, self._members = self._members, set()
         for member in sorted(members):
-            self._count_replicas(member)
             remote = remote_site(site, member)
             if remote is None:
                 if told.pop(member, None) is not None:
@@ -162,24 +160,6 @@ class ViewChanges:
             elif remote != told.get(member):
                 told[member] = remote
                 yield "sites", remote
-
-    def _count_replicas(self, site: SiteId) -> None:
-        """Default versions depend on whether any member serves a version, not on who does."""
-        member = self._site.swim.members().get(site)
-        before = self._ready_at.pop(site, frozenset())
-        ready = frozenset[bytes]()
-        if member is not None and member.state == "alive":
-            ready = self._ready_at[site] = member.ready
-        if ready is before:
-            return
-        versions = len(self._replicas)
-        self._replicas.update(ready - before)
-        self._are_defaults_stale |= len(self._replicas) != versions
-        for key in before - ready:
-            self._replicas[key] -= 1
-            if not self._replicas[key]:
-                del self._replicas[key]
-                self._are_defaults_stale = True
 
 
 def _cost(element: object) -> int:

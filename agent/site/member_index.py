@@ -51,6 +51,8 @@ class MemberIndex:
         self._trials: dict[bytes, dict[SiteId, RolloutProgress]] = {}
         self._stages = Counter[tuple[bytes, Stage]]()
         self._older = 0
+        self.ready_changes = 0
+        """How often ``ready`` has changed."""
         self.changed_for_rollouts: set[SiteId] = set()
         self.changed_for_replicas: set[SiteId] = set()
         """Members that changed since the owner of rollouts or of placement last emptied the set."""
@@ -85,7 +87,9 @@ class MemberIndex:
         self._older += after.is_older - before.is_older
         if before.ready is not after.ready:
             came, went = after.ready - before.ready, before.ready - after.ready
-            self._is_first_or_last |= _recount(self._serving, came, went)
+            if _recount(self._serving, came, went):
+                self._is_first_or_last = True
+                self.ready_changes += 1
         if before.trials != after.trials:
             self._move_trials(site, before.trials, after.trials)
         if (before.presence, before.trials) != (after.presence, after.trials):

@@ -378,3 +378,10 @@ async def test_a_change_that_somebody_is_told_of_is_sent_at_once(
     rig.inference.view.hurry()
     await rig.settled()
     assert [type(one) for one in rig.to_gateway] == [gateway_control_messages.ViewChange]
+
+
+async def test_many_tokens_are_sent_in_parts(rig: Rig) -> None:
+    rig.tokens = (TOKEN,) * (2 * gateway_control_messages.TOKENS_AT_ONCE)
+    rig.inference._post_applications()
+    assert [(one.call, one.has_more) for one in rig.to_gateway] == [(1, True), (1, False)]
+    assert sum(len(one.tokens) for one in rig.to_gateway) == len(rig.tokens)

@@ -180,3 +180,11 @@ def test_applications_beyond_the_limit_are_added_up() -> None:
     assert 'atoll_queue_seconds_count{application="others",priority="normal"} 9' in found
     assert 'atoll_refused_total{application="others",priority="normal"} 9' in found
     assert sum("_count" in line for line in found) == APPLICATIONS_MAX + 1
+
+
+def test_reading_the_statistics_of_many_models_drops_no_counters() -> None:
+    metrics = GatewayMetrics()
+    metrics.of("used", "1").failed(500, 0.1, 1.0)
+    for number in range(2000):
+        metrics.statistics(f"m{number}", "1")
+    assert metrics.statistics("used", "1")["inference_stats"]["fail"]["count"] == 1
