@@ -286,6 +286,7 @@ class Forwarding:
                     self._state.metrics.routing["retry refused"] += 1
                     break
                 self._state.metrics.routing["retried"] += 1
+            self._state.router.forwarding(routing, found, monotonic_s())
             if may_hedge and len(found) > 1:
                 outcome = await self._race(routing, found, tried, send)
             else:  # nobody else can get the request meanwhile

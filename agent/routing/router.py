@@ -7,7 +7,7 @@ however many they are.
 Pure: time (monotonic seconds) and randomness are passed in.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, islice
 from typing import Final
 
@@ -29,7 +29,8 @@ from agent.routing.site_eligibility import (
 from agent.routing.site_index import SiteIndex
 from agent.routing.site_selection import FEW, SiteLatency
 from agent.routing.view import View
-from agent.wire.gateway_control_messages import RemoteSite, ViewChange
+from agent.routing.wait_poll_schedule import POLLED, WaitPollSchedule
+from agent.wire.gateway_control_messages import GOSSIPED_LOAD_SITES_MAX, RemoteSite, ViewChange
 
 CACHED_MAX: Final = 256
 """Labels and rankings that are kept; callers may invent labels, and a ranking takes only tens of microseconds."""
@@ -69,6 +70,7 @@ class Router:
         self.view = View(ViewChange(SiteId(bytes(32)), "", "", is_draining=False))
         self.latency = SiteLatency(rng)
         self.checks = HealthCheckSchedule(self.view.sites, rng)
+        self.polls = WaitPollSchedule()
         self._index = SiteIndex(rng.random())
         self._allowed: dict[_Labels, dict[str, bool]] = {}
         """Whether labels allow a jurisdiction."""
@@ -100,6 +102,16 @@ class Router:
         for one, _ in found[:WATCHED]:
             self.checks.use(one.site, now_s)
         return found
+
+    def forwarding(
+        self, request: RoutingRequest, candidates: Iterable[Eligibility], now_s: float
+    ) -> None:
+        """Note that a request leaves for the first of its candidates."""
+        if request.text is None or len(self.view.sites) < GOSSIPED_LOAD_SITES_MAX:
+            return
+        for one in islice(candidates, POLLED):
+            if one.remote is not None and not (one.remote.is_metered or one.remote.needs_relay):
+                self.polls.want(one.site, request.model, now_s)
 
     def can_answer(self, request: RoutingRequest, now_s: float) -> bool:
         """Whether any other site may answer."""

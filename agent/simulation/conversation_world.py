@@ -65,6 +65,7 @@ class ConversationWorld(RoutingWorld):
             now_s += rng.expovariate(plan.utilisation * plan.sites / TURN_S)
             home = rng.randrange(hot) if rng.random() < HOT_SHARE else rng.randrange(plan.sites)
             self._advance(now_s)
+            self._poll(now_s)
             place = rng.randrange(OPEN)
             one = going[home][place]
             self._send(self._turn(one, now_s))
@@ -100,9 +101,19 @@ class ConversationWorld(RoutingWorld):
             here.with_text(text, self.served), wait_us=round(self._wait_s(home, now_s) * 1e6)
         )
         request = replace(REQUEST, text=text)
-        best = self._routers[home].candidates(request, self._under_way[home], now_s)[0]
-        at_home = here, predict(here, local_wait_ms=0.0, in_flight=0)
-        return self._number[best[0].site] if is_text_better_away(at_home, best) else home
+        router = self._routers[home]
+        found = router.candidates(request, self._under_way[home], now_s)
+        if not is_text_better_away((here, predict(here, local_wait_ms=0.0, in_flight=0)), found[0]):
+            return home
+        router.forwarding(request, (one for one, _ in found), now_s)
+        return self._number[found[0][0].site]
+
+    def _poll(self, now_s: float) -> None:
+        for router in self._routers:
+            for site, model in router.polls.due(now_s):
+                wait_ms = self._wait_s(self._number[site], now_s) * 1000
+                router.latency.wait_reported(site, KEY, wait_ms, now_s)
+                router.polls.ended(site, model, now_s)
 
     def _learn(self, now_s: float, request: Request) -> None:
         """Learn only the reported wait: the time that a text takes says little about the site."""

@@ -20,6 +20,9 @@ from agent.gateway.shared_state import GatewayLimits, SiteState
 from agent.wire.gateway_control_messages import (
     FROM_GATEWAY,
     TO_GATEWAY,
+    Applications,
+    ApplicationsTaken,
+    ApplicationToken,
     AttachWorker,
     Audited,
     AuditRefusal,
@@ -231,3 +234,14 @@ async def test_used_models_and_refusals_are_told_now_and_then(
     assert [(one.key, one.requests) for one in used.counted] == [(bytes(8), 1)]
     assert isinstance(refusal, AuditRefusal)
     assert (refusal.subject, refusal.who, refusal.count) == ("m:1", "shop", 1)
+
+
+async def test_tokens_count_only_when_all_of_their_call_have_come(rig: Rig) -> None:
+    def part(call: int, name: str, *, has_more: bool) -> Applications:
+        return Applications(call, (ApplicationToken(name, name.encode() * 32, (), 0.0),), has_more)
+
+    await rig.say(part(1, "a", has_more=True))  # its rest has found the channel full
+    await rig.say(part(2, "b", has_more=True))
+    await rig.say(part(2, "c", has_more=False))
+    assert await rig.asked() == ApplicationsTaken(2)
+    assert [token.name for token, _ in rig.control._state.access._by_start.values()] == ["b", "c"]
