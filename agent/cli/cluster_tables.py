@@ -1,16 +1,27 @@
 """Tables of the cluster: ``atoll members``, ``atoll peers`` and ``atoll model list``."""
 
 import argparse
+from dataclasses import asdict
 from typing import Any
 
+from agent.admin_api.site_listing import STATUSES, SiteFilter
 from agent.cli.config_lookup import admin_client
-from agent.cli.output import clean, print_json, print_table, rounded, size, span
+from agent.cli.output import ROWS_MAX, abridged, clean, print_json, print_table, rounded, size, span
 from agent.drivers.clock import wall_s
+
+NAMES_MAX = 3
 
 
 def members(args: argparse.Namespace) -> int:
-    """Print the sites of the cluster."""
-    answer = admin_client(args).get("/1/members")
+    """Print the sites of the cluster; of many, their numbers by region."""
+    wanted = SiteFilter(args.region or "", args.status or "", args.find or "")
+    is_whole = args.json or args.all or wanted != SiteFilter()
+    most = "" if is_whole else str(ROWS_MAX)
+    answer = admin_client(args).get("/1/members", **asdict(wanted), rows_max=most)
+    if "regions" in answer:
+        _print_regions(answer)
+        return 0
+    answer["members"] = wanted.apply(answer["members"])  # older agents send all
     if args.json:
         print_json(answer)
         return 0
@@ -46,7 +57,7 @@ def members(args: argparse.Namespace) -> int:
             )
             for row in answer["members"]
         ],
-        nothing="No members.",
+        nothing="No members." if wanted == SiteFilter() else "No site matches.",
         optional=("tier", "load", "site", "region", "jurisdiction", "serving"),
     )
     for row in answer["members"]:
@@ -56,6 +67,22 @@ def members(args: argparse.Namespace) -> int:
         if row.get("away"):
             print(f"{clean(row['name'])}: {clean(row['away'])}")
     return 0
+
+
+def _print_regions(answer: dict[str, Any]) -> None:
+    states = (*STATUSES, "unreachable")
+    regions = answer["regions"]
+    print_table(
+        ("region", "jurisdictions", "sites", *states),
+        [
+            (row["region"], abridged(row["jurisdictions"], NAMES_MAX), row["sites"], *(row["states"].get(one, 0) for one in states))
+            for row in regions
+        ],
+        nothing="",
+    )  # fmt: skip
+    sums = ((sum(row["states"].get(one, 0) for row in regions), one) for one in states)
+    print(f"{answer['total']} sites: {', '.join(f'{count} {one}' for count, one in sums if count)}")
+    print("To list sites, add --region NAME, --status dead, --find TEXT, or --all.")
 
 
 def _connection(row: dict[str, Any]) -> str:
@@ -117,7 +144,7 @@ def models(args: argparse.Namespace) -> int:
                 size(row["bytes"]),
                 row["residency"] or "anywhere",
                 row["digest"][:12],
-                [_place(site) for site in row["sites"]] or ("retired" if row["is_retired"] else ""),
+                _places(row["sites"]) or ("retired" if row["is_retired"] else ""),
             )
             for row in answer["models"]
         ],
@@ -129,6 +156,19 @@ def models(args: argparse.Namespace) -> int:
 def _is_unreachable(row: dict[str, Any]) -> bool:
     """Whether the site is alive but no request reaches it; agents of older versions do not report it."""
     return row["status"] != "dead" and bool(row.get("unreachable"))
+
+
+def _places(sites: list[dict[str, Any]]) -> list[str]:
+    """Each site with its state; of many, the number in each state, and some names where that is not ready."""
+    if len(sites) <= ROWS_MAX:
+        return [_place(site) for site in sites]
+    states: dict[str, list[str]] = {}
+    for site in sites:
+        states.setdefault(site["state"], []).append(site["name"])
+    return [
+        f"{len(names)} {state}" + ("" if state == "ready" else f" ({abridged(names, NAMES_MAX)})")
+        for state, names in sorted(states.items())
+    ]
 
 
 def _place(site: dict[str, Any]) -> str:

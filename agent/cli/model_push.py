@@ -22,13 +22,15 @@ from agent.cli.model_code_bundling import bundled, is_code
 from agent.cli.model_files import ModelFile, opened
 from agent.cli.model_push_documents import PushPlan, blobs_in
 from agent.cli.model_removal_confirmation import confirm_losses
-from agent.cli.output import clean, print_json, size, span
+from agent.cli.output import ROWS_MAX, abridged, clean, print_json, size, span
 from agent.cli.wheel_locking import locked_wheels
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.wire.catalog_documents import Deployment, ModelVersion
 
 POLL_S = 0.2
 """Loading takes seconds; a person waits."""
+POLL_RATIO = 10
+"""Pause for each second that an answer took, so that a list of thousands of sites does not keep the agent busy."""
 CHECK_TIMEOUT_S = 1800.0
 """The agent bounds each trial; another one may be before it."""
 GOLDEN = "golden question"
@@ -60,7 +62,7 @@ class Readiness:
             return len(ready) >= self.replicas
         if self.refused and not self.is_code:
             return True
-        is_ready = all(place["state"] == "ready" or place in self.refused for place in self.places)
+        is_ready = all(place["state"] in ("ready", "refused", "unloaded") for place in self.places)
         return bool(self.places) and not self.missing and is_ready
 
     @property
@@ -72,8 +74,11 @@ class Readiness:
 
     def __str__(self) -> str:
         """One line for a person."""
-        parts = [f"{clean(place['name'])} {clean(place['state'])}" for place in self.places]
-        return ", ".join([*parts, *(f"{name} not yet" for name in self.missing)]) or "nowhere yet"
+        parts = [f"{place['name']} {place['state']}" for place in self.places]
+        parts += [f"{name} not yet" for name in self.missing]
+        if len(parts) > ROWS_MAX:
+            parts.sort(key=lambda one: one.endswith(" ready"))
+        return abridged(parts, ROWS_MAX) or "nowhere yet"
 
 
 def push(args: argparse.Namespace) -> int:
@@ -201,7 +206,7 @@ def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
 
 def _print_published(plan: PushPlan, length: int) -> None:
     version, deployment = plan.version, plan.deployment
-    where = ", ".join(deployment.sites) or "every allowed site"
+    where = abridged(deployment.sites, ROWS_MAX) or "every allowed site"
     if deployment.replicas:
         where = f"{deployment.replicas} of the allowed sites"
     if version.upstream:
@@ -222,10 +227,10 @@ def _print_published(plan: PushPlan, length: int) -> None:
 
 def _warn_of_absent_sites(client: AdminClient, plan: PushPlan, expected: Sequence[str]) -> None:
     deployment, residency = plan.deployment, ", ".join(plan.version.residency)
-    members = {row["name"]: row for row in client.get("/1/members")["members"]}
-    for name in deployment.sites:
-        if name in expected:
-            continue
+    present = set(expected)
+    absent = [name for name in deployment.sites if name not in present]
+    members = {row["name"]: row for row in client.get("/1/members")["members"]} if absent else {}
+    for name in absent:
         if (member := members.get(name)) is None:
             text = f"no site {name!r} is known; it serves the model once it joins"
         elif member["status"] in ("dead", "left"):
@@ -251,14 +256,16 @@ def _wait(
 ) -> int:
     before = time.monotonic()
     while True:
-        answer = client.get("/1/models")
+        asked_at = time.monotonic()
+        answer = client.get("/1/models", model=args.name)
+        pause_s = max(POLL_S, POLL_RATIO * (time.monotonic() - asked_at))
         _require_ours(answer, version)
         places = _places(answer, args.name, args.version)
         state = _readiness(places, expected, deployment, version)
         took_s = time.monotonic() - before
         if state.is_settled or took_s > args.timeout:
             break
-        time.sleep(POLL_S)  # only this command waits
+        time.sleep(pause_s)  # only this command waits
     if args.json:
         digest = version.manifest.hex()
         is_ready = state.is_settled and not state.refused
@@ -281,7 +288,7 @@ def _wait(
         )
     ready = [clean(place["name"]) for place in state.places if place["state"] == "ready"]
     if ready and not args.json:
-        print(f"ready after {took_s:.1f} s: {', '.join(ready)}")
+        print(f"ready after {took_s:.1f} s: {abridged(ready, ROWS_MAX)}")
     return 0
 
 

@@ -51,7 +51,11 @@ class PushPlan:
         self._is_code, self._upstream = is_code, upstream
         self.language_golden = language_golden
         """The golden question of a language model that has no other; empty for other models."""
-        rows = [row for row in client.get("/1/models")["models"] if row["name"] == args.name]
+        rows = [
+            row
+            for row in client.get("/1/models", model=args.name)["models"]
+            if row["name"] == args.name
+        ]
         if args.version is None:
             args.version = _next_version(rows, blobs)
         known = next((row for row in rows if row["version"] == args.version), None)

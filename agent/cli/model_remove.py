@@ -31,7 +31,7 @@ def remove(args: argparse.Namespace) -> int:
     client = admin_client(args)
     name, _, number = args.model.partition(":")
     version = find_version(client, name, number)
-    rows = [row for row in client.get("/1/models")["models"] if row["name"] == name]
+    rows = [row for row in client.get("/1/models", model=name)["models"] if row["name"] == name]
     changed: list[Body] = []
     successor = ""
     deployment = find_body(client, Deployment, "deployment", name)

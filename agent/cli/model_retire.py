@@ -33,7 +33,7 @@ def find_version(client: AdminClient, name: str, number: str) -> ModelVersion:
     """The version from the catalog, or as a training job published it."""
     if (version := find_body(client, ModelVersion, "model", f"{name}:{number}")) is not None:
         return version
-    for row in client.get("/1/models")["models"]:
+    for row in client.get("/1/models", model=name)["models"]:
         if (row["name"], row["version"]) == (name, number):
             return ModelVersion(
                 name, number, Digest(bytes.fromhex(row["digest"])), row["bytes"], "onnx",
@@ -59,7 +59,7 @@ def refuse_if_deployed(client: AdminClient, name: str, number: str) -> None:
                 if number == body.version
                 else f"atoll rollout status {name} shows the progress",
             )
-    rows = client.get("/1/models")["models"]
+    rows = client.get("/1/models", model=name)["models"]
     if any(row["deployed"] and (row["name"], row["version"]) == (name, number) for row in rows):
         raise UsageError(
             f"{name}:{number} is the default version of {name}",

@@ -90,7 +90,11 @@ leave  lifecycle:leave  Tell the other sites that this one is leaving, and stop 
 stop  lifecycle:stop  Stop the agent.
 status  status:status  Show the state of a site.
   @site
-members  cluster_tables:members  List the sites of the cluster, as this one sees them.
+members  cluster_tables:members  List the sites of the cluster, as this one sees them; of more than 100, their numbers by region.
+  --region  name  list the sites of this region
+  --status  choices=alive,draining,suspect,dead,left  list the sites in this state
+  --find TEXT  text  list the sites whose name, region, jurisdiction or address contains this text
+  --all  flag  list every site
 peers  cluster_tables:peers  Show how this site has searched for others.
   --why  flag  also say why the last attempt failed, and what to do
 doctor  doctor:doctor  Check this machine and this site, whether the agent runs or not.

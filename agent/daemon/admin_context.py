@@ -1,6 +1,6 @@
 """The parts of a running site that the admin API reads and changes."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from agent.daemon.admin_application_tokens import AdminApplications
@@ -27,6 +27,7 @@ from agent.drivers.training_processes import Trainers
 from agent.foundation.ids import SiteId
 from agent.hardware.runtime_settings import Hardware
 from agent.identity.trust_log import TrustLog
+from agent.membership.member import Member
 from agent.site.site import Site
 
 
@@ -62,9 +63,9 @@ class AdminContext:
     why_not_ready: Callable[[], str]
     """Why the site is not ready yet; empty once it is."""
 
-    def obstacles(self) -> dict[SiteId, str]:
-        """Why living members cannot be called from here, by site."""
-        return obstacles(self.site, self.inference.traffic, monotonic_s())
+    def obstacles(self, only: Iterable[Member] | None = None) -> dict[SiteId, str]:
+        """Why living members, or ``only`` these, cannot be called from here, by site."""
+        return obstacles(self.site, self.inference.traffic, monotonic_s(), only)
 
     def store_troubles(self) -> list[str]:
         """What is wrong with the database or its disk."""

@@ -1,24 +1,28 @@
 """The answers to ``atoll members`` and ``atoll peers``."""
 
-from collections.abc import Iterable, Mapping
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from operator import itemgetter
 
 from aiohttp import web
 
 from agent.admin_api.json_bodies import Json, answer
+from agent.admin_api.site_listing import SiteFilter, by_region
 from agent.daemon.admin_context import AdminContext
 from agent.daemon.admin_network import NO_CONNECTION
 from agent.daemon.admin_peer_listing import peer_rows
 from agent.daemon.listen_checks import host_port
 from agent.drivers.clock import monotonic_s, wall, wall_s
 from agent.foundation.countries import folded
-from agent.foundation.ids import short
+from agent.foundation.errors import UsageError
+from agent.foundation.ids import SiteId, short
 from agent.identity.certificates import Identity
 from agent.identity.expired_certificate_instructions import expiry_note
 from agent.membership.member import Member
 from agent.membership.member_addresses import is_hidden
 from agent.membership.roster import LOST
-from agent.site.gateway_view import known_models
 from agent.site.inbound_reachability import unreachable_reason
+from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Endpoint, Served, SiteRecord
 
 
@@ -27,9 +31,50 @@ class AdminMembers:
 
     def __init__(self, parts: AdminContext) -> None:
         self._parts = parts
+        self._briefs: dict[SiteId, tuple[Member, Json]] = {}
+        """The last brief row of each member, with what it was made of."""
 
-    def members(self) -> list[Json]:
-        """Every member, this site included.
+    def briefs(self) -> list[Json]:
+        """Every member, this site included, with the keys of ``members`` that cost nearly nothing.
+
+        These are site, name, region, jurisdiction, status, endpoint, and unreachable as far as the site says so itself.
+        """
+        site, former = self._parts.site, self._briefs
+        self._briefs = {
+            key: known
+            if (known := former.get(key)) and known[0] is member
+            else (member, self._brief(member))
+            for key, member in site.swim.members().items()
+        }
+        away = [self._away(*one) for one in self._parts.renewing.away()]
+        rows = [self._own({}), *(row for _, row in self._briefs.values()), *away]
+        return sorted(rows, key=itemgetter("name"))
+
+    def _brief(self, member: Member) -> Json:
+        identity, record = self._parts.site.identities.get(member.site), member.record
+        claims = identity.claims if identity is not None else None
+        is_draining = member.state == "alive" and record.status == "draining"
+        return {
+            "site": member.site.hex(), "name": claims.name if claims else short(member.site),
+            "tier": claims.tier if claims else "", "region": claims.region if claims else "",
+            "jurisdiction": folded(claims.jurisdiction) if claims else "",
+            "status": "draining" if is_draining else member.state,
+            "endpoint": host_port(record.endpoint.host, record.endpoint.mesh_port),
+            "unreachable": "" if member.state in LOST else unreachable_reason(record),
+        }  # fmt: skip
+
+    def summary(self, wanted: SiteFilter, rows_max: int) -> Json:
+        """The members that match; if they are more than ``rows_max``, sums instead.
+
+        Keys: members; or else regions (see ``by_region``; an unreachable site has that state) and total.
+        """
+        found = wanted.apply(self.briefs())
+        if len(found) <= rows_max:
+            return {"members": self.members(found)}
+        return {"regions": by_region(found, _state), "total": len(found)}
+
+    def members(self, only: Sequence[Json] | None = None) -> list[Json]:
+        """Every member, this site included, or ``only`` these rows of ``briefs``.
 
         Keys of each: site, name, tier, region, jurisdiction, status (``alive`` | ``suspect`` |
         ``dead`` | ``left`` | ``draining``), rtt_ms (float or None),
@@ -39,10 +84,21 @@ class AdminMembers:
         this site gets there, of itself why others cannot call it; empty if all is well), hidden
         (bool: it accepts no connections), homes [name], and those of ``AdminNetwork.connection``.
         """
+        site, briefs = self._parts.site, self.briefs() if only is None else only
+        models = {model_key(*one): ":".join(one) for one in site.versions.all_versions()}
+        known = [site.swim.members().get(SiteId(bytes.fromhex(one["site"]))) for one in briefs]
+        closed = self._parts.obstacles(filter(None, known))
+        return [
+            brief | self._details(member, models) | {"unreachable": closed.get(member.site, "")}
+            if member is not None
+            else (self._own(models) if brief["self"] else brief)
+            for brief, member in zip(briefs, known, strict=True)
+        ]
+
+    def _own(self, models: Mapping[bytes, str]) -> Json:
         site = self._parts.site
         claims, record = site.identity.claims, site.swim.record
-        models = {one.key: f"{one.name}:{one.version}" for one in known_models(site)}
-        me = {
+        return {
             "site": site.me.hex(), "name": claims.name, "tier": claims.tier,
             "region": claims.region, "jurisdiction": folded(claims.jurisdiction),
             "status": "draining" if site.is_draining else "alive", "rtt_ms": 0.0,
@@ -54,13 +110,6 @@ class AdminMembers:
             "serving": _serving(site.swim.serving, models), "incarnation": record.incarnation,
             "self": True,
         }  # fmt: skip
-        closed = self._parts.obstacles()
-        others = [
-            {**self._member(member, models), "unreachable": closed.get(member.site, "")}
-            for member in site.swim.members().values()
-        ]
-        others += [self._away(*one) for one in self._parts.renewing.away()]
-        return sorted([me, *others], key=lambda row: str(row["name"]))
 
     def _away(self, identity: Identity, endpoint: Endpoint) -> Json:
         """A former member whose certificate had expired when this site started."""
@@ -74,22 +123,16 @@ class AdminMembers:
             **NO_CONNECTION, "address": host_port(endpoint.host, endpoint.mesh_port), "hidden": False, "homes": [],
         }  # fmt: skip
 
-    def _member(self, member: Member, models: Mapping[bytes, str]) -> Json:
+    def _details(self, member: Member, models: Mapping[bytes, str]) -> Json:
         identity = self._parts.site.identities.get(member.site)
-        claims = identity.claims if identity is not None else None
         record = member.record
-        is_draining = member.state == "alive" and record.status == "draining"
         swim, now = self._parts.site.swim, monotonic_s()
         rtt_s, placed_s = swim.distance_s(member.site), swim.estimated_s(member.site)
         return {
-            "site": member.site.hex(), "name": claims.name if claims else short(member.site),
-            "tier": claims.tier if claims else "", "region": claims.region if claims else "",
-            "jurisdiction": folded(claims.jurisdiction) if claims else "",
-            "status": "draining" if is_draining else member.state,
             "rtt_ms": None if rtt_s is None else round(rtt_s * 1000, 3),
             "rtt_is_estimated": rtt_s is not None and rtt_s != member.rtt_s,
             "estimated_rtt_ms": None if placed_s is None else round(placed_s * 1000, 3),
-            "load": member.load, "endpoint": host_port(record.endpoint.host, record.endpoint.mesh_port),
+            "load": member.load,
             "serving": _serving(member.serving, models), "incarnation": record.incarnation,
             "self": False, "relayed": member.is_relayed, **self._homes(record),
             **self._parts.network.connection(member.site, now, wall_s() - now),
@@ -114,13 +157,19 @@ class AdminMembers:
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""
 
-        async def members(_: web.Request) -> web.Response:
-            return answer({"members": self.members()})
+        async def members(request: web.Request) -> web.Response:
+            if not re.fullmatch("[0-9]{1,9}", most := request.query.get("rows_max", str(10**8))):
+                raise UsageError("rows_max: expected a number")
+            return answer(self.summary(SiteFilter.of_query(request.query), int(most)))
 
         async def peers(_: web.Request) -> web.Response:
             return answer({"peers": self.peers()})
 
         return [web.get("/1/members", members), web.get("/1/peers", peers)]
+
+
+def _state(brief: Json) -> str:
+    return "unreachable" if brief["unreachable"] else str(brief["status"])
 
 
 def _serving(served: Iterable[Served], models: Mapping[bytes, str]) -> list[str]:

@@ -1,8 +1,9 @@
 """Shows, loads and unloads the models of this site and explains their routing, for the operator and for applications."""
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
+from operator import itemgetter
 
 from aiohttp import web
 
@@ -13,7 +14,6 @@ from agent.daemon.serving_supervisor import GatewayProcess
 from agent.daemon.state_machine_driver import Driver
 from agent.drivers.clock import monotonic_s
 from agent.foundation.errors import Busy, NotFound, UsageError
-from agent.foundation.ids import SiteId
 from agent.foundation.valid_name_patterns import JURISDICTION, MODEL
 from agent.routing.explain import explain
 from agent.routing.view import View
@@ -78,8 +78,10 @@ class AdminModels:
         self._inference.view.hurry()
         site = self._driver.site
         default = {known.key: known.is_default for known in known_models(site)}
-        closed = obstacles(site, self._inference.traffic, monotonic_s())
-        every = sorted(site.versions.all_versions().items())
+        every = sorted(
+            one for one in site.versions.all_versions().items() if name in ("", one[0][0])
+        )
+        others = self._other_holders([model_key(*known) for known, _ in every])
         return [
             {
                 "name": version.name, "version": version.version,
@@ -88,10 +90,9 @@ class AdminModels:
                 "residency": list(version.residency), "source": version.source,
                 "deployed": default.get(model_key(*known), False),
                 "is_retired": version.is_retired, "is_code": version.is_code,
-                "sites": self._holders(version, closed),
+                "sites": sorted([*self._own_place(version), *others[model_key(*known)]], key=itemgetter("name")),
             }
             for known, version in every
-            if name in ("", version.name)
         ]  # fmt: skip
 
     def explain(self, model: str, residency: Sequence[str], application: str) -> Json:
@@ -129,7 +130,7 @@ class AdminModels:
         )  # fmt: skip
         return found.as_dict()
 
-    def _holders(self, version: ModelVersion, closed: Mapping[SiteId, str]) -> list[Json]:
+    def _own_place(self, version: ModelVersion) -> list[Json]:
         site, key = self._driver.site, model_key(version.name, version.version)
         own, found = site.identity.claims.name, list[Json]()
         if (item := site.site_models.items.get(key)) is not None:
@@ -142,22 +143,35 @@ class AdminModels:
                 "name": own, "state": "unloaded", "reason": self._decided(version),
                 "service_us": 0,
             })  # fmt: skip
-        for member in site.swim.members().values():
-            served = member.served(key)
-            identity = site.identities.get(member.site)
-            if served is not None and identity is not None and member.state != "left":
+        return found
+
+    def _other_holders(self, keys: Collection[bytes]) -> dict[bytes, list[Json]]:
+        """The members that serve or refuse each of these versions."""
+        site, found = self._driver.site, {key: list[Json]() for key in keys}
+        members = [
+            (member, served)
+            for member in site.swim.members().values()
+            if member.state != "left"
+            and (served := [one for one in member.serving if one.key in found])
+        ]
+        closed = obstacles(
+            site, self._inference.traffic, monotonic_s(), (one for one, _ in members)
+        )
+        for member, served in members:
+            if (identity := site.identities.get(member.site)) is None:
+                continue
+            for one in served:
                 name, state, reason = identity.claims.name, "ready", ""
                 if member.state != "alive":
                     state, reason = "waiting", f"the site is {member.state}"
-                elif served.is_refused:
+                elif one.is_refused:
                     state, reason = "refused", f"atoll status at {name} says why"
                 elif why := closed.get(member.site):
                     reason = f"cannot be called from here: {why}"
-                found.append(
-                    {"name": name, "state": state, "reason": reason,
-                     "service_us": served.service_us}
-                )  # fmt: skip
-        return sorted(found, key=lambda row: str(row["name"]))
+                found[one.key].append(
+                    {"name": name, "state": state, "reason": reason, "service_us": one.service_us}
+                )
+        return found
 
     def _reason(self, item: ModelState) -> str:
         reason = item.reason or self._decided(item.version)
@@ -296,8 +310,8 @@ class AdminModels:
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""
 
-        async def models(_: web.Request) -> web.Response:
-            return answer({"models": self.models()})
+        async def models(request: web.Request) -> web.Response:
+            return answer({"models": self.models(request.query.get("model", ""))})
 
         async def route(request: web.Request) -> web.Response:
             model = _checked_name(request.query.get("model", ""))

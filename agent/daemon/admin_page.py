@@ -4,7 +4,7 @@ import asyncio
 import importlib
 import logging
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -13,6 +13,7 @@ from aiohttp import web
 from agent.admin_api.json_bodies import Json, answer
 from agent.config.settings import SiteSettings
 from agent.daemon.admin_commands import AdminCommands
+from agent.daemon.admin_upgrade_status import AdminUpgrade
 from agent.daemon.site_questions import SiteQuestions
 from agent.daemon.store_queries import read_meta
 from agent.drivers.clock import wall_s
@@ -28,7 +29,7 @@ from agent.wire.messagepack_codec import pack, unpack
 if TYPE_CHECKING:
     from agent.page.access import PageAuthentication
     from agent.page.server import PageServer
-    from agent.page.sites import SiteReports
+    from agent.page.sites import Members, SiteReports
 
 KEY = "page"
 """The ``meta`` row: sessions while the agent restarts."""
@@ -47,11 +48,11 @@ class AdminPage:
         store: Store,
         *,
         commands: AdminCommands,
-        members: Callable[[], list[Json]],
+        members: "Members",
         admin_routes: Sequence[web.RouteDef],
         views: Callable[[], Sequence[web.RouteDef]],
     ) -> None:
-        """``questions``: asks other sites how they are. ``members``: see ``AdminMembers.members``.
+        """``questions``: asks other sites how they are.
 
         ``views`` returns the routes of single views; it is called in a thread when the web UI is first used.
         """
@@ -134,7 +135,7 @@ class AdminPage:
     async def _loaded(self) -> "PageAuthentication":
         if self._access is None:
             # A thread, as loading takes a tenth of a second.
-            for name in ("access", "questions", "sites", "upgrade_drafts"):
+            for name in ("access", "questions", "sites", "upgrade_drafts", "upgrades"):
                 await asyncio.to_thread(importlib.import_module, f"agent.page.{name}")
             from agent.page.access import PageAuthentication  # noqa: PLC0415 - loaded by now
 
@@ -184,7 +185,7 @@ class AdminPage:
         return server
 
     def _site_routes(self) -> list[web.RouteDef]:
-        from agent.page import sites, upgrade_drafts  # noqa: PLC0415 - loaded by now
+        from agent.page import sites, upgrade_drafts, upgrades  # noqa: PLC0415 - loaded by now
 
         if self._reports is None:
             self._reports = sites.SiteReports(lambda name: self._questions.ask(name, "report"))
@@ -192,14 +193,19 @@ class AdminPage:
             self._members, self._coordinates, self._reports,
             self._settings.page.places_by_name,
         )  # fmt: skip
-        return [*sites.routes(views), *upgrade_drafts.routes(self._site.upgrade.newest)]
+        return [
+            *sites.routes(views),
+            *upgrades.routes(AdminUpgrade(self._site).upgrade, views),
+            *upgrade_drafts.routes(self._site.upgrade.newest),
+        ]
 
-    def _coordinates(self) -> dict[str, tuple[float, ...]]:
-        """Network coordinates by site, milliseconds; the last part is the height."""
+    def _coordinates(self, sites: Collection[str]) -> dict[str, tuple[float, ...]]:
+        """Network coordinates of these sites, milliseconds; the last part is the height."""
         swim = self._site.swim
         known: dict[SiteId, Coordinate | None] = {
-            site: Coordinate.unpack(member.record.coordinate)
-            for site, member in swim.members().items()
+            member.site: Coordinate.unpack(member.record.coordinate)
+            for site in sites
+            if (member := swim.members().get(SiteId(bytes.fromhex(site)))) is not None
         }
         known[self._site.me] = swim.coordinate
         return {

@@ -4,9 +4,12 @@ The gateway's experience takes precedence, then calls of this process, then what
 says.
 """
 
+from collections.abc import Iterable
+
 from agent.catalog.hybrid_clock import DIFFERS_MS
 from agent.daemon.site_names import name_of
 from agent.foundation.ids import SiteId
+from agent.membership.member import Member
 from agent.site.connection_planning import DIRECT
 from agent.site.inbound_reachability import unreachable_reason
 from agent.site.site import Site
@@ -18,11 +21,13 @@ Check = tuple[str, bool, str, str]
 NAMED_MAX = 5
 
 
-def obstacles(site: Site, traffic: Traffic | None, now: float) -> dict[SiteId, str]:
-    """Why living members cannot be called, by site; reachable ones are left out."""
+def obstacles(
+    site: Site, traffic: Traffic | None, now: float, only: Iterable[Member] | None = None
+) -> dict[SiteId, str]:
+    """Why living members, or ``only`` these, cannot be called, by site; reachable ones are left out."""
     reported = {peer.site: peer.obstacle for peer in traffic.peers} if traffic is not None else {}
     found: dict[SiteId, str] = {}
-    for member in site.swim.members().values():
+    for member in site.swim.members().values() if only is None else only:
         if member.state not in ("alive", "suspect"):
             continue
         where, fault = member.record.endpoint, site.reachability.fault(member, now)

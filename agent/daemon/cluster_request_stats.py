@@ -5,13 +5,16 @@ failures, and nothing about their content.
 """
 
 import asyncio
+import heapq
 import logging
+import zlib
 from collections.abc import Collection, Mapping
 from typing import Any
 
 import orjson
 
 from agent.admin_api.json_bodies import Json
+from agent.admin_api.site_listing import LISTED_MAX
 from agent.catalog.rollout_gates import RequestCounts
 from agent.daemon.recent_model_requests import SAMPLE_S, SAMPLES, RecentModelRequests
 from agent.daemon.site_names import living_names
@@ -61,22 +64,31 @@ class ClusterModelRequests:
             for key in used
         }}  # fmt: skip
 
+    def asked(self) -> list[str]:
+        """The other sites that are asked about all models: of a large fleet a sample, the same each time."""
+        return heapq.nsmallest(
+            LISTED_MAX, living_names(self._site), key=lambda one: zlib.crc32(one.encode())
+        )
+
+    def _alive(self, sites: Collection[str]) -> list[str]:
+        return [name for name in living_names(self._site) if name in sites]
+
     async def by_site(
         self, model: str = "", sites: Collection[str] | None = None
     ) -> dict[str, Json]:
-        """The answers of the living sites by name, of ``sites`` only if given; silent sites are left out."""
+        """The answers of ``sites``, or else of this one and those of ``asked``, by name; silent sites are left out."""
         now = monotonic_s()
         for known, (asked_at, _) in tuple(self._kept.items()):
             if now - asked_at >= SAMPLE_S or len(self._kept) > KEPT_MAX:
                 del self._kept[known]
-        if model not in self._kept:
+        key = f"{model} {hash(frozenset(sites or ()))}"
+        if key not in self._kept:
             asking = asyncio.create_task(self._ask_all(model, sites), name="figures of the models")
-            self._kept[model] = now, asking
-        return await asyncio.shield(self._kept[model][1])
+            self._kept[key] = now, asking
+        return await asyncio.shield(self._kept[key][1])
 
     async def _ask_all(self, model: str, sites: Collection[str] | None) -> dict[str, Json]:
         own = self._site.identity.claims.name
-        alive = living_names(self._site)
         arguments = orjson.dumps({"model": model} if model else {})
         places, found = asyncio.Semaphore(ASKED_AT_ONCE), dict[str, Json]()
 
@@ -91,7 +103,11 @@ class ClusterModelRequests:
                     return
                 found[name] = checked(reply.get("models"))
 
-        asked = [ask(name) for name in (own, *alive) if sites is None or name in sites]
+        asked = [
+            ask(name)
+            for name in (own, *(self.asked() if sites is None else self._alive(sites)))
+            if sites is None or name in sites
+        ]
         tasks = [asyncio.create_task(one) for one in asked]
         if tasks:
             _, late = await asyncio.wait(tasks, timeout=WAIT_S)

@@ -3,21 +3,23 @@
 import base64
 import secrets
 from collections import Counter
-from collections.abc import Collection
 from dataclasses import replace
+from itertools import islice
+from operator import itemgetter
 from typing import TYPE_CHECKING, Literal
 
 from agent.admin_api.json_bodies import Json
+from agent.admin_api.site_listing import LISTED_MAX, by_attention, in_short, shortened
 from agent.catalog.rollout import at_once
 from agent.daemon.admin_catalog_listing import AdminCatalog
 from agent.daemon.admin_model_loading import AdminModels
 from agent.daemon.admin_rollout_status import AdminRollouts
 from agent.daemon.cluster_request_stats import ClusterModelRequests
 from agent.daemon.recent_model_requests import SAMPLE_S, SAMPLES
-from agent.daemon.site_names import living_names
 from agent.drivers.clock import monotonic_s
 from agent.foundation.countries import folded
 from agent.foundation.errors import NotFound, UsageError
+from agent.identity.claims import Claims
 from agent.membership.member import Member
 from agent.site.gateway_view import known_models
 from agent.site.model_lifecycle import ModelState
@@ -33,6 +35,10 @@ VERSIONS_SHOWN_MAX = 2000
 CPU_SHARE = 0.02
 """Part of the event loop that the overview may take; each second somebody asks."""
 _LETTERS = {"ready": "r", "refused": "x"}
+_LETTER_ORDER = b"aulrx"
+"""Of the letters of a region's sites, the last of these is shown."""
+_Place = tuple[str, str, str]
+"""Jurisdiction, region and name."""
 _FIGURES = ("requests", "errors", "p99_ms")
 
 
@@ -64,16 +70,8 @@ class PageModels:
         return overview
 
     def _overview(self, find: str) -> Json:
-        site, claims = self._site, self._site.identity.claims
-        places: list[tuple[tuple[str, str, str], Member | None]] = [
-            ((folded(claims.jurisdiction), claims.region, claims.name), None)
-        ]
-        for member in site.swim.members().values():
-            identity = site.identities.get(member.site)
-            if identity is not None and member.state != "left":
-                one = identity.claims
-                places.append(((folded(one.jurisdiction), one.region, one.name), member))
-        places.sort(key=lambda one: one[0])
+        site = self._site
+        unit, places = self._places()
         known = [one for one in known_models(site) if find in one.name]
         shown, versions = known[:VERSIONS_SHOWN_MAX], site.versions.all_versions()
         width = len(places)
@@ -81,15 +79,18 @@ class PageModels:
         letters = bytearray(b"." * (width * len(shown)))
         """A line for each version, with a letter for each site."""
         for column, (_, there) in enumerate(places):
-            for keys, letter in self._marks(there):
+            # Most sites have the same models. The last letter counts.
+            marks = {one for member in there for one in self._marks(member)}
+            for keys, letter in sorted(marks, key=lambda one: _LETTER_ORDER.index(one[1])):
                 for key in keys:
                     if (start := starts.get(key)) is not None:
                         letters[start + column] = letter
         return {
+            "unit": unit, "site_count": sum(len(there) for _, there in places),
             "sites": [
                 {"name": name, "region": region, "jurisdiction": jurisdiction,
-                 "is_alive": member is None or member.state == "alive"}
-                for (jurisdiction, region, name), member in places
+                 "is_alive": any(member is None or member.state == "alive" for member in there)}
+                for (jurisdiction, region, name), there in places
             ],
             "models": [
                 {
@@ -105,7 +106,28 @@ class PageModels:
             "rollouts": [_in_short(one) for one in self._rollouts.rollouts("")],
         }  # fmt: skip
 
-    def _marks(self, member: Member | None) -> list[tuple[Collection[bytes], int]]:
+    def _places(self) -> tuple[str, list[tuple[_Place, list[Member | None]]]]:
+        """What one letter stands for, and the sites of each; None: this site."""
+        site = self._site
+        sites: list[tuple[Claims, Member | None]] = [(site.identity.claims, None)]
+        sites += [
+            (identity.claims, member)
+            for member in site.swim.members().values()
+            if member.state != "left" and (identity := site.identities.get(member.site))
+        ]
+        if len(sites) <= LISTED_MAX:
+            each = [((folded(one.jurisdiction), one.region, one.name), [it]) for one, it in sites]
+            return "site", sorted(each, key=itemgetter(0))
+        regions = {(one.jurisdiction, one.region) for one, _ in sites}
+        unit = "region" if len(regions) <= LISTED_MAX else "jurisdiction"
+        groups: dict[_Place, list[Member | None]] = {}
+        for one, it in sites:
+            land = folded(one.jurisdiction)
+            place = (land, one.region, one.region) if unit == "region" else (land, "", land)
+            groups.setdefault(place, []).append(it)
+        return unit, sorted(groups.items(), key=itemgetter(0))
+
+    def _marks(self, member: Member | None) -> list[tuple[frozenset[bytes], int]]:
         """Keys of the models at a site, and their letter; None: this site."""
         if member is None:
             site = self._site
@@ -115,7 +137,10 @@ class PageModels:
                 if site.site_blobs.overrides.is_unloaded(one.name, one.version)
             ]
             items = site.site_models.items.items()
-            return [(unloaded, ord("u")), *(([key], _letter(item)) for key, item in items)]
+            return [
+                (frozenset(unloaded), ord("u")),
+                *((frozenset([key]), _letter(item)) for key, item in items),
+            ]
         if member.state != "alive":
             return [(member.ready, ord("a"))]
         return [(member.ready, ord("r")), (member.refused, ord("x"))]
@@ -131,24 +156,32 @@ class PageModels:
                 known["requests"] += figures["requests"]
                 known["errors"] += figures["errors"]
                 known["p99_ms"] = max(known["p99_ms"], figures["p99_ms"])
+        asked = self._requests.asked()
         return {
             "window_s": SAMPLE_S * SAMPLES, "models": total,
-            "silent": sorted(set(living_names(self._site)) - by_site.keys()),
+            "silent": sorted(set(asked) - by_site.keys()), "asked": len(asked) + 1,
         }  # fmt: skip
 
-    async def model(self, name: str) -> Json:
+    async def model(self, name: str, find: str = "") -> Json:
         """See ``ModelViews.model``."""
         rows = self._models.models(name)
         if not rows:
             raise NotFound(f"there is no model {name!r:.80}", mend="it may have been removed")
-        serving = {place["name"] for row in rows for place in row["sites"]}
+        places = [place for row in rows for place in row["sites"] if find in place["name"]]
+        places.sort(key=lambda place: (place["state"] != "refused", place["state"] != "ready"))
+        serving = set(islice(dict.fromkeys(place["name"] for place in places), LISTED_MAX))
         by_site = await self._requests.by_site(name, serving)
         for row in rows:
+            row["states"] = Counter([place["state"] for place in row["sites"]])
+            row["sites"] = [place for place in row["sites"] if place["name"] in serving]
             key = f"{name}:{row['version']}"
             for place in row["sites"]:
                 place["figures"] = by_site.get(place["name"], {}).get(key)
                 place["is_silent"] = place["name"] not in by_site
-        rollouts = self._rollouts.rollouts(name)
+        rollouts = [
+            shortened(one, islice((site for site in by_attention(one) if find in site), LISTED_MAX))
+            for one in self._rollouts.rollouts(name)
+        ]
         return {
             "window_s": SAMPLE_S * SAMPLES, "sample_s": SAMPLE_S, "versions": rows,
             "rollout": rollouts[0] if rollouts else None,
@@ -191,7 +224,7 @@ def _in_short(rollout: Json) -> Json:
     return {
         **{key: rollout[key] for key in ("model", "version", "previous", "established", "is_stopped")},
         "is_paused": rollout["terms"]["is_paused"],
-        "waves": [Counter(site["stage"] for site in wave) for wave in rollout["waves"]],
+        "waves": in_short(rollout["waves"]),
     }  # fmt: skip
 
 

@@ -400,7 +400,7 @@ class _Daemon:
         ]
         model_requests = ClusterModelRequests(site, questions, inference.model_requests)
         page = AdminPage(
-            settings, site, questions, store, commands=commands, members=members.members,
+            settings, site, questions, store, commands=commands, members=members,
             admin_routes=routes, views=partial(view_routes, jobs, parts, egress, model_requests),
         )  # fmt: skip
         self._close_later(page, "stop")

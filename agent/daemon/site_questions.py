@@ -58,6 +58,9 @@ class SiteQuestions:
         self._challenges = Challenges(site.me, site.identity.claims.name)
         self._questions: dict[str, _Question] = {}
         self._under_way = 0
+        self._by_name: dict[str, list[SiteId]] = {}
+        self._named = 0
+        """Number of members when ``_by_name`` was made; the web UI asks many sites a second."""
 
     def register(self, name: str, answer: QuestionHandler, *, is_for_members: bool = False) -> None:
         """Answer the question ``name``; from other sites only admins may ask it, unless ``is_for_members``."""
@@ -144,12 +147,14 @@ class SiteQuestions:
         raise Refused(f"{name} declines to answer", why=why)
 
     def _member(self, name: str) -> Member:
-        site = self._site
-        found = [
-            member
-            for key, member in site.swim.members().items()
-            if (identity := site.identities.get(key)) is not None and identity.claims.name == name
-        ]
+        site, members = self._site, self._site.swim.members()
+        known = self._by_name.get(name, [])
+        if self._named != len(members) or not known or not all(one in members for one in known):
+            self._by_name, self._named = {}, len(members)
+            for key in members:
+                if (identity := site.identities.get(key)) is not None:
+                    self._by_name.setdefault(identity.claims.name, []).append(key)
+        found = [members[one] for one in self._by_name.get(name, ())]
         if found:
             return min(found, key=lambda member: member.state in LOST)
         if name in self._away():

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Self
 
 from chromium import Chromium
+from large_fleet import LargeFleet
 from simulated_sites import SimulatedSites
 from simulated_views import SimulatedViews
 
@@ -33,6 +34,7 @@ class SimulatedPage:
         self.sites.admins = {key_id(public): public}
         self.views = SimulatedViews(self.sites.rows)
         self._reports = SiteReports(self.sites.report)
+        self._fleet: LargeFleet | None = None
         self._servers: list[PageServer] = []
         self.may_fail = False
         """Whether requests of the browser are meant to fail."""
@@ -54,6 +56,14 @@ class SimulatedPage:
         )
         return self
 
+    async def show_fleet(self, fleet: LargeFleet) -> None:
+        """Show this fleet instead of the simulated sites."""
+        await self._reports.close()
+        self._fleet, self._reports = fleet, SiteReports(fleet.report)
+        port = self.server.port
+        await self.stop()
+        await self.serve(self.access, port)
+
     async def stop(self) -> None:
         """Stop listening, as a site that restarts does."""
         await self._servers.pop().close()
@@ -63,6 +73,9 @@ class SimulatedPage:
     ) -> None:
         """Listen; ``server`` and ``url`` are those of the latest call."""
         routes = [*self.sites.routes(self._reports, self.folder / "none.key"), *self.views.routes()]
+        if self._fleet is not None:
+            own = self._fleet.routes(self._reports)
+            routes = [*own, *(one for one in routes if one.path not in {it.path for it in own})]
         about = {"name": self.sites.rows[0]["name"], "signs": False}
         self.access = access
         self.server = await PageServer.start(

@@ -12,13 +12,12 @@ from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.admin_api import site_questions
-from agent.admin_api.json_bodies import answer
 from agent.drivers.clock import wall_s
 from agent.foundation.errors import Unreachable
 from agent.foundation.ids import SiteId
 from agent.identity.admin_challenges import CHALLENGE_BYTES, Challenges
 from agent.identity.document_signing import check_document
-from agent.page import document_signing, sites, upgrade_drafts
+from agent.page import document_signing, sites, upgrade_drafts, upgrades
 from agent.page.sites import SiteReports, SiteViews
 from agent.wire.catalog_documents import Body, Document, Release, Rollout, Stamp
 from agent.wire.mesh_calls import AdminProof, SiteAsked
@@ -69,7 +68,7 @@ class SimulatedSites:
             {
                 "connection": kind, "via": hub if kind == "relayed" else "", "hidden": is_hidden,
                 "homes": [hub, f"hub-{region}-7"] if is_hidden else [], "address": host if is_hidden else f"{host}:7411",
-                "last_heard_at": wall_s() - (3 * 86_400 if state == "dead" else 0),
+                "endpoint": f"{host}:7411", "last_heard_at": wall_s() - (3 * 86_400 if state == "dead" else 0),
                 "site": site, "name": name, "region": region, "tier": ("edge", "edge", "regional", "core")[number % 4],
                 "jurisdiction": country, "status": state if self.rows else "alive",
                 "rtt_ms": None if state == "dead" else self._random.uniform(0.8, 1.3) * far,
@@ -79,9 +78,13 @@ class SimulatedSites:
             }
         )  # fmt: skip
 
-    def members(self) -> list[dict[str, Any]]:
+    def briefs(self) -> list[dict[str, Any]]:
         """Every site."""
         return self.rows
+
+    def members(self, only: Sequence[dict[str, Any]] | None = None) -> Sequence[dict[str, Any]]:
+        """The brief rows have all keys."""
+        return self.rows if only is None else only
 
     def change_loads(self) -> None:
         """Give every living site another load. Nothing changes by itself, so no test depends on when it looks."""
@@ -119,7 +122,7 @@ class SimulatedSites:
         release = {
             "version": self.release.version, "is_withdrawn": self.release.is_withdrawn,
             "is_paused": self.release.rollout.is_paused, "is_stopped": False, "waves_percent": [10, 75, 100],
-            "observe_s": 60.0, "waves": [sites[:20], sites[20:150], sites[150:]],
+            "observe_s": 60.0, "late": [], "waves": [sites[:20], sites[20:150], sites[150:]],
             "here": {"stage": "passed", "reason": "", "waiting": ""},
         }  # fmt: skip
         return {"version": "0.2.0", "release": release}
@@ -179,12 +182,8 @@ class SimulatedSites:
 
     def routes(self, reports: SiteReports, admin_key: Path) -> list[web.RouteDef]:
         """What the page asks of these sites."""
-
-        async def upgrade(_: web.Request) -> web.Response:
-            return answer(self.upgrade())
-
-        views = SiteViews(self.members, lambda: self.places, reports, PLACES)
+        views = SiteViews(self, lambda _: self.places, reports, PLACES)
         return [
-            web.get("/1/upgrade", upgrade), *sites.routes(views), *upgrade_drafts.routes(lambda: self.release),
+            *upgrades.routes(self.upgrade, views), *sites.routes(views), *upgrade_drafts.routes(lambda: self.release),
             *document_signing.routes(self, admin_key), *site_questions.routes(self),
         ]  # fmt: skip

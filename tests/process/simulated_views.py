@@ -1,6 +1,7 @@
 """Models, some jobs and an audit log for the simulated sites, with markup in their texts."""
 
 import base64
+from collections import Counter
 from random import Random
 from typing import Any
 
@@ -8,6 +9,7 @@ import orjson
 from aiohttp import web
 
 from agent.admin_api.json_bodies import answer
+from agent.admin_api.site_listing import in_short
 from agent.daemon.recent_model_requests import SAMPLE_S, SAMPLES
 from agent.foundation.ids import JobId
 from agent.page import models
@@ -71,7 +73,7 @@ class SimulatedViews:
                 for one in self._sites
             ],
             "models": [one for one in self._versions if find in one["name"]],
-            "left_out": 0, "rollouts": [rollout],
+            "unit": "site", "site_count": len(self._sites), "left_out": 0, "rollouts": [rollout],
         }  # fmt: skip
 
     async def requests(self) -> dict[str, Any]:
@@ -85,7 +87,7 @@ class SimulatedViews:
         }
         return {"window_s": SAMPLE_S * SAMPLES, "silent": [], "models": figures}
 
-    async def model(self, name: str) -> dict[str, Any]:
+    async def model(self, name: str, _find: str) -> dict[str, Any]:
         version = next(one for one in self._versions if one["name"] == name)
         places = [
             {
@@ -103,12 +105,12 @@ class SimulatedViews:
         ]  # fmt: skip
         rollout = {
             "model": name, "version": "7", "previous": "6", "established": "6", "is_stopped": False,
-            "terms": TERMS, "waves": [sites[:2], sites[2:]],
+            "terms": TERMS, "waves": [sites[:2], sites[2:]], "counts": in_short([sites[:2], sites[2:]]), "late": [], "late_count": 0,
             "here": {"stage": "passed", "reason": "", "waiting": ""},
         }  # fmt: skip
         return {
             "window_s": SAMPLE_S * SAMPLES, "sample_s": SAMPLE_S, "rollout": rollout if self.has_rollouts else None,
-            "versions": [{**version, "source": MARKUP, "deployed": True, "sites": places}],
+            "versions": [{**version, "source": MARKUP, "deployed": True, "sites": places, "states": Counter(one["state"] for one in places)}],
         }  # fmt: skip
 
     def _figures(self, site: str) -> dict[str, Any]:
@@ -133,16 +135,11 @@ class SimulatedViews:
     # --- trials, training and data flows ---------------------------------------------------------
     def routes(self) -> list[web.RouteDef]:
         return [
-            *models.routes(self), web.get("/1/members", self._members),
+            *models.routes(self),
             web.get("/data/model/inputs", self._inputs), web.post("/data/model/ask", self._ask),
             web.get("/1/jobs", self._jobs), web.get("/data/job", self._job),
             web.get("/1/audit/flows", self._flows), web.post("/data/job/cancel", self._cancel),
         ]  # fmt: skip
-
-    async def _members(self, _: web.Request) -> web.Response:
-        return answer(
-            {"members": [{"name": one["name"], "status": "alive"} for one in self._sites]}
-        )
 
     async def _cancel(self, request: web.Request) -> web.Response:
         cancelled = Job(

@@ -276,7 +276,7 @@ async def test_another_site_is_read_and_drained_with_the_admin_s_key(
     await browser.click("dialog .primary")
     await browser.until("document.querySelector('.site-details .state').innerText === 'draining'")
     page.sites.release = replace(page.sites.release, is_withdrawn=True)
-    page.tell("/1/upgrade")
+    page.tell("/data/upgrade")
     await browser.run("location.hash = '#/sites/hub-rome-7'")
     await browser.until("document.querySelector('.site-details h2').innerText === 'hub-rome-7'")
     await browser.click(".upgrade")

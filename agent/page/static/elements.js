@@ -68,6 +68,26 @@ export function offer(control, names, every) {
   control.value = chosen;
 }
 
+/** A search field whose text the site searches for: `find(text)` is called once typing pauses. */
+export function searchField(label, placeholder, find) {
+  let timer = 0;
+  const field = element("input", { type: "search", placeholder, "aria-label": label });
+  field.addEventListener("input", () => {
+    clearTimeout(timer);
+    timer = setTimeout(() => field.isConnected && find(field.value.trim().toLowerCase()), TYPING_MS);
+  });
+  return field;
+}
+const TYPING_MS = 250;
+
+/** `path` with those values of `query` that are not empty. */
+export function withQuery(path, query) {
+  const text = new URLSearchParams(Object.entries(query).filter(([, value]) => value)).toString();
+  return text ? `${path}?${text}` : path;
+}
+
+export const plural = (count, word) => `${count.toLocaleString("en")} ${word}${count === 1 ? "" : "s"}`;
+
 /** A state with its symbol: colour alone would not tell it to everyone. `kind`: good, warning, bad or off. */
 export function badge(kind, text) {
   return element("span", { class: `badge ${kind}` }, text);

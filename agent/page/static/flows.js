@@ -88,9 +88,9 @@ export function mount(root, site) {
   showTab(0);
   log.addEventListener("change", () => ((whose = log.value), follow()));
   for (const control of [receiver, model]) control.addEventListener("change", () => follow());
-  const stopSites = site.follow("/1/members", (answer) => {
+  const stopSites = site.follow("/data/site-names", (answer) => {
     if (!answer) return;
-    names = answer.members.map((one) => one.name);
+    names = answer.names;
     offer(log, names, "every site");
   });
 

@@ -1,6 +1,6 @@
 // Models: where each is served, how often it is asked, rollouts, and a form to try one.
 
-import { badge, byName, bytes, choice, element, explanation, inPlace, mountItems, number, setChildren, setText, table } from "./elements.js";
+import { badge, byName, bytes, choice, element, explanation, inPlace, mountItems, number, plural, searchField, setChildren, setText, table, withQuery } from "./elements.js";
 import { trial } from "./model_trial.js";
 import { lineChart, sparkline } from "./plots.js";
 import { progress, rolloutPanel } from "./rollouts.js";
@@ -69,7 +69,7 @@ function showAll(place, site) {
     if (served.dataset.sites !== names) {
       served.dataset.sites = names;
       served.replaceChildren("Served at", siteMap.heading(told.sites));
-      key.replaceChildren(...legend(told.sites));
+      key.replaceChildren(...legend(told.sites, told.unit));
       known.clear();
     }
     const first = sorted.slice(0, count);
@@ -86,7 +86,8 @@ function showAll(place, site) {
     setText(more, `Show ${Math.min(ROWS, sorted.length - count)} more of ${sorted.length}`);
     const total = [...models.values()].reduce((sum, one) => sum + one.figures.requests, 0) / asked.window_s;
     const silent = asked.silent?.length ? `; no figures from ${plural(asked.silent.length, "site")}` : "";
-    setText(summary, `${plural(models.size, "model")}, ${plural(told.sites.length, "site")}, ${rate(total)} requests/s${silent}`);
+    const sample = told.unit === "site" ? "" : ` at a sample of ${plural(asked.asked ?? 0, "site")}`;
+    setText(summary, `${plural(models.size, "model")}, ${plural(told.site_count, "site")}, ${rate(total)} requests/s${sample}${silent}`);
     nothing.hidden = rows.length > 0;
     all.hidden = !nothing.hidden;
     if (nothing.hidden) return;
@@ -153,7 +154,6 @@ function showAll(place, site) {
 
 const rate = (value) => (value > 0 && value < 0.005 ? "< 0.01" : number(Math.round(100 * value) / 100));
 const share = (part) => `${rate(100 * part)} %`;
-const plural = (count, word) => `${count.toLocaleString("en")} ${word}${count === 1 ? "" : "s"}`;
 
 /** The versions by name. Each site's letter is that of the version that answers by default; "o": it serves another one. */
 export function grouped(versions) {
@@ -209,11 +209,13 @@ function showModel(place, site, name) {
       { title: "p99", numeric: true, value: (row) => row.p99, show: (row) => (row.p99 ? number(row.p99, "ms") : "–") },
     ],
   });
+  const states = element("span", { class: "hint", role: "status" });
+  const finding = element("div", { class: "bar", hidden: true }, searchField("Find sites", "Find a site", follow), states);
   const some = element("p", { class: "hint" });
   const plots = element("section", { class: "panel", hidden: true }, element("div", { class: "pair" }, requests.element, latency.element), some);
   let drawn = []; // sites and versions that have lines
   const tried = trial(site, name);
-  const stack = element("div", { class: "stack" }, element("section", { class: "panel long" }, element("h3", {}, "Served at"), places.element), plots, rollout.element);
+  const stack = element("div", { class: "stack" }, element("section", { class: "panel long" }, element("h3", {}, "Served at"), finding, places.element), plots, rollout.element);
   let isFirst = true;
   place.append(
     element("p", {}, element("a", { href: "#/models" }, "All models")),
@@ -226,7 +228,14 @@ function showModel(place, site, name) {
     ),
   );
 
-  const stop = site.follow(`/data/model?name=${encodeURIComponent(name)}`, (answer, error) => {
+  let stop = () => {};
+  function follow(find) {
+    stop();
+    stop = site.follow(withQuery("/data/model", { name, find }), show);
+  }
+  follow("");
+
+  function show(answer, error) {
     setText(problem, explanation(error));
     if (!answer) return;
     const shown = answer.versions.find((one) => one.deployed) ?? answer.versions.at(-1);
@@ -234,11 +243,14 @@ function showModel(place, site, name) {
     setText(facts, `Version ${shown.version}, ${bytes(shown.bytes)}, may run ${label}${shown.source ? `, from ${shown.source}` : ""}`);
     const rows = answer.versions.flatMap((version) => version.sites.map((one) => row(version, one, answer.window_s)));
     places.update(rows);
+    const counts = answer.versions.flatMap((version) => Object.entries(version.states).map(([how, count]) => [count, `${count} ${how} with version ${version.version}`]));
+    finding.hidden &&= counts.reduce((sum, [count]) => sum + count, 0) <= rows.length;
+    setText(states, `${counts.map(([, text]) => text).join(", ")}; ${rows.length} listed`);
     const asked = rows.filter((one) => one.figures?.requests_by_sample).sort((a, b) => b.rate - a.rate);
     const byKey = new Map(asked.map((one) => [`${one.name} ${one.version}`, one]));
     drawn = inPlace(drawn.filter((key) => byKey.has(key)), [...byKey.keys()], plots).slice(0, LINES);
     const busy = drawn.toSorted(byName).map((key) => byKey.get(key)); // a site keeps its colour when another gets busier
-    setText(some, asked.length > LINES ? `The ${LINES} busiest of ${asked.length} sites with requests; the table has all.` : "");
+    setText(some, asked.length > LINES ? `The ${LINES} busiest of ${asked.length} listed sites with requests.` : "");
     plots.hidden = !busy.length;
     requests.update(busy.map((one) => series(one, "requests_by_sample", (value) => value / answer.sample_s, answer)));
     latency.update(busy.map((one) => series(one, "p99_ms_by_sample", (value) => value, answer)));
@@ -246,8 +258,8 @@ function showModel(place, site, name) {
     tried.versions(answer.versions);
     if (isFirst) stack.prepend(...(answer.rollout ? [rollout.element] : []), ...(busy.length ? [plots] : [])); // what begins later pushes nothing down
     isFirst = false;
-  });
-  return stop;
+  }
+  return () => stop();
 }
 
 function row(version, one, windowS) {

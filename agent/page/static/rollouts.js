@@ -26,6 +26,7 @@ const CHANGES = [
   ["again", "Try again", "primary"],
   ["back", "Go back", "danger"],
 ];
+const LATE_NAMED_MAX = 10;
 const ORDER = ["passed", "ended", "trying", "alone", "failed", "stopped", "unable", "waiting"];
 
 function stateOf(rollout) {
@@ -68,14 +69,17 @@ export const aboutHere = (site, { stage, reason, waiting }) => (stage !== "outsi
 /** The state of one site in words. */
 export const stageBadge = (stage) => badge(...(KINDS[stage] ?? ["off", stage]));
 
-/** A bar for each wave, with its sites in words: `{element, update(waves)}`. */
+/** A bar for each wave, with its sites in words: `{element, update(rollout)}`. */
 export function waves() {
   const bars = element("div", { class: "waves tall" });
   const names = element("ol", { class: "wave-names" });
+  const slow = element("p", { class: "hint" });
   return {
-    element: element("div", {}, bars, names),
-    update(given) {
-      const counts = given.map((wave) => wave.reduce((sum, one) => ({ ...sum, [one.stage]: (sum[one.stage] ?? 0) + 1 }), {}));
+    element: element("div", {}, bars, names, slow),
+    update({ counts, late, late_count: lateCount }) {
+      const some = late.slice(0, LATE_NAMED_MAX);
+      const others = lateCount > some.length ? [`${lateCount - some.length} ${some.length ? "more" : "sites"}`] : [];
+      setText(slow, lateCount ? `Late, and no longer waited for: ${[...some, ...others].join(", ")}` : "");
       setChildren(bars, counts.map(bar));
       setChildren(names, counts.map((wave, index) => element("li", {}, `Wave ${index + 1}: ${inWords(wave)}`)));
     },
@@ -131,7 +135,7 @@ export function rolloutPanel(site) {
       const [kind, text] = stateOf(rollout);
       setText(heading, `Rollout: ${rollout.previous} → ${rollout.version}`);
       setChildren(state, [badge(kind, text)]);
-      bars.update(rollout.waves);
+      bars.update(rollout);
       setText(here, aboutHere(site, rollout.here));
       setText(terms, `Each site tries it for ${duration(rollout.terms.observe_s)}; ${conditions(rollout.terms)}`);
       sites.update(rollout.waves.flatMap((wave, index) => wave.map((one) => ({ ...one, wave: index + 1 }))));

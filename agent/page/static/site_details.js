@@ -19,14 +19,13 @@ export function siteDetails(aside, name, site, near) {
   const drain = element("button", { type: "button", class: "drain", disabled: true, onclick: changeDrain }, "Drain");
   const log = element("button", { type: "button", onclick: () => site.open(`Log of ${name}`, readLog, true) }, "Log");
   const settings = element("button", { type: "button", onclick: () => site.open(`Settings of ${name}`, readSettings) }, "Settings");
-  const upgrade = element("button", { type: "button", class: "upgrade", disabled: true, onclick: () => upgradeSite(site, name, version, release) }, "Upgrade");
+  const upgrade = element("button", { type: "button", class: "upgrade", disabled: true, onclick: offerUpgrade }, "Upgrade");
   const causes = element("ul", { class: "causes" });
   const facts = element("dl", { class: "facts" });
   const models = element("ul", { class: "models" });
   const content = element("div", { class: "site-content", hidden: true }, causes, facts, element("h3", {}, "Models"), models);
   let isDraining = false;
   let version = null;
-  let release = null;
   aside.replaceChildren(
     element("div", { class: "bar title" }, heading, element("button", { type: "button", class: "quiet", "aria-label": "Close", onclick: () => site.show("") }, "✕")),
     state,
@@ -45,6 +44,10 @@ export function siteDetails(aside, name, site, near) {
     });
   }
 
+  function offerUpgrade() {
+    return site.attempt(async () => upgradeSite(site, name, version, (await site.get(`/data/upgrade/release?site=${encodeURIComponent(name)}`)).release));
+  }
+
   async function readLog() {
     const { records } = await site.ask(name, "log", { lines: LOG_LINES });
     return records.map((one) => `${instant(one.at)} ${one.level} ${one.text}`).join("\n") || "No records";
@@ -56,33 +59,28 @@ export function siteDetails(aside, name, site, near) {
     return lines.join("\n");
   }
 
-  const stops = [
-    site.follow(`/data/sites/${name}`, (answer, error) => {
-      if (!answer) {
-        state.replaceChildren(element("span", { class: "problem" }, explanation(error)));
-        drain.disabled = log.disabled = settings.disabled = true;
-        return;
-      }
-      content.hidden = false;
-      const { site: row, report, serving, problem } = answer;
-      isDraining = row.state === "draining";
-      version = row.version;
-      setChildren(state, [badge(row.kind, row.state)]);
-      setText(drain, isDraining ? "Undrain" : "Drain");
-      drain.disabled = log.disabled = settings.disabled = row.kind === "bad" || row.state === "left";
-      setChildren(causes, row.causes.map((one) => element("li", {}, one)));
-      setFacts(facts, factsOf(row, report, problem, near()));
-      const rows = report ? report.models.map((one) => [`${one.name}:${one.version}`, one.state]) : serving.map((one) => [one, "ready"]);
-      const items = rows.map(([model, how]) => element("li", {}, how === "ready" ? badge("good", model) : badge(how === "refused" ? "bad" : "off", `${model}, ${how}`)));
-      setChildren(models, items.length ? items : [element("li", { class: "empty" }, "None")]);
-    }),
-    site.follow("/1/upgrade", (answer) => {
-      release = answer?.release ?? null;
-      upgrade.disabled = false;
-    }),
-  ];
+  const close = site.follow(`/data/sites/${name}`, (answer, error) => {
+    if (!answer) {
+      state.replaceChildren(element("span", { class: "problem" }, explanation(error)));
+      drain.disabled = log.disabled = settings.disabled = true;
+      return;
+    }
+    content.hidden = false;
+    const { site: row, report, serving, problem } = answer;
+    isDraining = row.state === "draining";
+    version = row.version;
+    upgrade.disabled = false;
+    setChildren(state, [badge(row.kind, row.state)]);
+    setText(drain, isDraining ? "Undrain" : "Drain");
+    drain.disabled = log.disabled = settings.disabled = row.kind === "bad" || row.state === "left";
+    setChildren(causes, row.causes.map((one) => element("li", {}, one)));
+    setFacts(facts, factsOf(row, report, problem, near()));
+    const rows = report ? report.models.map((one) => [`${one.name}:${one.version}`, one.state]) : serving.map((one) => [one, "ready"]);
+    const items = rows.map(([model, how]) => element("li", {}, how === "ready" ? badge("good", model) : badge(how === "refused" ? "bad" : "off", `${model}, ${how}`)));
+    setChildren(models, items.length ? items : [element("li", { class: "empty" }, "None")]);
+  });
 
-  return { close: () => stops.forEach((stop) => stop()) };
+  return { close };
 }
 
 function factsOf(row, report, problem, near) {

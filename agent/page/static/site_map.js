@@ -82,8 +82,8 @@ siteMap.heading = (sites) =>
         sites.map((one) => element("span", { title: one.name }, one.name, element("small", {}, one.jurisdiction))),
       );
 
-/** What the symbols mean. */
-export function legend(sites) {
+/** What the symbols mean; `unit`: what each of `sites` stands for. */
+export function legend(sites, unit) {
   if (siteMap.isInWords(sites)) return [];
   const places = new Map();
   for (const one of sites) places.set(one.jurisdiction, (places.get(one.jurisdiction) ?? 0) + 1);
@@ -94,7 +94,7 @@ export function legend(sites) {
     Object.entries(WORDS).map(([letter, [, text]]) =>
       element("span", {}, svg("svg", { width: 10, height: 10, "aria-hidden": "true" }, svg("path", { class: `cell-mark ${letter}`, d: SHAPES[letter](0.5, 0.5, 9) })), text),
     ),
-    element("span", { class: "hint" }, `One mark per site, by jurisdiction: ${order}${places.size > 12 ? ", ..." : ""}`),
+    element("span", { class: "hint" }, `One mark per ${unit}, by jurisdiction: ${order}${places.size > 12 ? ", ..." : ""}`),
   );
   return [key];
 }

@@ -1,6 +1,7 @@
 // All sites: on a map, by latency, and as a table; beside them those in trouble, or the one that is chosen.
+// Of a large fleet the site sends sums by region and one page of sites, and does the searching.
 
-import { badge, choice, element, explanation, number, percent, setAttribute, setText, svg, table } from "./elements.js";
+import { badge, choice, element, explanation, number, percent, plural, searchField, setAttribute, setText, svg, table, withQuery } from "./elements.js";
 import { drawRings, farthestOf, neighbours, placeByLatency } from "./latency.js";
 import { plane } from "./plane.js";
 import { connectionOf, heardOf, siteDetails } from "./site_details.js";
@@ -15,6 +16,7 @@ const FILTERS = [
 const TROUBLE = ["bad", "warning", "off", "good"]; // what a table begins with
 const PICTURES = [
   ["map", "Map"],
+  ["regions", "Regions"],
   ["latency", "Latency"],
   ["table", "Table"],
   ["network", "Network"],
@@ -24,10 +26,21 @@ const MAP_SCALE = { fitMax: 30, scaleMax: 400 }; // pixels for a degree: a count
 const LATENCY_SCALE = { fitMax: 3, scaleMax: 40 };
 const NEIGHBOURS = 3;
 const NONE = "No site matches.";
+const REGION = "region-"; // begins the key of a region's mark
+const inWords = ({ states }) => FILTERS.filter(([kind]) => states[kind]).map(([kind, title]) => `${states[kind]} ${title.toLowerCase()}`).join(", ");
+
+/** A region in the shape of a site's row. Among hundreds of sites some are always in trouble. */
+function asRow(one) {
+  const [away, troubled] = [one.states.bad ?? 0, (one.states.bad ?? 0) + (one.states.warning ?? 0)];
+  const kind = 2 * away >= one.sites ? "bad" : 10 * troubled >= one.sites ? "warning" : "good";
+  return { site: REGION + one.region, name: `${one.region} (${one.sites})`, region: one.region, jurisdiction: one.jurisdictions[0], kind, state: inWords(one), causes: [] };
+}
 const reason = (row) => row.causes[0] ?? row.state;
 
 export function mount(root, site) {
-  let answer = { sites: [], places: {} };
+  let answer = { sites: [], places: {}, regions: [], counts: {}, total: 0, matching: 0, page: 0, page_size: 1 };
+  let [region, page] = ["", 0];
+  let [followed, stop] = [null, () => {}];
   const picture = PICTURES.find(([name]) => name === localStorage.getItem("sites"))?.[0] ?? "map";
   let wish = null; // the latest for a picture: a map takes a moment
   let shown = null; // {element, update(rows, isAsked), select(key), close()}
@@ -46,7 +59,13 @@ export function mount(root, site) {
       return button;
     }),
   );
-  const search = element("input", { type: "search", placeholder: "Name, region, version", "aria-label": "Find sites", oninput: () => update(true) });
+  const search = searchField("Find sites", "Name, region, version", () => narrow());
+  search.addEventListener("input", () => isLarge() || update(true));
+  const scope = element("span", { class: "hint", role: "status" });
+  const turn = (title, step) => element("button", { type: "button", onclick: () => narrow(answer.page + step) }, title);
+  const [previous, next] = [turn("Previous", -1), turn("Next", 1)];
+  const everywhere = element("button", { type: "button", onclick: () => showRegion("") }, "All regions");
+  const pages = element("div", { class: "bar", hidden: true }, previous, next, everywhere, scope);
   const place = element("div", { class: "site-picture" });
   const note = element("p", { class: "hint credit" });
   const inTrouble = table({
@@ -59,12 +78,40 @@ export function mount(root, site) {
   const trouble = element("aside", { class: "panel in-trouble", "aria-label": "Sites that need attention" }, inTrouble.element);
   const aside = element("aside", { class: "panel site-details", "aria-label": "Site", hidden: true });
   const parts = element("div", { class: "with-details" }, element("div", { class: "site-stage" }, place, note), trouble, aside);
-  root.append(element("div", { class: "bar" }, filters, search, choice("Picture", PICTURES, picture, showPicture)), parts);
+  const pictures = choice("Picture", PICTURES, picture, showPicture);
+  root.append(element("div", { class: "bar" }, filters, search, pictures), pages, parts);
 
   function showOnly(kind) {
     only = only === kind ? null : kind;
     for (const [one, { button }] of counts) setAttribute(button, "aria-pressed", one === only);
-    update(true);
+    narrow();
+  }
+
+  const isLarge = () => answer.total > answer.page_size;
+  const isByRegion = () => answer.matching > answer.page_size && answer.regions.length > 1 && !answer.page;
+
+  function showRegion(name) {
+    region = name;
+    narrow();
+  }
+
+  /** Shows what the filters allow. */
+  function narrow(wanted = 0) {
+    page = wanted;
+    const path = withQuery("/data/sites", { region, ...(isLarge() && { find: search.value.trim().toLowerCase(), kind: only, page }) });
+    if (path === followed) return update(true);
+    stop();
+    followed = path;
+    let isFirst = true;
+    stop = site.follow(path, (news, error) => {
+      if (!news) return site.tell(explanation(error), "bad");
+      answer = news;
+      update(isFirst);
+      if (isFirst) shown?.select(site.item);
+      isFirst = false;
+      return undefined;
+    });
+    return undefined;
   }
 
   async function showPicture(name) {
@@ -72,7 +119,7 @@ export function mount(root, site) {
     localStorage.setItem("sites", name);
     shown?.close();
     shown = null;
-    const made = await { map: showMap, latency: showLatency, table: showTable, network: showNetwork, firmware: showFirmware }[name]();
+    const made = await { map: showMap, regions: showRegions, latency: showLatency, table: showTable, network: showNetwork, firmware: showFirmware }[name]();
     if (wish !== mine) return made.close();
     shown = made;
     place.replaceChildren(made.element);
@@ -82,7 +129,7 @@ export function mount(root, site) {
     return made.select(site.item);
   }
 
-  const open = (key) => site.show(answer.sites.find((one) => one.site === key).name);
+  const open = (key) => (key.startsWith(REGION) ? showRegion(key.slice(REGION.length)) : site.show(answer.sites.find((one) => one.site === key).name));
 
   const marks = (rows, places) =>
     rows.map((row) => {
@@ -97,7 +144,7 @@ export function mount(root, site) {
     const elsewhere = table({
       caption: "Sites that are not on the map",
       key: (row) => row.site,
-      open: (row) => site.show(row.name),
+      open: (row) => open(row.site),
       columns: [{ title: "Not on the map", value: (row) => row.name, show: (row) => badge(row.kind, row.name) }],
     });
     const hint = element("p", { class: "hint" }, "The setting ", element("code", {}, "page.places"), " says where they are.");
@@ -106,7 +153,8 @@ export function mount(root, site) {
     return {
       ...made,
       note: `Outline: ${credit}`,
-      update(rows, isAsked) {
+      update(listed, isAsked) {
+        const rows = isByRegion() ? answer.regions.map(asRow) : listed;
         const places = placeSites(rows, answer.places, countries);
         const others = rows.filter((one) => !places.has(one.site));
         made.update(marks(rows.filter((one) => places.has(one.site)), places), isAsked);
@@ -115,6 +163,25 @@ export function mount(root, site) {
       },
       select: (name) => made.select(keyOf(name)),
     };
+  }
+
+  async function showRegions() {
+    const made = table({
+      caption: "Regions",
+      key: (row) => row.region,
+      open(row) {
+        showRegion(row.region);
+        pictures.querySelectorAll("button")[PICTURES.findIndex(([name]) => name === "table")].click();
+      },
+      empty: NONE,
+      columns: [
+        { title: "Region", value: (row) => row.region },
+        { title: "Countries", value: (row) => row.jurisdictions.join(", ") },
+        { title: "Sites", value: (row) => row.sites, numeric: true },
+        ...FILTERS.map(([kind, title]) => ({ title, value: (row) => row.states[kind] ?? 0, numeric: true })),
+      ],
+    });
+    return { ...made, update: (_, isAsked) => made.update(answer.regions, isAsked), select: () => null, close: () => null };
   }
 
   async function showLatency() {
@@ -208,9 +275,16 @@ export function mount(root, site) {
   }
 
   function update(isAsked) {
-    for (const [kind, { count }] of counts) setText(count, answer.sites.filter((one) => one.kind === kind).length);
+    for (const [kind, { count }] of counts) setText(count, answer.counts[kind] ?? 0);
+    const first = answer.page * answer.page_size;
+    const some = answer.matching > answer.page_size ? `${first + 1} to ${first + answer.sites.length} of ` : "";
+    const regions = answer.region_count > answer.regions.length ? `, of which ${answer.regions.length} are shown` : "";
+    setText(scope, `${some}${plural(answer.matching, "site")} in ${region || plural(answer.region_count ?? 0, "region") + regions}`);
+    pages.hidden = !isLarge() && !region;
+    [previous.disabled, next.disabled, everywhere.disabled] = [!first, first + answer.page_size >= answer.matching, !region];
+    if (isLarge()) search.placeholder = "Name, region, address";
     const wanted = search.value.trim().toLowerCase();
-    const rows = answer.sites.filter(
+    const rows = isLarge() ? answer.sites : answer.sites.filter(
       (one) =>
         (!only || one.kind === only) &&
         (!wanted || [one.name, one.region, one.jurisdiction, one.version, one.address, connectionOf(one)].some((text) => text?.toLowerCase().includes(wanted))),
@@ -236,14 +310,7 @@ export function mount(root, site) {
     });
   }
 
-  site.follow("/data/sites", (news, error) => {
-    if (!news) return site.tell(explanation(error), "bad");
-    const isFirst = !answer.sites.length;
-    answer = news;
-    update(isFirst);
-    if (isFirst) shown?.select(site.item);
-    return undefined;
-  });
+  narrow();
   aside.addEventListener("keydown", (event) => event.key === "Escape" && site.show(""));
   site.onItem(showSite);
   showPicture(picture);

@@ -1,6 +1,6 @@
 // Upgrades of the agent itself: which site has which version, how far the newest is, and what it waits for.
 
-import { badge, byName, duration, element, explanation, setText, table } from "./elements.js";
+import { badge, byName, duration, element, explanation, plural, searchField, setText, table, withQuery } from "./elements.js";
 import { aboutHere, changeButtons, failure, stageBadge, waves } from "./rollouts.js";
 import { changeUpgrade } from "./upgrade_changes.js";
 
@@ -11,10 +11,10 @@ const QUESTIONS = {
   back: (version) => `Return all sites to the version before ${version}?`,
 };
 const COMMANDS = ["atoll upgrade pause", "atoll upgrade resume", "atoll upgrade resume --again", "atoll upgrade back"];
-const isDone = (one) => one.stage === "passed" || one.stage === "ended";
+const isDone = (stage) => stage === "passed" || stage === "ended";
 
 export function mount(root, site) {
-  let [release, sites] = [null, []];
+  let [release, sites, stop] = [null, [], () => {}];
   const heading = element("h2");
   const state = element("span");
   const buttons = changeButtons((change, title) => changeUpgrade(site, change, QUESTIONS[change](release.version), title));
@@ -27,7 +27,7 @@ export function mount(root, site) {
     key: (row) => row.name,
     open: (row) => (location.hash = `#/sites/${encodeURIComponent(row.name)}`),
     sortBy: 2,
-    empty: "Reading …",
+    empty: "No site matches.",
     columns: [
       { title: "Site", value: (row) => row.name },
       { title: "Version", value: (row) => row.version, show: (row) => row.version ?? "–" },
@@ -39,7 +39,9 @@ export function mount(root, site) {
   const none = element("p", { class: "hint", hidden: true }, "There has been no upgrade through Atoll yet. ", element("code", {}, "atoll upgrade FILE --all"), " starts one.");
   const panel = element("section", { class: "panel", hidden: true }, element("div", { class: "bar" }, heading, state, site.signsHere() && buttons.element), bars.element, here, terms, !site.signsHere() && commands);
   root.classList.add("stack");
-  const all = element("section", { class: "panel", hidden: true }, element("h2", {}, "Sites"), none, rows.element); // until it is known what stands above
+  const listed = element("span", { class: "hint", role: "status" });
+  const finding = element("div", { class: "bar", hidden: true }, searchField("Find sites", "Name, region, address", follow), listed);
+  const all = element("section", { class: "panel", hidden: true }, element("h2", {}, "Sites"), none, finding, rows.element); // until it is known what stands above
   root.append(panel, all);
 
   function draw() {
@@ -53,37 +55,42 @@ export function mount(root, site) {
     );
   }
 
-  site.follow("/data/sites", (answer) => {
-    if (!answer) return;
-    sites = answer.sites.toSorted((a, b) => byName(a.name, b.name));
-    draw();
-  });
-  site.follow("/1/upgrade", (answer, error) => {
+  function follow(find) {
+    stop();
+    stop = site.follow(withQuery("/data/upgrade", { find }), show);
+  }
+  follow("");
+
+  function show(answer, error) {
     if (!answer) return site.tell(explanation(error), "bad");
     release = answer.release;
+    sites = answer.sites.toSorted((a, b) => byName(a.name, b.name));
+    finding.hidden &&= answer.total <= sites.length;
+    setText(listed, `${sites.length} of ${plural(answer.matching, "site")}, failed and late ones first`);
     all.hidden = false;
     panel.hidden = !release;
     none.hidden = Boolean(release);
     if (release) {
-      const places = release.waves.flat();
-      const [kind, text] = stateOf(release, places);
+      const sum = (isCounted) => release.counts.flatMap(Object.entries).reduce((total, [stage, count]) => total + (isCounted(stage) ? count : 0), 0);
+      const [done, total] = [sum(isDone), sum(() => true)];
+      const [kind, text] = stateOf(release, done === total);
       setText(heading, release.is_withdrawn ? `Back from Atoll ${release.version}` : `Upgrade to Atoll ${release.version}`);
-      state.replaceChildren(badge(kind, `${text}: ${places.filter(isDone).length} of ${places.length} sites done`));
-      bars.update(release.waves);
+      state.replaceChildren(badge(kind, `${text}: ${done} of ${total} sites done`));
+      bars.update(release);
       setText(here, aboutHere(site, release.here));
       setText(terms, `Each site must run without problems for ${duration(release.observe_s)} before the next wave begins.`);
       buttons.allow(changesOf(release));
     }
     draw();
     return undefined;
-  });
+  }
 }
 
 const order = (row) => ["failed", "alone", "stopped", "trying", "unable", "waiting", "passed", "ended", undefined].indexOf(row.stage);
 
-function stateOf(release, all) {
+function stateOf(release, isOver) {
   if (release.is_stopped) return ["bad", "stopped after a failure"];
-  if (all.every(isDone)) return ["good", "done"];
+  if (isOver) return ["good", "done"];
   return release.is_paused ? ["warning", "paused"] : ["off", "under way"];
 }
 

@@ -21,6 +21,9 @@ class Figures:
     def __init__(self) -> None:
         self.told: dict[str, Any] = {}
 
+    def asked(self) -> list[str]:
+        return ["site-2"]
+
     async def by_site(self, *_: object) -> dict[str, Any]:
         return self.told
 

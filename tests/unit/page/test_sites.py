@@ -1,6 +1,7 @@
 """What the page shows of sites."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
@@ -14,6 +15,10 @@ MEMBER = {
     "connection": "relayed", "via": "hub", "address": "198.51.100.7", "hidden": True, "homes": ["hub"],
     "last_heard_at": None,
 }  # fmt: skip
+
+
+def listing(members):
+    return SimpleNamespace(briefs=lambda: members, members=lambda only: only)
 
 
 @pytest.mark.parametrize(
@@ -50,7 +55,9 @@ async def test_reports_arrive_while_somebody_looks(monkeypatch: pytest.MonkeyPat
 
     members = [MEMBER, {**MEMBER, "name": "paris"}, {**MEMBER, "name": "lyon", "status": "dead"}]
     reports = SiteReports(ask)
-    views = SiteViews(lambda: members, lambda: {"aa": (1.0, 2.0)}, reports, {"south": (48.1, 11.6)})
+    views = SiteViews(
+        listing(members), lambda _: {"aa": (1.0, 2.0)}, reports, {"south": (48.1, 11.6)}
+    )
     first = views.sites()
     assert first["places"] == {"south": (48.1, 11.6)}
     assert [one["version"] for one in first["sites"]] == [None, None, None]
@@ -80,7 +87,7 @@ async def test_hearing_a_site_does_not_change_the_answer_every_second(monkeypatc
         return views.sites()["sites"][0]
 
     member, reports = {**MEMBER}, SiteReports(ask)
-    views = SiteViews(lambda: [member], dict, reports, {})
+    views = SiteViews(listing([member]), lambda _: {}, reports, {})
     assert shown(1000.0)["silent_min"] is None
     first = shown(1001.0, last_heard_at=870.0)
     assert (first["silent_min"], first["last_heard_at"], first["via"]) == (2, None, "hub")

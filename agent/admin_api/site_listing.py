@@ -1,0 +1,75 @@
+"""Filters and sums up rows of sites, for ``atoll members`` and the web UI."""
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+Json = dict[str, Any]
+"""As in ``json_bodies``, which would make the command line wait for aiohttp."""
+LISTED_MAX = 200
+"""Sites that the web UI shows at a time, and asks for their reports; a browser draws them within a few frames."""
+STATUSES = ("alive", "draining", "suspect", "dead", "left")
+_SEARCHED = ("name", "region", "jurisdiction", "endpoint")
+
+
+@dataclass(frozen=True, slots=True)
+class SiteFilter:
+    """Which sites to list; an empty value allows all."""
+
+    region: str = ""
+    status: str = ""
+    find: str = ""
+    """Part of the name, region, jurisdiction or address."""
+
+    @classmethod
+    def of_query(cls, query: Mapping[str, str]) -> "SiteFilter":
+        """The filter in the query of a request."""
+        return cls(*(query.get(key, "") for key in ("region", "status", "find")))
+
+    def apply(self, rows: Sequence[Json]) -> Sequence[Json]:
+        """The rows that match."""
+        if self.region:
+            rows = [row for row in rows if row["region"] == self.region]
+        if self.status:
+            rows = [row for row in rows if row["status"] == self.status]
+        if text := self.find.lower():
+            rows = [row for row in rows if text in "\n".join([row[k] for k in _SEARCHED]).lower()]
+        return rows
+
+
+def by_region(rows: Iterable[Json], state_of: Callable[[Json], str]) -> list[Json]:
+    """Sums for each region, by name. Keys: region, jurisdictions (the most common first), sites, states {state: sites}."""
+    regions: dict[str, list[Json]] = {}
+    for row in rows:
+        regions.setdefault(row["region"], []).append(row)
+    return [
+        {
+            "region": region, "sites": len(sites), "states": Counter(map(state_of, sites)),
+            "jurisdictions": [one for one, _ in Counter([row["jurisdiction"] for row in sites]).most_common()],
+        }
+        for region, sites in sorted(regions.items())
+    ]  # fmt: skip
+
+
+def in_short(waves: Sequence[Sequence[Json]]) -> list[Counter[str]]:
+    """The number of sites in each stage, for each wave of a rollout or an upgrade."""
+    return [Counter([site["stage"] for site in wave]) for wave in waves]
+
+
+def by_attention(rollout: Json) -> list[str]:
+    """The names of a rollout's sites: failed ones first, then late ones and those on trial."""
+    late, order = set(rollout["late"]), {"failed": 0, "alone": 0, "trying": 2}
+    sites = [site for wave in rollout["waves"] for site in wave]
+    sites.sort(key=lambda one: 1 if one["name"] in late else order.get(one["stage"], 3))
+    return [one["name"] for one in sites]
+
+
+def shortened(rollout: Json, names: Iterable[str]) -> Json:
+    """A rollout with only the named sites in ``waves`` and ``late``, and with ``counts`` and ``late_count`` of all."""
+    kept = set(names)
+    return rollout | {
+        "counts": in_short(rollout["waves"]), "late_count": len(rollout["late"]),
+        "late": [one for one in rollout["late"] if one in kept],
+        "waves": [[one for one in wave if one["name"] in kept] for wave in rollout["waves"]],
+    }  # fmt: skip

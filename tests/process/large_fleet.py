@@ -1,0 +1,130 @@
+"""One real site machine with thousands of members that exist only as records, and the daemon's real views of it.
+
+Nothing is sent: questions to members are answered here and counted.
+"""
+
+import asyncio
+from collections import Counter
+from dataclasses import replace
+from random import Random
+from types import SimpleNamespace
+from typing import Any
+
+from aiohttp import web
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from simulated_sites import KINDS, PLACES, REGIONS
+
+from agent.catalog.release_rollout import release_id
+from agent.catalog.rollout import in_order, rollout_id
+from agent.daemon.admin_members import AdminMembers
+from agent.daemon.admin_model_loading import AdminModels
+from agent.daemon.admin_network import AdminNetwork
+from agent.daemon.admin_reachability import obstacles
+from agent.daemon.admin_rollout_status import AdminRollouts
+from agent.daemon.admin_upgrade_status import AdminUpgrade
+from agent.daemon.cluster_request_stats import ClusterModelRequests
+from agent.daemon.page_models import PageModels
+from agent.foundation.ids import SiteId
+from agent.identity.certificates import issue_site, site_id
+from agent.page import models, sites, upgrades
+from agent.page.sites import SiteReports, SiteViews
+from agent.site.site_events_and_effects import CallReceived
+from agent.wire.catalog_documents import Release, Rollout
+from agent.wire.gateway_control_messages import model_key
+from agent.wire.membership_records import (
+    STATEMENTS,
+    Endpoint,
+    Feature,
+    Passport,
+    RolloutProgress,
+    Served,
+    Signed,
+    SiteRecord,
+    Stage,
+)
+from agent.wire.mesh_calls import Introduction, Push
+from tests.unit.identity.cluster_of_keys import NOW
+from tests.unit.site.sites_of_one_cluster import World, deployment, model
+
+MODELS = 20
+ROLLOUT = replace(deployment("2", "model-0"), rollout=Rollout("1", 1))
+RELEASE = Release("release", "atoll", "0.2.0", (), (), Rollout(attempt=1))
+SLOW = 3
+"""Sites of the first wave that have not passed, although the second has begun."""
+
+
+class LargeFleet:
+    """Members are named ``shop-paris-17``; all serve ``MODELS`` models, and one in a hundred is drained."""
+
+    def __init__(self, count: int) -> None:
+        self._world, self._random = World(), Random(1)
+        self.site = site = self._world.add().site
+        self.asked = Counter[str]()
+        """Questions by the member's name."""
+        keys = {site_id((key := self._key()).public_key()): key for _ in range(count - 1)}
+        trials = self._trials(keys)
+        news = [self._member(at, keys[one], trials[one]) for at, one in enumerate(keys)]
+        site.step(CallReceived(0, site.me, Push(tuple(news), ())), self._world.now)
+        versions = [model("1", f"model-{number}") for number in range(MODELS)]
+        self._world.submit(self._world.nodes[0], *versions, model("2", "model-0"), ROLLOUT, RELEASE)
+        stub: Any = SimpleNamespace(
+            site=site, traffic=None, view=SimpleNamespace(hurry=list), renewing=SimpleNamespace(away=list),
+            homes=SimpleNamespace(homes=(), guests=(), guest_hosts={}), register=lambda *_, **__: None, ask=self._ask,
+            obstacles=lambda only: obstacles(site, None, self._world.now, only),
+        )  # fmt: skip
+        stub.network = AdminNetwork(site, stub)
+        self.members, self.models = AdminMembers(stub), AdminModels(stub, stub, stub)
+        self.rollouts, self.upgrade = AdminRollouts(site), AdminUpgrade(site)
+        self.page_models = PageModels(site, self.models, self.rollouts, stub, ClusterModelRequests(site, stub, stub))  # fmt: skip
+
+    def views(self, reports: SiteReports) -> SiteViews:
+        """The sites as the page gets them."""
+        return SiteViews(self.members, lambda _: {}, reports, PLACES)
+
+    def routes(self, reports: SiteReports) -> list[web.RouteDef]:
+        """What the page asks about sites, models and upgrades."""
+        views = self.views(reports)
+        return [*sites.routes(views), *upgrades.routes(self.upgrade.upgrade, views), *models.routes(self.page_models)]  # fmt: skip
+
+    async def report(self, name: str) -> dict[str, Any]:
+        """A member's report, with another temperature each time."""
+        await self._ask(name)
+        return {
+            "version": "0.1.0", "state": "ready", "reasons": [], "uptime_s": 60.0, "models": [],
+            "power_w": 12.0, "temperature_c": self._random.uniform(40, 60),
+        }  # fmt: skip
+
+    async def _ask(self, name: str, *_: object) -> dict[str, Any]:
+        self.asked[name] += 1
+        await asyncio.sleep(0.002)
+        return {"models": {"model-0:1": {"requests": 300, "errors": 0, "p99_ms": 20.0}}}
+
+    def _key(self) -> Ed25519PrivateKey:
+        return Ed25519PrivateKey.from_private_bytes(self._random.randbytes(32))
+
+    def _trials(self, members: dict[SiteId, Any]) -> dict[SiteId, list[RolloutProgress]]:
+        found: dict[SiteId, list[RolloutProgress]] = {one: [] for one in members}
+        for id_, version in ((rollout_id(ROLLOUT), "model-0:2"), (release_id(RELEASE), "0.2.0")):
+            for place, one in enumerate(in_order(version, members)):
+                stage = Stage.TRYING if place < len(members) // 5 else Stage.WAITING
+                stage = Stage.PASSED if SLOW <= place < len(members) // 10 else stage
+                found[one].append(RolloutProgress(id_, stage, is_up=True))
+        return found
+
+    def _member(
+        self, number: int, key: Ed25519PrivateKey, trials: list[RolloutProgress]
+    ) -> Introduction:
+        issuer, region = self._world.keys.issuer, list(REGIONS)[number % len(REGIONS)]
+        claims = replace(
+            self.site.identity.claims, name=f"{KINDS[number % 4]}-{region}-{number}", region=region,
+            jurisdiction=REGIONS[region][0],
+        )  # fmt: skip
+        record = SiteRecord(
+            site_id(key.public_key()), 1 << 32, 1, 1 << 32, "draining" if number % 100 == 99 else "alive",
+            Endpoint(f"198.18.{number >> 8}.{number & 255}", 7411, 7412), 0.0, 1.0,
+            tuple(Served(model_key(f"model-{one}", "1"), 900 + number) for one in range(MODELS)), bytes(8),
+            trials=tuple(trials), features=int(Feature.ONE_PORT | Feature.RELAY),
+        )  # fmt: skip
+        body = STATEMENTS.pack(record)
+        passport = Passport((issue_site(issuer, key.public_key(), claims, NOW), issuer.certificate))
+        return Introduction(passport, Signed(body, key.sign(body)))
