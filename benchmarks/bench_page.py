@@ -1,23 +1,33 @@
-"""The web UI (``atoll ui``) with 200 simulated sites and 1,000 models, in headless Chromium.
+"""The web UI (``atoll ui``) in headless Chromium: with 200 simulated sites and 1,000 models, and with 5,000 members.
 
 Run: make bench-page
 
 The figures are CPU time of the page's main thread: scripts, styles and layout, without painting, which the GPU
 does. A screen shows a new frame every 17 ms, and people notice a pause of 50 ms. The displayed values change at most once a second.
+The 5,000 members are records in a real site machine; what the daemon computes of them is CPU time of the control process.
 """
 
 import asyncio
+import gc
 import tempfile
+import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import aiohttp
 import harness  # noqa: F401 - sets the import path
+import orjson
 from chromium import FRAMES, Chromium
+from large_fleet import LargeFleet
 from report import Row, publish, row
 from simulated_page import SimulatedPage
 
+from agent.admin_api.site_listing import SiteFilter
+from agent.cli.output import ROWS_MAX
+from agent.page.sites import SiteReports
+
 RUNS = 5
+MEMBERS = 5000
 ZOOMS = 60
 ZOOM = f"""new Promise((resolve) => {{
   let count = 0;
@@ -46,10 +56,11 @@ async def main() -> None:
             page = await SimulatedPage.start(browser, Path(folder))
             try:
                 rows = await _measure(browser, page)
+                large = await _measure_large(browser, page)
             finally:
                 await browser.close()
                 await page.close()
-    publish("page", {"": rows})
+    publish("page", {"": rows, "5,000 members": large})
 
 
 async def _measure(browser: Chromium, page: SimulatedPage) -> list[Row]:
@@ -75,6 +86,34 @@ async def _measure(browser: Chromium, page: SimulatedPage) -> list[Row]:
                 row(f"{title}: a frame while zooming", [one / ZOOMS for one in runs], "ms", 17)
             )
         rows.append(row(f"{title}: all figures change", await _busy_ms(browser, change), "ms", 50))
+    return rows
+
+
+async def _measure_large(browser: Chromium, page: SimulatedPage) -> list[Row]:
+    fleet, reports = LargeFleet(MEMBERS), SiteReports(lambda _: asyncio.sleep(0, {}))
+    gc.freeze()  # as the daemon does after its start
+    views, rows = fleet.views(reports), []
+    for title, compute in (
+        ("sites", views.sites),
+        ("`atoll members`", lambda: fleet.members.summary(SiteFilter(), ROWS_MAX)),
+        ("`atoll members --json`", fleet.members.members),
+        ("`atoll model list`, 20 models at each site", fleet.models.models),
+        ("`atoll rollout status`", lambda: fleet.rollouts.rollouts("")),
+        ("`atoll upgrade status`", fleet.upgrade.upgrade),
+    ):
+        runs = []
+        for _ in range(RUNS):
+            began_s, size = time.thread_time(), len(orjson.dumps(compute()))
+            runs.append(1000 * (time.thread_time() - began_s))
+        rows += [row(f"{title}: computed", runs, "ms"), row(f"{title}: sent", [size / 1000], "kB")]
+    await reports.close()
+    await page.show_fleet(fleet)
+    for title, view, picture, sign in (*VIEWS, ("upgrades", "upgrades", "", "td")):
+        await browser.go("about:blank")
+        await page.open(view, picture)
+        await browser.until(f"!!document.querySelector('{sign}')")
+        runs = await _busy_ms(browser, lambda: asyncio.sleep(1.0))
+        rows.append(row(f"{title}: a second in the browser while reports arrive", runs, "ms", 50))
     return rows
 
 

@@ -14,7 +14,6 @@ import re
 from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from operator import attrgetter
 from typing import Any, Final, TypeAlias, TypeVar, assert_never
 
 from agent.catalog.document_lifetime import KEPT_DAYS, is_forgotten, is_in_use
@@ -34,6 +33,7 @@ from agent.wire.catalog_documents import (
     Stamp,
     Submitter,
     UnknownDocument,
+    is_long,
     key_of,
 )
 from agent.wire.limits import (
@@ -100,6 +100,8 @@ class Catalog:
         self._parts = b""
         """Cache of ``parts``; cleared by each change."""
         self._signatures: set[bytes] = set()
+        self.long: dict[bytes, Key] = {}
+        """Documents that older sites cannot read, by signature."""
         self._sum = 0
         self._changes: deque[tuple[bytes, tuple[str, str]]] = deque(maxlen=CHANGES_KEPT)
         """The latest changes: the digest before each, and its key."""
@@ -154,6 +156,8 @@ class Catalog:
         self._bodies.pop(type(body), None)
         self._parts = b""
         self._signatures.add(document.signature)
+        if is_long(document, body):
+            self.long[document.signature] = head.key
         self._sum = (self._sum + int.from_bytes(hashed, "big")) % _SUM_LIMIT
         return True
 
@@ -203,6 +207,7 @@ class Catalog:
         """Remove an entry from the sums and counts."""
         self._sum = (self._sum - _weight(entry.head)) % _SUM_LIMIT
         self._signatures.discard(entry.document.signature)
+        self.long.pop(entry.document.signature, None)
         self.in_use -= is_in_use(entry.body)
 
     def may_hold(self, document: Document) -> bool:
@@ -383,10 +388,13 @@ def _may_win(mine: CatalogEntry, theirs: Order) -> bool:
 
 
 def _oldest_that_fit(entries: list[CatalogEntry]) -> tuple[Document, ...]:
-    """Return the oldest documents that fit into one reply, since newer ones may build on them."""
+    """Return the oldest documents that fit into one reply, since newer ones may build on them.
+
+    Long ones come last: they are withheld from older sites, and must not take the room of the others.
+    """
     chosen: list[Document] = []
     room = SYNC_BYTES_MAX
-    for entry in sorted(entries, key=attrgetter("order")):
+    for entry in sorted(entries, key=lambda one: (is_long(one.document, one.body), one.order)):
         room -= len(entry.document.body) + 256  # stamp, author, signature and framing
         if room < 0:
             break

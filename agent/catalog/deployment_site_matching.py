@@ -4,7 +4,7 @@ There is no coordinator: each site evaluates the same deployments. A site outsid
 never holds it, whatever a deployment says (fail-closed: an unknown model or label means no).
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Protocol
 
@@ -14,6 +14,12 @@ from agent.identity.claims import Claims
 from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.residency_matching import Group, is_within
+
+SEARCHED_MAX = 32
+"""A shorter list is searched as quickly as a set."""
+SETS_MAX = 128
+"""Long lists whose sets are cached; the longest takes 0.5 MB."""
+_SETS: dict[int, tuple[tuple[str, ...], frozenset[str]]] = {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,6 +128,18 @@ def selects(
     )
 
 
+def as_set(names: tuple[str, ...]) -> Collection[str]:
+    """Return a document's list of sites in a form that is quick to search, as that is done for each member."""
+    if len(names) < SEARCHED_MAX:
+        return names
+    # By identity: hashing the list would take as long as searching it. The cache keeps it alive, so its id stays its own.
+    if (known := _SETS.get(id(names))) is None:
+        if len(_SETS) >= SETS_MAX:
+            del _SETS[next(iter(_SETS))]
+        known = _SETS[id(names)] = names, frozenset(names)
+    return known[1]
+
+
 def _evaluate(
     deployment: Deployment,
     catalog: ModelCatalog,
@@ -200,7 +218,7 @@ def _why_not_selected(
     if not deployment.is_active:
         return "the deployment was withdrawn"
     for names, mine, what in (
-        (deployment.sites, place.name, "sites"),
+        (as_set(deployment.sites), place.name, "sites"),
         (deployment.tiers, place.tier, "tiers"),
         (deployment.regions, place.region, "regions"),
     ):

@@ -380,7 +380,7 @@ class SiteRollout:
         if terms.patience_s and (has_begun or not self._lacking_evidence(terms, planned, number)):
             deadline = self._deadline(terms, number, len(awaited) - len(slow), now)
             is_tolerable = len(slow) <= max(1, (len(awaited) - 1) // 2)
-            if now < deadline:
+            if now < deadline and not _is_left_behind(planned, number):
                 self._wake_at = deadline
                 self.waits_until = deadline if is_tolerable else NEVER
             elif len(awaited) == 1 and slow[0].presence == "alive" and _stand_in(planned, number):
@@ -415,6 +415,14 @@ class SiteRollout:
         if answered < terms.requests_min and not is_over:
             return f"wave {number} has answered {answered} requests of {terms.requests_min}"
         return ""
+
+
+def _is_left_behind(planned: list[list[RolloutPeer]], number: int) -> bool:
+    """Whether most of the others have stopped waiting for a wave, so that a site that comes later need not begin to."""
+    is_last = number + 1 == len(planned)
+    awaited = [one for one in planned[number if is_last else number + 1] if _is_awaited(one)]
+    ahead = (Stage.ENDED,) if is_last else GONE_ON
+    return 2 * sum(one.stage in ahead for one in awaited) > len(awaited)
 
 
 def _stand_in(planned: list[list[RolloutPeer]], number: int) -> bool:

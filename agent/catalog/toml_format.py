@@ -45,10 +45,18 @@ from agent.wire.catalog_documents import (
     Submitter,
     key_of,
 )
-from agent.wire.limits import BLOB_BYTES_MAX, DOCUMENTS_MAX, GOLDEN_CHARS_MAX, UPSTREAM_CHARS_MAX
+from agent.wire.limits import (
+    BLOB_BYTES_MAX,
+    DOCUMENTS_MAX,
+    GOLDEN_CHARS_MAX,
+    MEMBERS_MAX,
+    UPSTREAM_CHARS_MAX,
+)
 
 DOCUMENTS_PER_FILE_MAX = DOCUMENTS_MAX
 """Enough for the whole catalog."""
+LIST_SHOWN_MAX = 100
+"""Names of a list that a change shows."""
 _IS_NAME = Matches(NAME, "it must be lower-case letters, digits and . _ - (at most 64)")
 _IS_NAME_OR_EMPTY = Matches(
     re.compile(f"(?:{NAME.pattern})?"),
@@ -140,7 +148,7 @@ class DeploymentTable:
     """``[deployment.MODEL]``."""
 
     version: Annotated[str, _IS_MODEL]
-    sites: Annotated[tuple[str, ...], LengthLimit(1024), Each(_IS_NAME)] = ()
+    sites: Annotated[tuple[str, ...], LengthLimit(MEMBERS_MAX), Each(_IS_NAME)] = ()
     tiers: Annotated[tuple[Literal["edge", "regional", "core"], ...], LengthLimit(3)] = ()
     regions: Annotated[tuple[str, ...], LengthLimit(64), Each(_IS_NAME)] = ()
     jurisdictions: Places = ()
@@ -308,10 +316,23 @@ def changes(former: Body | None, body: Body) -> list[str]:
     after = table_of(body)
     names = [*after, *(name for name in before if name not in after)]
     return [
-        f"{name}: {_shown(before.get(name))} -> {_shown(after.get(name))}"
+        f"{name}: {_change(before.get(name), after.get(name))}"
         for name in names
         if before.get(name) != after.get(name)
     ]
+
+
+def _change(before: object, after: object) -> str:
+    """Return both values; of a long list, only what is added and removed."""
+    old, new = (one if isinstance(one, tuple) else () for one in (before, after))
+    if max(len(old), len(new)) <= LIST_SHOWN_MAX:
+        return f"{_shown(before)} -> {_shown(after)}"
+    text = f"{len(old) or '-'} -> {len(new) or '-'} names"
+    for word, names in (("added", {*new} - {*old}), ("removed", {*old} - {*new})):
+        if names:
+            more = f" and {len(names) - LIST_SHOWN_MAX} more" if len(names) > LIST_SHOWN_MAX else ""
+            text += f"; {word} {_toml(tuple(sorted(names)[:LIST_SHOWN_MAX]))}{more}"
+    return text
 
 
 def _values(source: object, table: type, **given: object) -> dict[str, Any]:

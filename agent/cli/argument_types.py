@@ -6,7 +6,10 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from agent.cli.text_files import read_text
+from agent.foundation.errors import AtollError
 from agent.foundation.valid_name_patterns import JOB_ID, JURISDICTION, MODEL, NAME, SCOPE
+from agent.wire.limits import DOCUMENT_BYTES_MAX, MEMBERS_MAX
 
 if TYPE_CHECKING:
     from agent.wire.catalog_documents import Stamp
@@ -54,6 +57,23 @@ def address(text: str) -> str:
 def names(text: str) -> tuple[str, ...]:
     """Names separated by commas."""
     return tuple(dict.fromkeys(name(part.strip()) for part in text.split(",")))
+
+
+def sites(text: str) -> tuple[str, ...]:
+    """Names of sites separated by commas, or ``@FILE`` with names separated by commas or white space."""
+    if text.startswith("@"):
+        try:
+            listed = read_text(Path(text[1:]), DOCUMENT_BYTES_MAX)
+        except AtollError as error:
+            raise argparse.ArgumentTypeError(str(error)) from None
+        if not (parts := listed.replace(",", " ").split()):  # an empty list would mean all sites
+            raise argparse.ArgumentTypeError(f"{text[1:]} names no site")
+        text = ",".join(parts)
+    if len(found := names(text)) > MEMBERS_MAX:
+        raise argparse.ArgumentTypeError(
+            f"{len(found)} sites are named; the limit is {MEMBERS_MAX}"
+        )
+    return found
 
 
 def count(text: str) -> int:

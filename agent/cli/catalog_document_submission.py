@@ -6,7 +6,7 @@ The admin key never leaves this process: the agent sees signed documents only.
 import argparse
 import base64
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
@@ -19,7 +19,7 @@ from agent.drivers import keystore
 from agent.foundation.errors import AtollError, ConfigError, Malformed, Refused
 from agent.identity.document_signing import check_names, sign_packed
 from agent.wire.catalog_documents import BODIES, Body, Document, Stamp
-from agent.wire.limits import DOCUMENTS_PER_REQUEST_MAX
+from agent.wire.limits import DOCUMENTS_PER_REQUEST_MAX, REQUEST_DOCUMENTS_BYTES_MAX
 from agent.wire.messagepack_codec import pack
 
 B = TypeVar("B", bound=Body)
@@ -86,16 +86,31 @@ def submit_bodies(
     return submit_packed(client, signer, [BODIES.pack(body) for body in bodies])
 
 
+def requests_of(groups: Iterable[Sequence[bytes]]) -> Iterator[list[bytes]]:
+    """Divide packed bodies into as many as the agent takes at once; those of a group stay together."""
+    step: list[bytes] = []
+    for group in groups:
+        size = sum(map(len, (*step, *group)))
+        if step and (
+            len(step) + len(group) > DOCUMENTS_PER_REQUEST_MAX or size > REQUEST_DOCUMENTS_BYTES_MAX
+        ):
+            yield step
+            step = []
+        step += group
+    if step:
+        yield step
+
+
 def submit_packed(
     client: AdminClient, signer: Ed25519PrivateKey, bodies: Sequence[bytes]
 ) -> list[dict[str, Any]]:
     """As ``submit_bodies``, for packed bodies: fields that this version does not know are kept.
 
-    More than ``DOCUMENTS_PER_REQUEST_MAX`` are submitted in several steps, in their order.
+    More than fit into one request are submitted in several steps, in their order.
     """
     results: list[dict[str, Any]] = []
-    for first in range(0, len(bodies), DOCUMENTS_PER_REQUEST_MAX):
-        step = bodies[first : first + DOCUMENTS_PER_REQUEST_MAX]
+    first = 0
+    for step in requests_of([(one,) for one in bodies]):
         try:
             results += _submit_step(client, signer, step, is_first=first == 0)
         except AtollError as error:
@@ -107,6 +122,7 @@ def submit_packed(
                 why=f"{error.why}; {taken}" if error.why else taken,
                 mend=f"{error.mend}; then run the command again: it continues with the rest",
             ) from error
+        first += len(step)
     return results
 
 

@@ -21,7 +21,7 @@ from agent.cli.language_conversion import converted, is_language_model
 from agent.cli.model_code_bundling import bundled, is_code
 from agent.cli.model_files import ModelFile, opened
 from agent.cli.model_push_documents import PushPlan, blobs_in
-from agent.cli.model_removal_confirmation import confirm_losses
+from agent.cli.model_removal_confirmation import NAMES_SHOWN_MAX, confirm_losses
 from agent.cli.output import ROWS_MAX, abridged, clean, print_json, size, span
 from agent.cli.wheel_locking import locked_wheels
 from agent.foundation.errors import AtollError, NotFound, UsageError
@@ -230,6 +230,12 @@ def _warn_of_absent_sites(client: AdminClient, plan: PushPlan, expected: Sequenc
     present = set(expected)
     absent = [name for name in deployment.sites if name not in present]
     members = {row["name"]: row for row in client.get("/1/members")["members"]} if absent else {}
+    if len(absent) > ROWS_MAX:
+        text = "they serve it once they are alive, if its residency allows"
+        print(
+            f"atoll: {abridged(absent, NAMES_SHOWN_MAX)} do not get it now; {text}", file=sys.stderr
+        )
+        return
     for name in absent:
         if (member := members.get(name)) is None:
             text = f"no site {name!r} is known; it serves the model once it joins"

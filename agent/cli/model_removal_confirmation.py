@@ -6,14 +6,13 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
+from agent.cli.catalog_document_submission import requests_of
 from agent.cli.client import AdminClient
 from agent.cli.output import abridged, clean
 from agent.foundation.errors import UsageError
 from agent.wire.catalog_documents import BODIES, Body, Deployment, ModelVersion
 
 NAMES_SHOWN_MAX = 8
-CHANGES_PER_REQUEST = 32
-"""A deployment and its version are together; twice as many documents are what the agent takes at once."""
 _KEEP = "; to keep it there, name those sites too or leave out the placement options"
 
 
@@ -43,9 +42,7 @@ def confirm_losses(
     placed = {one.model for one in deployments}
     changes += [(version,) for version in versions.values() if version.name not in placed]
     rows: list[dict[str, Any]] = []
-    for start in range(0, len(changes), CHANGES_PER_REQUEST):
-        page = changes[start : start + CHANGES_PER_REQUEST]
-        packed = [BODIES.pack(one) for change in page for one in change]
+    for packed in requests_of([BODIES.pack(one) for one in change] for change in changes):
         given = {"bodies": [base64.b64encode(one).decode() for one in packed]}
         rows += client.post("/1/publishing/plan", given)["plans"]
     withdrawn = {b.model for b in bodies if isinstance(b, Deployment) and not b.is_active}

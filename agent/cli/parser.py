@@ -118,7 +118,7 @@ model push  model_push:push  Publish a model and serve it.
   --upstream NAME  name  sites pass requests on to the server that they have configured as [upstreams.NAME]
   --wheels FOLDER  Path  folder with wheels for the code's requirements.txt (default: pip fetches them)
   --residency DE,FR  labels  jurisdictions where it may be stored and run (default: same as the previous version, or anywhere)
-  --sites A,B  names alone =()  serve it at these sites (default: same as the previous version, or this site)
+  --sites A,B  sites alone =()  serve it at these sites, or with @FILE at those that the file names (default: same as the previous version, or this site)
   --everywhere  flag alone  serve it at every allowed site
   --replicas N  count alone =0  serve it at N sites, chosen automatically
   --tiers edge,core  tiers =()  only at sites of these tiers
@@ -350,7 +350,7 @@ trust import  trust_log_changes:import_entries  Submit entries that were signed 
 upgrade  upgrade:upgrade  Upgrade Atoll at sites that were installed from the Debian package.
   files FILE +  text  the Debian package, one for each type of machine; or status, pause, resume, or back (return to the previous version)
   --all  flag alone  at every site (default: at this one)
-  --sites A,B  names alone =()  at these sites
+  --sites A,B  sites alone =()  at these sites, or with @FILE at those that the file names
   --waves 10,50  waves =5,25  percentage of sites that are upgraded after each wave; a last wave takes the rest (5,25)
   --observe TIME  seconds =5m  how long each site must run without problems before the next wave begins (5m)
   --patience TIME  seconds =10m  how much longer a wave waits for a few slow sites, which then follow later; 0: without limit (10m)

@@ -15,7 +15,7 @@ from agent.cli.catalog_document_submission import load_signer, submit_bodies
 from agent.cli.client import AdminClient
 from agent.cli.config_lookup import admin_client
 from agent.cli.debian_package_reader import DebianPackage
-from agent.cli.output import clean, print_json, size, span
+from agent.cli.output import ROWS_MAX, abridged, clean, print_json, size, span
 from agent.cli.text_files import unreadable
 from agent.cli.verified_release_lookup import newest_release
 from agent.cli.wave_tables import print_progress
@@ -82,7 +82,7 @@ def publish(args: argparse.Namespace) -> int:
             {"version": version, "sites": list(sites), "builds": [_shown(one) for one in builds]}
         )
         return 0
-    where = ", ".join(sites) or "all sites"
+    where = abridged(sites, ROWS_MAX) or "all sites"
     total = size(sum(one.bytes for one in builds))
     print(
         f"Atoll {version} ({total}) is signed for {where}; sites send each other what has changed"

@@ -12,6 +12,7 @@ from agent.drivers.clock import wall_s
 from agent.foundation.errors import UsageError
 from agent.identity.document_signing import labels_of
 from agent.identity.jurisdiction_parsing import check_labels, zones_of
+from agent.site.long_site_lists import require_readable
 from agent.site.site_events_and_effects import (
     DrainRequested,
     LeaveRequested,
@@ -56,7 +57,8 @@ class AdminCommands:
 
         Raises:
             Malformed: a document does not decode. None is taken.
-            Refused: a signature is not an admin's, or the stamp lies in the future. None is taken.
+            Refused: a signature is not an admin's, the stamp lies in the future, or a living member could not
+                read it. None is taken.
         """
         decoded = [unpack(Document, data, 2 * DOCUMENT_BYTES_MAX) for data in documents]
         bodies = [self._parts.site.state_sync.check(document) for document in decoded]
@@ -64,6 +66,8 @@ class AdminCommands:
         zones = {*zones_of(trust.jurisdictions, trust.groups), *self._places()}
         for body in bodies:
             check_labels(labels_of(body), zones)
+        site = self._parts.site
+        require_readable(zip(decoded, bodies, strict=True), site.swim, site.identities)
         token, future = self._parts.effect_runner.expect()
         self._parts.driver.feed(Submitted(token, tuple(decoded)))
         errors = await future

@@ -38,9 +38,9 @@ from agent.foundation.errors import (
     Refused,
     UsageError,
 )
-from agent.wire.limits import DOCUMENT_BYTES_MAX, DOCUMENTS_PER_REQUEST_MAX
+from agent.wire.limits import DOCUMENTS_PER_REQUEST_MAX, REQUEST_DOCUMENTS_BYTES_MAX
 
-BODY_BYTES_MAX = DOCUMENTS_PER_REQUEST_MAX * (DOCUMENT_BYTES_MAX + 1024) * 4 // 3 + 4096
+BODY_BYTES_MAX = (REQUEST_DOCUMENTS_BYTES_MAX + DOCUMENTS_PER_REQUEST_MAX * 1024) * 4 // 3 + 4096
 """The largest JSON body: that many documents in base64."""
 WATCHERS_MAX = 32
 """Open job streams: each is one subscription in the daemon."""

@@ -14,6 +14,7 @@ from agent.daemon.admin_reachability import own_reasons
 from agent.drivers.clock import monotonic_s
 from agent.drivers.memory_tuning import resident_bytes
 from agent.foundation.countries import folded
+from agent.site.long_site_lists import unread
 
 JOBS_AGE_S = 10.0
 """Monitoring may ask for the status at every site; one that does not follow a job reads it at most this often."""
@@ -97,6 +98,7 @@ class AdminStatus:
         reasons += parts.site.duplicates.reports(monotonic_s())
         reasons += parts.site.site_blobs.rollouts.rollback_reasons()
         reasons += parts.site.upgrade.reasons()
+        reasons += unread(parts.site.catalog, parts.site.swim, parts.site.identities)
         reasons += parts.site.blob_retention.damaged()
         reasons += self._recovered()
         if parts.site.site_jobs.barred_because not in ("", *reasons):

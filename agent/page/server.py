@@ -61,7 +61,7 @@ ADMIN_ROUTES = frozenset(
 """Routes of the admin API that the page may use. None of them gives out keys, tokens or data of applications."""
 CONNECTIONS_MAX = 256
 """A browser opens up to six."""
-BODY_BYTES_MAX = 512 << 10
+BODY_BYTES_MAX = 960 << 10
 """A signed document in base64 is the largest thing that the page sends in one piece."""
 IDLE_TIMEOUT_S = 30.0
 BACKLOG = 64

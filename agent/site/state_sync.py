@@ -25,6 +25,7 @@ from agent.identity.known_identities import KnownIdentities
 from agent.identity.trust_log import TrustLog
 from agent.membership.events import CATALOG_DIFFERS, PERIODIC, VIEWS_DIFFER
 from agent.membership.swim import Swim
+from agent.site.long_site_lists import reads_long_lists
 from agent.site.member_sync import MemberSync
 from agent.site.site_events_and_effects import Noted, Persist, SiteEffect
 from agent.wire.catalog_documents import Body, Document, Submitter, key_of
@@ -173,8 +174,9 @@ class StateSync:
                 parts, is_all = self._catalog.parts(), False
         else:
             difference = self._catalog.missing(request.documents)
-        documents = difference.newer_here[:DOCUMENTS_PER_MESSAGE_MAX]
-        is_all = is_all and len(documents) == len(difference.newer_here)
+        readable = self._readable(difference.newer_here, asker)
+        documents = readable[:DOCUMENTS_PER_MESSAGE_MAX]
+        is_all = is_all and len(documents) == len(readable)
         entries, is_all_trust = self._trust_lacking(request.trust)
         has_same_trust = request.trust_digest == self._trust.digest8 and not self._trust.trouble
         is_all_trust = is_all_trust and (has_same_trust or not request.trust_digest)
@@ -200,8 +202,18 @@ class StateSync:
         documents = documents[:DOCUMENTS_PER_MESSAGE_MAX]
         entries, is_all_trust = self._trust_lacking(reply.trust)
         is_all = is_all and len(documents) == count and is_all_trust
+        documents = self._readable(documents, to)
         something = members or documents or entries
         return (Push(members, documents, entries) if something else None), is_all
+
+    def _readable(
+        self, documents: tuple[Document, ...], site: SiteId | None
+    ) -> tuple[Document, ...]:
+        """Leave out what an older site cannot read; it would drop the whole message."""
+        member = None if site is None else self._swim.members().get(site)
+        if member is not None and reads_long_lists(member.record):
+            return documents
+        return tuple(one for one in documents if one.signature not in self._catalog.long)
 
     def _trust_lacking(self, theirs: TrustHeads | None) -> tuple[tuple[bytes, ...], bool]:
         if theirs is None:

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Annotated, Literal
 
 from agent.catalog.catalog import Catalog
+from agent.catalog.deployment_site_matching import as_set
 from agent.catalog.release_rollout import (
     Neighbour,
     Overtaking,
@@ -150,11 +151,11 @@ class SiteUpgrade:
 
     def peers_of(self, release: Release, now: float) -> dict[SiteId, RolloutPeer]:
         """The other sites that take part, as they are now; also if this one has ended or takes no part."""
-        id_ = release_id(release)
+        id_, named = release_id(release), as_set(release.sites)
         found: dict[SiteId, RolloutPeer] = {}
         for site, member in self._swim.members().items():
             identity, trial = self._identities.get(site), self._trial_of(member, id_, now)
-            if identity is None or (release.sites and identity.claims.name not in release.sites):
+            if identity is None or (named and identity.claims.name not in named):
                 continue
             if trial is None and (member.state == "left" or now > self._known_at + ANNOUNCED_S):
                 continue

@@ -14,7 +14,14 @@ from dataclasses import dataclass, field
 from typing import Annotated, Literal
 
 from agent.foundation.ids import Digest, JobId
-from agent.wire.limits import DOCUMENT_BYTES_MAX, GOLDEN_CHARS_MAX, UPSTREAM_CHARS_MAX
+from agent.wire.limits import (
+    DOCUMENT_BYTES_MAX,
+    GOLDEN_CHARS_MAX,
+    MEMBERS_MAX,
+    OLDER_DOCUMENT_BYTES_MAX,
+    OLDER_SITES_MAX,
+    UPSTREAM_CHARS_MAX,
+)
 from agent.wire.membership_records import Counter, Identifier, Jurisdictions, Name, Site
 from agent.wire.messagepack_codec import AtMost, Length, Range, Tagged, omitted
 
@@ -22,6 +29,7 @@ KIND_CHARS_MAX = 16
 BlobDigest = Annotated[Digest, Length(32)]
 OptionalDigest = Annotated[bytes, AtMost(32)]
 """A ``BlobDigest``, or empty."""
+SiteNames = Annotated[tuple[Name, ...], AtMost(MEMBERS_MAX)]
 Pattern = Annotated[str, AtMost(64)]
 """A name in which ``*`` stands for any number of letters."""
 
@@ -136,7 +144,7 @@ class Deployment:
 
     model: Name
     version: Name
-    sites: Annotated[tuple[Name, ...], AtMost(1024)]
+    sites: SiteNames
     """Site names; empty = every site that matches the rest."""
     tiers: Annotated[tuple[Literal["edge", "regional", "core"], ...], AtMost(3)] = ()
     regions: Annotated[tuple[Name, ...], AtMost(64)] = ()
@@ -200,7 +208,7 @@ class Job:
     """Name of the published model; empty = do not publish."""
     residency: Jurisdictions
     """Jurisdictions in which parameters and updates may be stored; empty = anywhere."""
-    deploy_sites: Annotated[tuple[Name, ...], AtMost(1024)] = ()
+    deploy_sites: SiteNames = ()
     """Sites that serve the published model; empty = all allowed by ``residency``."""
     is_cancelled: bool = False
     is_float_mean: bool = omitted(False)
@@ -332,7 +340,7 @@ class Release:
     """The program: ``atoll``."""
     version: Name
     builds: Annotated[tuple[Build, ...], AtMost(8)]
-    sites: Annotated[tuple[Name, ...], AtMost(1024)]
+    sites: SiteNames
     """Names of the sites that take it; empty = all."""
     rollout: Rollout
     source: OptionalDigest = b""
@@ -400,6 +408,13 @@ class Key:
     name: Annotated[str, AtMost(160)]
     """``model:version`` for a ModelVersion, ``model`` for a Deployment, ``id`` for a Job, else
     ``name``."""
+
+
+def is_long(document: Document, body: Body) -> bool:
+    """Whether only sites with ``Feature.LONG_LISTS`` can read a document."""
+    names = body.sites if isinstance(body, Deployment | Release) else ()
+    names = body.deploy_sites if isinstance(body, Job) else names
+    return len(names) > OLDER_SITES_MAX or len(document.body) > OLDER_DOCUMENT_BYTES_MAX
 
 
 def key_of(body: Body) -> Key:

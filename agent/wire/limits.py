@@ -42,8 +42,14 @@ HOMES_MAX = 2
 RELAY_PLACES_MAX, RELAY_PLACE_CHARS_MAX = 4, 16
 """Foreign jurisdictions whose relays a site allows; a group counts as one. They must fit into its record."""
 
-DOCUMENT_BYTES_MAX = 32 << 10
-"""Documents hold decisions; data is stored in blobs."""
+DOCUMENT_BYTES_MAX = 704 << 10
+"""Room for the longest names of ``MEMBERS_MAX`` sites. Documents hold decisions; data is stored in blobs."""
+
+OLDER_DOCUMENT_BYTES_MAX, OLDER_SITES_MAX = 32 << 10, 1024
+"""Size of a document, and names of sites in it, that a site without ``Feature.LONG_LISTS`` can read."""
+
+REQUEST_DOCUMENTS_BYTES_MAX = 2 << 20
+"""Documents that an admin can submit together; older agents take as much."""
 
 DOCUMENTS_IN_USE_MAX = 50_000
 """Model versions, deployments, policies and tokens that were not withdrawn. 500 models with a
@@ -87,7 +93,7 @@ FLEET_TOKENS_MAX = 10_000
 Sites of the first release use only 1,024 of them."""
 
 GOLDEN_CHARS_MAX = 24 << 10
-"""Size of a golden request with its expected answer; a whole document may have 32 KiB."""
+"""Size of a golden request with its expected answer; older sites read documents of 32 KiB."""
 
 UPSTREAM_CHARS_MAX = 256
 """Names of an upstream and its model; Hugging Face's have at most 96 letters."""

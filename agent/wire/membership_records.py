@@ -167,6 +167,8 @@ class Feature(IntFlag):
     """It tells load and digests in probes instead of its record, takes ``CatalogChange``, and compares members by hash tree."""
     JOBS = 8
     """It knows ``Job.sites_per_round``."""
+    LONG_LISTS = 16
+    """It reads documents that name as many sites as a cluster may have."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -57,7 +57,7 @@ class LargeFleet:
     """Members are named ``shop-paris-17``; all serve ``MODELS`` models, and one in a hundred is drained."""
 
     def __init__(self, count: int) -> None:
-        self._world, self._random = World(), Random(1)
+        self._world, self._random = World(1), Random(2)
         self.site = site = self._world.add().site
         self.asked = Counter[str]()
         """Questions by the member's name."""

@@ -17,6 +17,7 @@ import pytest
 import pytest_asyncio
 from certificates import certificate
 from chromium import AIM, FRAMES, POLL_S, WAIT_S, Chromium
+from large_fleet import LargeFleet
 from PIL import Image
 from simulated_page import SimulatedPage
 from simulated_views import MARKUP
@@ -175,6 +176,45 @@ async def test_two_hundred_sites_change_and_zoom_without_being_made_anew(
     page.tell("/data/sites")
     await browser.until(f"document.querySelector('.elsewhere').innerText.includes('{row['name']}')")
     assert await browser.run("document.querySelectorAll('.mark').length") == 199
+
+
+async def test_a_large_fleet_is_shown_by_region_and_any_site_can_be_found(
+    browser: Chromium, page: SimulatedPage
+) -> None:
+    fleet, rows = LargeFleet(1001), "document.querySelectorAll('.site-picture tbody tr').length"
+
+    async def find(text: str) -> None:
+        await browser.run(
+            f"{{ const field = document.querySelector('input[type=search]'); field.value = '{text}';"
+            " field.dispatchEvent(new Event('input')); }"
+        )
+
+    await page.show_fleet(fleet)
+    await page.open("sites", "map")
+    await browser.until("document.querySelectorAll('.mark[transform]').length === 16")
+    await browser.click("#mark-region-paris")
+    await browser.until("document.querySelectorAll('.mark[transform]').length === 67")
+    await browser.go("about:blank")
+    await page.open("sites", "table")
+    await browser.until(f"{rows} === 200")
+    await browser.click(".filters button:last-child")
+    await browser.until(f"{rows} === 10")
+    await find("warsaw-999")
+    await browser.until(f"{rows} === 1")
+    await browser.click(".site-picture tbody button")
+    await browser.until("document.querySelector('.site-details .state')?.innerText === 'draining'")
+
+    await browser.run("location.hash = '#/upgrades'")
+    await browser.until("document.querySelectorAll('tbody tr').length === 200")
+    await browser.until("document.body.innerText.includes('Late, and no longer waited for: ')")
+    await find("warsaw-999")
+    await browser.until("document.querySelectorAll('tbody tr').length === 1")
+    await browser.run("location.hash = '#/models'")
+    await browser.until("document.body.innerText.includes('One mark per region')")
+    await browser.run("location.hash = '#/models/model-3'")
+    await browser.until("document.querySelectorAll('.long tbody tr').length === 200")
+    await find("warsaw-999")
+    await browser.until("document.querySelectorAll('.long tbody tr').length === 1")
 
 
 async def test_news_take_away_no_click_focus_or_selection(

@@ -283,6 +283,7 @@ export function mount(root, site) {
     pages.hidden = !isLarge() && !region;
     [previous.disabled, next.disabled, everywhere.disabled] = [!first, first + answer.page_size >= answer.matching, !region];
     if (isLarge()) search.placeholder = "Name, region, address";
+    setText(trouble.querySelector(".empty"), answer.sites.length < answer.total ? "None of the listed sites." : "All sites are healthy.");
     const wanted = search.value.trim().toLowerCase();
     const rows = isLarge() ? answer.sites : answer.sites.filter(
       (one) =>

@@ -84,7 +84,7 @@ def test_all_problems_are_told_at_once() -> None:
         ("seed", 2**63),
         ("publish", "a b"),
         ("deploy_sites", ["a b"]),
-        ("deploy_sites", ["x"] * 1025),
+        ("deploy_sites", ["x"] * 10_001),
         ("residency", ["D E"]),
         ("round_timeout_s", 0.5),
     ],

@@ -322,3 +322,11 @@ def test_a_site_of_a_large_rollout_reports_numbers_only_while_they_are_awaited(
         first.step(replace(TERMS, requests_min=requests_min), known, here, requests)
         told.add(first.trial)
     assert len(told - {RolloutProgress(ID, Stage.PASSED)}) == reports
+
+
+def test_a_site_that_returns_does_not_wait_for_those_that_the_others_have_left_behind() -> None:
+    stages = dict.fromkeys(SITES, Stage.ENDED) | {SITES[3]: Stage.TRYING, SITES[12]: Stage.TRYING}
+    assert part(LAST).step(TERMS, peers(LAST, stages), READY, 0.0)
+    assert part(LAST, Stage.PASSED).step(TERMS, peers(LAST, stages), READY, 0.0)
+    boasting = dict.fromkeys(SITES[:9], Stage.PASSED) | {SITES[12]: Stage.ENDED}
+    assert not part(LAST).step(TERMS, peers(LAST, boasting), READY, 0.0)

@@ -184,6 +184,10 @@ class CannedSite:
         other |= {"self": False, "status": "dead"}
         return [one, other]
 
+    def summary(self, *_: object) -> Json:
+        """As an older agent, which knows neither filters nor sums."""
+        return {"members": self.members()}
+
     def peers(self) -> list[Json]:
         return [
             {
@@ -200,7 +204,7 @@ class CannedSite:
             }
         ]
 
-    def models(self) -> list[Json]:
+    def models(self, _name: str = "") -> list[Json]:
         state, reason = self.model_states[0]
         if len(self.model_states) > 1:
             self.model_states.pop(0)

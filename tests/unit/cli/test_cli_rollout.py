@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from agent.cli.wave_tables import print_progress
 from agent.foundation.ids import Digest
 from agent.wire.catalog_documents import BODIES, Deployment, Key, ModelVersion, Release, Rollout
 
@@ -209,3 +210,23 @@ def test_an_accuracy_without_a_hold_out_is_refused(run: Run, file: Callable[[str
     found = run("apply", path)
     assert found.code == 1
     assert "only one of accuracy_min and holdout" in found.err
+
+
+def test_of_many_sites_the_stages_are_counted_and_late_ones_named(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    site = row()["waves"][0][0] | {"presence": "alive", "stage": "passed"}
+    wave = [site | {"name": f"shop-{number}"} for number in range(101)]
+    wave[7]["stage"] = "trying"
+    here = {
+        "stage": "waiting",
+        "reason": "",
+        "waiting": "it waits for shop-9",
+        "patience_left_s": 300,
+    }
+    print_progress({"waves": [wave], "late": ["shop-7"], "here": here}, (), lambda _: ())
+    printed = capsys.readouterr().out
+    assert "it waits for shop-9, for 5 min more at most" in printed
+    assert "100 passed, 1 trying" in printed
+    assert "late, no longer waited for: shop-7;" in printed
+    assert "shop-8" not in printed

@@ -2,10 +2,13 @@
 
 import json
 import re
+from functools import partial
+from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 import pytest
 
+from agent.daemon.admin_members import AdminMembers
 from agent.drivers.clock import wall_s
 from agent.foundation.ids import Digest
 from agent.wire.catalog_documents import ModelVersion
@@ -85,3 +88,29 @@ def test_models_show_where_they_are_ready(canned: "CannedSite", atoll: "Atoll") 
 )
 def test_scripts_get_json(atoll: "Atoll", words: list[str], key: str) -> None:
     assert isinstance(json.loads(atoll(*words, "--json").out)[key], list)
+
+
+def test_a_large_fleet_is_summed_up_by_region_and_can_be_listed(
+    atoll: "Atoll", canned, monkeypatch
+) -> None:
+    one = canned.members()[0] | {"self": False, "unreachable": ""}
+    rows = [
+        one | {"name": f"shop-{n}", "region": ("north", "south")[n % 2], "status": "alive" if n else "dead"}
+        for n in range(101)
+    ]  # fmt: skip
+    agent = SimpleNamespace(briefs=lambda: rows, members=list)
+    monkeypatch.setattr(canned, "summary", partial(AdminMembers.summary, agent))
+    lines = atoll("members").out.splitlines()
+    assert lines[2].split() == ["north", "DE", "51", "50", "0", "0", "1", "0", "0"]
+    assert "101 sites: 100 alive, 1 dead" in lines
+    for flags, count in (
+        (["--all"], 101), (["--region", "south"], 50), (["--status", "dead"], 1), (["--find", "SHOP-10"], 2), (["--find", "?"], 0),
+    ):  # fmt: skip
+        assert atoll("members", *flags).out.count("shop-") == count
+    assert json.loads(atoll("members", "--json").out) == {"members": rows}
+    rows.pop()
+    assert atoll("members").out.count("shop-") == 100
+
+
+def test_an_older_agent_s_members_are_filtered_too(atoll: "Atoll") -> None:
+    assert "berlin" not in atoll("members", "--status", "dead").out

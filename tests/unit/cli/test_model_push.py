@@ -331,7 +331,7 @@ def test_a_push_depends_only_on_the_sites_that_it_is_for(
 ) -> None:  # fmt: skip
     canned.model_states, rows = [(state, "the operator did it")], canned.models
     paris = {"name": "paris", "state": "ready", "reason": "", "service_us": 10}
-    monkeypatch.setattr(canned, "models", lambda: [{**row, "sites": [*row["sites"], paris]} for row in rows()])  # fmt: skip
+    monkeypatch.setattr(canned, "models", lambda _: [{**row, "sites": [*row["sites"], paris]} for row in rows()])  # fmt: skip
     plan = {"magika": {"expected": sites or ["berlin", "paris"]}}
     monkeypatch.setattr(model_push, "confirm_losses", lambda *_: plan)
     found = push(*(["--sites", *sites] if sites else ["--everywhere"]), "--timeout", "1s", "--json")

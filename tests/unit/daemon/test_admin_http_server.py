@@ -76,7 +76,10 @@ class Site:
     def peers(self) -> list[Json]:
         return [{"source": "seed"}]
 
-    def models(self) -> list[Json]:
+    def summary(self, *_: object) -> Json:
+        return {"members": self.members()}
+
+    def models(self, _name: str = "") -> list[Json]:
         return []
 
     def jobs(self) -> list[Json]:

@@ -89,6 +89,6 @@ def test_models_may_have_capitals() -> None:
 
 
 def test_a_document_that_no_site_would_take_is_not_signed() -> None:
-    sites = tuple(f"{i:064d}" for i in range(1000))
+    sites = tuple(f"{i:064d}" for i in range(11_000))
     with pytest.raises(Malformed, match="the limit is"):
         sign_document(CLUSTER.admin, STAMP, Deployment("magika", "1", sites))

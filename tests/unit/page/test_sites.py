@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from agent.admin_api.site_listing import SiteFilter
 from agent.foundation.errors import Unreachable
 from agent.page import sites
 from agent.page.sites import SiteReports, SiteViews, health
@@ -13,7 +14,7 @@ MEMBER = {
     "site": "aa", "name": "shop-7", "region": "south", "tier": "edge", "jurisdiction": "FR", "status": "alive",
     "rtt_ms": 12.345, "load": 0.123, "serving": ["double:2"], "unreachable": "", "away": "", "self": False,
     "connection": "relayed", "via": "hub", "address": "198.51.100.7", "hidden": True, "homes": ["hub"],
-    "last_heard_at": None,
+    "last_heard_at": None, "endpoint": "198.51.100.7:7411",
 }  # fmt: skip
 
 
@@ -105,3 +106,40 @@ async def test_a_defective_report_does_not_end_the_site(caplog: pytest.LogCaptur
     report = await SiteReports(ask).fetch("shop-7")
     assert report.body is None
     assert "KeyError" in caplog.text
+
+
+async def test_of_a_large_fleet_only_one_page_is_listed_and_asked(monkeypatch) -> None:
+    monkeypatch.setattr(sites, "PAUSE_S", 0.0)
+    monkeypatch.setattr(sites, "LISTED_MAX", 10)
+    asked = set()
+
+    async def ask(name: str):
+        asked.add(name)
+        return {"reasons": ["the disk is full"] if name == "s01" else []}
+
+    members = [
+        {**MEMBER, "site": f"{n:02}", "name": f"s{n:02}", "region": "ab"[n % 2], "status": "dead" if n == 30 else "alive"}
+        for n in range(35)
+    ]  # fmt: skip
+    reports = SiteReports(ask)
+    views = SiteViews(listing(members), lambda _: {}, reports, {})
+
+    def names(*query, **more):
+        return [one["name"] for one in views.sites(*query, **more)["sites"]]
+
+    first = names()
+    assert first[:2] == ["s30", "s00"]
+    for _ in range(100):
+        await asyncio.sleep(0)
+    assert asked == set(first[1:])
+    found = views.sites()
+    assert found["counts"] == {"good": 33, "bad": 1, "warning": 1}
+    assert [(one["region"], one["sites"]) for one in found["regions"]] == [("a", 18), ("b", 17)]
+    assert sorted(one for page in range(4) for one in names(page=page)) == [
+        m["name"] for m in members
+    ]
+    assert names(page=99) == names(page=3)
+    assert names(kind="warning") == ["s01"]
+    assert names(SiteFilter("b", find="S3")) == ["s31", "s33"]
+    assert names(first=["s34", "s20"])[:3] == ["s34", "s20", "s30"]
+    await reports.close()

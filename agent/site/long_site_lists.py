@@ -1,0 +1,62 @@
+"""Documents that name more sites than older releases can read, in a cluster that still has such releases.
+
+An older site cannot decode any message that holds such a document, so it is never sent one (``site/state_sync.py``), and
+goes on with the document before. To prevent that, an admin cannot submit one while an older site is alive.
+"""
+
+from collections.abc import Iterable, Sequence
+
+from agent.catalog.catalog import Catalog
+from agent.foundation.errors import Refused
+from agent.identity.known_identities import KnownIdentities
+from agent.membership.member import REACHABLE
+from agent.membership.swim import Swim
+from agent.wire.catalog_documents import Body, Document, is_long, key_of
+from agent.wire.limits import OLDER_DOCUMENT_BYTES_MAX, OLDER_SITES_MAX
+from agent.wire.membership_records import Feature, SiteRecord
+
+NAMES_SHOWN = 5
+
+
+def reads_long_lists(record: SiteRecord) -> bool:
+    """Whether a site has ``Feature.LONG_LISTS``."""
+    return bool(record.features & Feature.LONG_LISTS)
+
+
+def require_readable(
+    documents: Iterable[tuple[Document, Body]], swim: Swim, identities: KnownIdentities
+) -> None:
+    """Check that all living sites can read these documents.
+
+    Raises:
+        Refused: some cannot.
+    """
+    for document, body in documents:
+        if is_long(document, body) and (older := _older(swim, identities)):
+            key = key_of(body)
+            raise Refused(
+                f"{key.kind} {key.name} names too many sites for the older release at {older}",
+                why=f"it reads at most {OLDER_SITES_MAX:,} names and {OLDER_DOCUMENT_BYTES_MAX >> 10} KiB",
+                mend="upgrade those sites first; or name fewer sites, or choose them by region or tier",
+            )
+
+
+def unread(catalog: Catalog, swim: Swim, identities: KnownIdentities) -> list[str]:
+    """A sentence for the operator if older sites have come since such a document was signed."""
+    if not catalog.long or not (older := _older(swim, identities)):
+        return []
+    what = _abridged([f"{key.kind} {key.name}" for key in catalog.long.values()])
+    return [f"{what} names too many sites for the older release at {older}, which ignores it until it is upgraded"]  # fmt: skip
+
+
+def _older(swim: Swim, identities: KnownIdentities) -> str:
+    return _abridged([
+        identity.claims.name
+        for site, one in swim.members().items()
+        if one.state in REACHABLE and not reads_long_lists(one.record) and (identity := identities.get(site))
+    ])  # fmt: skip
+
+
+def _abridged(names: Sequence[str]) -> str:
+    more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
+    return ", ".join(sorted(names)[:NAMES_SHOWN]) + more

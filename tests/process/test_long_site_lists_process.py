@@ -1,0 +1,44 @@
+"""A deployment that names more sites than a released site can read, with such a site in the cluster."""
+
+import pytest
+from daemon_cluster import admit, found, running, scratch, wait_for
+from released_sites import released_program
+from serving_site import MAGIKA
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
+
+
+def test_a_released_site_is_named_as_the_obstacle_and_keeps_working() -> None:
+    with scratch() as folder:
+        new = found(folder, "new")
+        old = admit(new, "old", extra=f'[discovery]\nseeds = ["{new.host}:7411"]\n')
+        own_program, old.program = old.program, released_program(folder / "released")
+        names = ["new", *(f"shop-{number:059}" for number in range(9998)), "old"]
+        (listed := folder / "sites.txt").write_text("\n".join(names))
+        push = ("model", "push", str(MAGIKA), "--no-wait", "--name")
+        both = (new, old)
+
+        def serves(model: str) -> bool:
+            return any(one["name"] == model and one["state"] == "ready" for one in old.get("/1/status")["models"])  # fmt: skip
+
+        with running(*both):
+            new.start().wait_ready()
+            new.cli(*push, "early", "--sites", f"@{listed}")
+            old.start().wait_ready()
+            wait_for(lambda: "old" in new.alive(), 30, "they meet", both)
+            assert "deployment early names too many sites for the older release at old" in new.cli("status").stdout  # fmt: skip
+
+            refused = new.cli(*push, "late", "--sites", f"@{listed}", ok=False)
+            assert refused.returncode == 1
+            assert "upgrade those sites first" in refused.stderr
+            new.cli(*push, "short", "--sites", "old")
+            wait_for(lambda: serves("short"), 60, "the released site follows other documents", both)
+            assert not serves("early")
+
+            old.stop()
+            old.program = own_program
+            old.start().wait_ready()
+            wait_for(lambda: serves("early"), 60, "it follows after its upgrade", both)
+            assert "too many sites" not in new.cli("status").stdout
+            printed = old.cli("get", "deployment", "early").stdout
+            assert old.cli("diff", "-", text=printed).stdout == ""
