@@ -114,7 +114,10 @@ class CannedSite:
         self.reasons: list[str] = []
         self.alert_results: list[Json] = []
 
-    def status(self) -> Json:
+    async def status(self) -> Json:
+        return self.state_now()
+
+    def state_now(self) -> Json:
         if self.error is not None:
             raise self.error
         return {

@@ -34,7 +34,7 @@ def test_the_reason_stands_right_below_the_state(canned: "CannedSite", atoll: "A
 
 
 def test_however_much_there_is_it_fits_a_screen(canned: "CannedSite", atoll: "Atoll") -> None:
-    answer = _plenty(canned.status())
+    answer = _plenty(canned.state_now())
     assert len(status.lines(answer)) <= 24
     assert "and 7 more" in atoll("status").out
 
@@ -49,7 +49,7 @@ def test_however_much_there_is_it_fits_a_screen(canned: "CannedSite", atoll: "At
     ],
 )  # fmt: skip
 def test_a_hidden_site_and_a_home_have_a_line_about_the_network(canned, network, expected) -> None:
-    lines = status.lines(canned.status() | {"network": network})
+    lines = status.lines(canned.state_now() | {"network": network})
     assert [line[10:] for line in lines if line.startswith("network")] == expected
 
 
@@ -62,10 +62,10 @@ def _plenty(answer: dict[str, Any]) -> dict[str, Any]:
 
 
 def test_scripts_get_every_key(canned: "CannedSite", atoll: "Atoll") -> None:
-    assert json.loads(atoll("status", "--json").out) == canned.status()
+    assert json.loads(atoll("status", "--json").out) == canned.state_now()
 
 
 def test_text_of_others_cannot_steer_the_terminal(canned: "CannedSite", atoll: "Atoll") -> None:
     canned.reasons = ["\x1b[2Jowned\nready"]
     assert "\x1b" not in atoll("status").out
-    assert atoll("status").out.count("\n") == len(status.lines(canned.status()))
+    assert atoll("status").out.count("\n") == len(status.lines(canned.state_now()))

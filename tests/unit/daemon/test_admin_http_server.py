@@ -66,7 +66,7 @@ class Site:
         if self.error is not None:
             raise self.error
 
-    def status(self) -> Json:
+    async def status(self) -> Json:
         self._note("status")
         return {"state": "ready"}
 
