@@ -16,11 +16,11 @@ const FILTERS = [
 const TROUBLE = ["bad", "warning", "off", "good"]; // what a table begins with
 const PICTURES = [
   ["map", "Map"],
-  ["regions", "Regions"],
   ["latency", "Latency"],
   ["table", "Table"],
   ["network", "Network"],
   ["firmware", "Firmware"],
+  ["regions", "Regions"],
 ];
 const MAP_SCALE = { fitMax: 30, scaleMax: 400 }; // pixels for a degree: a country, a town
 const LATENCY_SCALE = { fitMax: 3, scaleMax: 40 };

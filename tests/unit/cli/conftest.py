@@ -228,7 +228,7 @@ class CannedSite:
             if isinstance(body, ModelVersion)
         ]
 
-    def jobs(self) -> list[Json]:
+    async def jobs(self) -> list[Json]:
         return [_row("digits-00000001")]
 
     async def job(self, job: str) -> Json:

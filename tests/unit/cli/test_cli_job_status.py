@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -333,7 +334,7 @@ def test_a_job_is_listed_and_shown_with_its_own_metrics(
         return {**row, "id": name, "committee": [], "participants": [], "rounds_done": rounds}
 
     monkeypatch.setattr(canned, "job", job)
-    monkeypatch.setattr(canned, "jobs", lambda: [row])
+    monkeypatch.setattr(canned, "jobs", AsyncMock(return_value=[row]))
     assert "mae 2.5000   about 10 min left" in atoll("job", "list").out
     shown = atoll("job", "show", ID).out
     assert "aggregator berlin, about 10 min left" in shown

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -35,7 +36,7 @@ def change(
         verb: str, state: str, *more: str, name: str = ID, **of_job: object
     ) -> tuple[int, str, list[Job]]:
         canned.known = [replace(JOB, **of_job)]  # type: ignore[arg-type]
-        monkeypatch.setattr(canned, "jobs", lambda: [{"id": ID, "state": state}])
+        monkeypatch.setattr(canned, "jobs", AsyncMock(return_value=[{"id": ID, "state": state}]))
         found = atoll("job", verb, name, *more, "--config", founded)
         return found.code, found.out + found.err, [b for b in canned.bodies if isinstance(b, Job)]
 

@@ -82,7 +82,7 @@ class Site:
     def models(self, _name: str = "") -> list[Json]:
         return []
 
-    def jobs(self) -> list[Json]:
+    async def jobs(self) -> list[Json]:
         return []
 
     async def job(self, job: str) -> Json:
