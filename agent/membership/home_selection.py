@@ -1,7 +1,7 @@
 """Chooses the homes of a site that calls or gossip do not reach.
 
 It takes the two nearest relays that may carry its traffic, in different regions if it can. A home is kept until it
-fails, or until another one has been clearly better for a minute, because each move changes the site's record.
+fails, or until another one has been clearly better for a minute or more, because each move changes the site's record.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -18,6 +18,8 @@ from agent.wire.membership_records import SiteRecord
 
 MOVE_SHARE, MOVE_GAIN_S, MOVE_AFTER_S = 0.7, 0.005, 60.0
 """Another relay replaces a home if its round trip stays below this share of the home's, and shorter by this much."""
+MOVE_SPREAD_S: Final = 10.0
+"""In a large fleet a move waits up to so much longer for each relay, because every site pays for every move."""
 RETRY_MIN_S, RETRY_MAX_S, HOMELESS_RETRY_MAX_S = 0.4, 60.0, 4.0
 """First and longest pause before a relay is tried again. It is random, because all guests lose a home at once. A site
 without a living home must be back before the others suspect it (``Settings.settle_s``)."""
@@ -79,6 +81,7 @@ class HomeSelection:
         self._retries: dict[SiteId, _Failure] = {}
         self._silent_since: dict[SiteId, float] = {}
         self._better_since, self._blocked_at = NEVER, -NEVER
+        self._move_share = rng.random()
         self._watched: tuple[SiteId, ...] = ()
         self._read_all_at, self._count = -NEVER, 0
         """When all candidates were read, and how many there were."""
@@ -168,8 +171,12 @@ class HomeSelection:
         elif (better := self._better(homes, ready, now)) is not None:
             homes.append(better)  # the worst one is kept meanwhile, because this one may refuse
         self._chosen = {one.site: self._chosen.get(one.site, now) for one in homes}
-        self.wake_at = min([self._better_since + MOVE_AFTER_S, *retries.values()])
+        self.wake_at = min([self._moves_at(), *retries.values()])
         return tuple(self._chosen)
+
+    def _moves_at(self) -> float:
+        unwatched = max(0, self._count - NEAREST - ELSEWHERE)
+        return self._better_since + MOVE_AFTER_S + self._move_share * MOVE_SPREAD_S * unwatched
 
     def _leave_silent(self, silent: Sequence[SiteId], now: float) -> None:
         self._silent_since = {site: self._silent_since.get(site, now) for site in silent}
@@ -189,7 +196,7 @@ class HomeSelection:
             return None
         self._better_since = min(self._better_since, now)
         is_urgent = best.drawbacks != worst.drawbacks and best.site not in self._retries
-        if not is_urgent and now < self._better_since + MOVE_AFTER_S:
+        if not is_urgent and now < self._moves_at():
             return None
         self._better_since = NEVER
         return best

@@ -10,6 +10,7 @@ Residency: a relay is in the jurisdiction of one of the two sites, or in one tha
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cache, partial
 from typing import Final, Literal, NamedTuple
 
 from agent.foundation.countries import folded
@@ -31,7 +32,7 @@ RETRY_UNRELAYED_S: Final = 600.0
 SHORTLIST_MEMBERS_MIN, SHORTLIST_S = 64, 10.0
 """In a larger cluster, relays are chosen from a shortlist of this age at most, so that a connection needs no look at all."""
 RTT_UNKNOWN_S: Final = 1.0
-"""Assumed for a relay that has not answered a ping yet."""
+"""Assumed for a relay that has not answered a ping yet; half of it in this site's region."""
 
 Kind = Literal["direct", "reversed", "punched", "relayed"]
 
@@ -110,7 +111,11 @@ class ConnectionPlanner:
 
     def is_public(self, site: SiteId) -> bool:
         """Whether a member is known at an address that is not private."""
-        return any(not is_private(one.host) for one in self.addresses(site))
+        record = self.record(site)
+        if record is None or (record.closed and record.closed & Closed.BY_CHOICE):
+            return False
+        own, found = addresses_of(self.own()), (*addresses_of(record), *self.found_at(site))
+        return any(not is_private(one.host) and one not in own for one in found)
 
     def home_candidates(
         self, distance_s: Callable[[SiteId], float | None], among: Collection[SiteId] | None = None
@@ -120,11 +125,14 @@ class ConnectionPlanner:
         Public ones that are gone count while no public one lives, because they cannot call this site when they return.
         """
         me, living, gone = self.own().site, [], []
+        region = None if (own := self.claims(me)) is None else own.region
+        allows = cache(partial(self._allows, me))
         for one in map(self.members.get, self.members if among is None else among):
             if one is not None and can_relay(one.record) and (claims := self.claims(one.site)):
+                guess_s = RTT_UNKNOWN_S / 2 if claims.region == region else RTT_UNKNOWN_S
                 candidate = HomeCandidate(
-                    one.site, claims.region, distance_s(one.site) or RTT_UNKNOWN_S, one.state == "alive",
-                    self.is_public(one.site), self._allows(me, self.jurisdiction(one.site)),
+                    one.site, claims.region, distance_s(one.site) or guess_s, one.state == "alive",
+                    self.is_public(one.site), allows(folded(claims.jurisdiction)),
                 )  # fmt: skip
                 if one.state in REACHABLE:
                     living.append(candidate)
