@@ -17,7 +17,7 @@ from agent.simulation.fleet.keys import SiteKeys
 from agent.simulation.fleet.scenario import EVENT_S, FleetScenario
 from agent.simulation.nat import Router
 from agent.simulation.network import Network
-from agent.site.restored_state import StoredState
+from agent.site.restored_state import COORDINATE_KEY, StoredState
 from agent.site.site import Site
 from agent.site.site_events_and_effects import BlobStored, SiteEffect, SiteEvent
 from agent.wire.catalog_documents import Document
@@ -48,10 +48,19 @@ class Host:
     blobs: set[Digest] = field(default_factory=set)
     rows: dict[tuple[str, Scalar, Scalar], Any] = field(default_factory=dict)
     """The tables of documents and rollouts."""
+    coordinate: bytes = b""
     peers: tuple[Introduction, ...] = ()
     uplink_free_at: float = 0.0
     sent: Counter[str] = field(default_factory=Counter)
     """Bytes by their purpose."""
+
+    def store(self, put: Put) -> None:
+        """Keep a row if ``stored`` reads it."""
+        row = put.row
+        if row.get("key") == COORDINATE_KEY and isinstance(row["value"], bytes):
+            self.coordinate = row["value"]
+        elif put.table in ("documents", ROLLOUTS):
+            self.rows[put.table, row.get("kind"), row.get("name", row.get("model"))] = row
 
     def stored(self) -> StoredState:
         """What a starting process reads; jobs are left out."""
@@ -69,6 +78,7 @@ class Host:
                 for row in tables[ROLLOUTS]
             },
             blobs=frozenset(self.blobs),
+            coordinate=self.coordinate,
         )
 
 
@@ -197,9 +207,8 @@ class Process:
                     results.append(BlobStored(effect.digest))
                 continue
             for put in effect.writes:
-                if isinstance(put, Put) and put.table in ("documents", ROLLOUTS):
-                    name = put.row.get("name", put.row.get("model"))
-                    self.host.rows[put.table, put.row.get("kind"), name] = put.row
+                if isinstance(put, Put):
+                    self.host.store(put)
             if effect.token is not None:
                 results.append(job.Persisted(effect.token))
         for result in results:
