@@ -8,7 +8,7 @@ HALF_LIFE_S = 10.0
 STALL_S_MAX = 1.0
 """A longer stall counts as this much; a suspended machine is not short of CPU."""
 SHORT_FROM = 1.5
-PATIENCE_MAX = 8.0
+PATIENCE_MAX = 4.0
 
 
 class CpuShortage:

@@ -23,6 +23,9 @@ from agent.wire.membership_records import Signed
 
 NACK_SHARE = 0.6
 """A relay sends its nack after this share of the indirect timeout, so that it arrives in time."""
+CALL_SHARE = 0.4
+"""In a large cluster, a sync with a silent member waits for this share of the indirect timeout: it needs a new
+connection, and most often one packet was lost."""
 
 
 class LocalHealth:
@@ -136,6 +139,8 @@ class FailureDetector:
                 self._go_indirect(probe, peer, now)
             else:
                 self._fail(probe, peer, now)
+        elif probe.call_at <= now:
+            self._call(probe, now)
         else:
             probe.repeat_at = NEVER
             self._packets.ping(peer, probe.number, now)
@@ -156,10 +161,17 @@ class FailureDetector:
                 build = partial(PingRequest, probe.number, probe.target)
                 self._packets.send(relay, build, now)
         self._packets.ping(peer, probe.number, now)
-        self._syncs.start_with_silent(peer.site, "no answer over UDP", now)
+        if self._roster.is_large and not peer.is_relayed:
+            probe.call_at = now + CALL_SHARE * (probe.due_at - now)
+        else:
+            self._call(probe, now)
         beyond = self.order.beyond(probe.target, reachable)
         if beyond is not None and (following := self._roster.get(beyond)) is not None:
             self.probe(following, now)
+
+    def _call(self, probe: Probe, now: float) -> None:
+        probe.call_at = NEVER
+        self._syncs.start_with_silent(probe.target, "no answer over UDP", now)
 
     def _fail(self, probe: Probe, peer: Peer, now: float, *, is_refused: bool = False) -> None:
         self._open.close(probe)
@@ -175,7 +187,7 @@ class FailureDetector:
 
     def _is_excused(self, peer: Peer, now: float, *, is_refused: bool) -> bool:
         """Whether its silence proves nothing: it may still be starting, or it answers over TCP."""
-        if peer.heard_at is None and now < peer.excused_until:
+        if peer.heard_at is None and now < peer.excused_until + self._roster.stalled_s:
             return True
         if not is_refused and self._roster.may_be_starting(peer, now):
             return True

@@ -24,8 +24,8 @@ Build = Callable[[tuple[Signed, ...]], GossipMessage]
 
 INTRODUCE_FOR_S = 10.0
 """For this long after a start, the first message to each member carries our record; by then rumors have spread it."""
-CROWDED_RUMORS, CROWDED_SENT_MAX, CROWDED_S = 48, 2, 10.0
-"""If more rumors wait, each is sent only so often, for so long. A state sync brings each statement once."""
+CROWDED_RUMORS, CROWDED_SENT_MAX, CROWDED_S = 16, 3, 10.0
+"""If more rumors wait in a large cluster, each is sent only so often, for so long. A state sync brings each statement once."""
 
 
 def fitting(statements: list[Signed]) -> list[Signed]:
@@ -88,12 +88,14 @@ class PacketBuilder:
             first = fitting([*first, *(signed for signed in extra if signed not in first)])
         if (sites := self._roster.sites) != self._sites:
             self._sites, self._transmissions = sites, self._settings.transmissions(sites)
-        if self._rumors.waiting > CROWDED_RUMORS:
+        if self._rumors.waiting > CROWDED_RUMORS and self._roster.is_large:
             self._crowded_until = now + CROWDED_S
-        is_crowded = now < self._crowded_until
-        statements = self._rumors.take(
-            first, CROWDED_SENT_MAX if is_crowded else self._transmissions
-        )
+        if now >= self._crowded_until:
+            statements = self._rumors.take(first, self._transmissions)
+        elif peer.state == "alive":
+            statements = self._rumors.take(first, CROWDED_SENT_MAX)
+        else:
+            statements = tuple(first)  # the few transmissions must reach somebody
         self._out.append(SendGossip(peer.site, peer.record.endpoint, build(statements)))
 
     def send_statements(self, peer: Peer, statements: tuple[Signed, ...]) -> None:

@@ -29,6 +29,8 @@ class Probe:
     refused_at: float | None = None
     repeat_at: float = NEVER
     """When to ping again after the port was refused once."""
+    call_at: float = NEVER
+    """When to try a sync over TCP."""
     has_send_failed: bool = False
 
 
@@ -182,7 +184,7 @@ class OpenProbes:
 
     def due(self, now: float) -> list[Probe]:
         """Probes with a timeout or a repetition due."""
-        return [p for p in self._probes.values() if p.due_at <= now or p.repeat_at <= now]
+        return [p for p in self._probes.values() if min(p.due_at, p.repeat_at, p.call_at) <= now]
 
     def relays_due(self, now: float) -> list[Relay]:
         """Relays that are to send a nack or have timed out."""
@@ -201,7 +203,7 @@ class OpenProbes:
         """Compute the next deadline after everything due was handled."""
         at = NEVER
         for probe in self._probes.values():
-            at = min(at, probe.due_at, probe.repeat_at)
+            at = min(at, probe.due_at, probe.repeat_at, probe.call_at)
         for relay in self._relays.values():
             at = min(at, relay.drop_at if relay.is_nacked else relay.nack_at)
         self.wake_at = at

@@ -76,6 +76,8 @@ class Roster:
         """Members whose record or state has changed since the owner emptied this set."""
         self._starts: deque[float] = deque(maxlen=STARTS)
         self._scan_at = float("-inf")
+        self.stalled_s = 0.0
+        """Time lost in stalls. It prolongs ``Peer.excused_until``: sites on the same machine start as slowly."""
         self._metered = 0
         """Number of members on metered links, in any state."""
         self._counts: dict[State, int] = {"alive": 0, "suspect": 0, "dead": 0, "left": 0}
@@ -107,7 +109,7 @@ class Roster:
         return self._lists[_UNMETERED]
 
     def callable(self) -> Sequence[SiteId]:
-        """Those of ``unmetered`` that are not hidden."""
+        """Those of ``unmetered`` that are neither hidden nor suspect."""
         return self._lists[_CALLABLE]
 
     def metered(self) -> Sequence[SiteId]:
@@ -370,6 +372,7 @@ class Roster:
 
     def hold_all(self, lag_s: float, until: float) -> None:
         """This process was stalled: give every suspect the lost time back."""
+        self.stalled_s += lag_s
         for _, suspicion in self._suspects.values():
             suspicion.started_at += lag_s
             suspicion.held_until = max(suspicion.held_until, until)
@@ -472,7 +475,8 @@ def _lists_of(peer: Peer) -> int:
     lists = 1 << _REACHABLE | (not has_digests(record)) << _OLDER
     if record.is_metered:
         return lists | 1 << _METERED
-    return lists | 1 << _UNMETERED | (not is_hidden(record)) << _CALLABLE
+    is_callable = peer.state == "alive" and not is_hidden(record)
+    return lists | 1 << _UNMETERED | is_callable << _CALLABLE
 
 
 def _take_inventory(peer: Peer, packed: bytes) -> None:

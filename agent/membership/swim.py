@@ -654,7 +654,8 @@ class Swim:
                     self._detector.probe(peer, now)
                 else:
                     self._detector.ping_once(peer, now)
-            self._syncs.start_with_silent(chosen[0], "nobody heard", now)
+            if self._isolation.is_silent(now) or not self._roster.is_large:
+                self._syncs.start_with_silent(chosen[0], "nobody heard", now)
         if self._isolation.became_isolated(now):
             self._packets.is_isolated = True
             self._out.append(IsolationChanged(is_isolated=True))

@@ -81,9 +81,13 @@ class SyncPlan:
         self._repair_at, self._repair_free_at, self._repair_pause_s = NEVER, now, RUMORS_TAKE_S[0]
 
     def start_with_silent(self, site: SiteId, reason: str, now: float) -> bool:
-        """Sync with a member that may not answer; these use at most half of the open syncs and of the budget."""
+        """Sync with a member that may not answer; these use at most half of the open syncs and of the budget.
+
+        A site that is short of CPU starts none, because the silence is probably its own fault.
+        """
         return (
             self._count_open(now) < self._settings.syncs_max // 2
+            and not (self.has_joined and self._cpu.is_short(now))
             and self._refill(now) > self._settings.sync_burst / 2
             and self.start(site, reason, now)
         )

@@ -52,7 +52,7 @@ def test_changes_in_quick_succession_become_one_record() -> None:
 
 
 @pytest.mark.parametrize(("sites", "has_older"), [(3, False), (1000, False), (1000, True)])
-def test_load_and_catalog_make_no_record(sites: int, has_older: bool) -> None:
+def test_load_and_catalog_make_no_record(sites: int, *, has_older: bool) -> None:
     mine = own()
     mine.resize(sites, 200.0, has_older=has_older)
     mine.change(LocalChanged(load=0.9, catalog=b"12345678"), 200.0)

@@ -115,7 +115,7 @@ def test_a_healed_cut_brings_one_sync_forward() -> None:
 
 
 @pytest.mark.parametrize("succeeded", [True, False])
-def test_a_catalog_that_keeps_differing_is_synced_ever_more_slowly(succeeded: bool) -> None:
+def test_a_catalog_that_keeps_differing_is_synced_ever_more_slowly(*, succeeded: bool) -> None:
     bench = Bench()
     times = []
     for step in range(6000):
