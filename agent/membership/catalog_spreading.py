@@ -118,9 +118,12 @@ class CatalogSpreading:
         if digest == self._own.catalog:
             self._syncs.catalog_agrees(peer.site)
         elif digest not in self._digests:
-            self._sync(peer, digest, now if is_notice else now + ARRIVES_S)
+            if is_notice:
+                self._sync(peer.site, digest, now)
+            else:
+                self._sync(self._source(peer), digest, now + ARRIVES_S)
         elif not has_digests(peer.record) or now > self._changed_at + SPREADS_S:
-            self._sync(peer, digest, now + ARRIVES_S)
+            self._sync(peer.site, digest, now + ARRIVES_S)
 
     def older_record_changed(self, peer: Peer, now: float) -> None:
         """All sites get this record at once, so each waits a random time; the first to sync tells the others."""
@@ -129,13 +132,15 @@ class CatalogSpreading:
             self._syncs.catalog_agrees(peer.site)
         elif digest not in self._digests:
             spread_s = 0.02 + self._roster.sites * self._settings.catalog_jitter_s
-            self._sync(peer, digest, now + self._rng.uniform(0, spread_s))
+            self._sync(self._source(peer), digest, now + self._rng.uniform(0, spread_s))
 
-    def _sync(self, peer: Peer, digest: bytes, at: float) -> None:
-        if not self._syncs.has_joined:
-            return
-        site, callable_ = peer.site, self._roster.callable()
-        needs_relay = is_hidden(peer.record) and is_hidden(self._own.record)
-        if needs_relay and callable_ and not self._syncs.was_tried(digest):
-            site = self._rng.choice(callable_)
-        self._syncs.catalog_differs(site, digest, at)
+    def _source(self, peer: Peer) -> SiteId:
+        """Two hidden sites need a relay, which may be forbidden; so half of their tries go to a site that can be called."""
+        callable_ = self._roster.callable()
+        if is_hidden(peer.record) and is_hidden(self._own.record) and callable_:
+            return self._rng.choice((peer.site, self._rng.choice(callable_)))
+        return peer.site
+
+    def _sync(self, site: SiteId, digest: bytes, at: float) -> None:
+        if self._syncs.has_joined:
+            self._syncs.catalog_differs(site, digest, at)

@@ -185,11 +185,6 @@ class Swim:
         return self._packets.vitals()
 
     @property
-    def news(self) -> int:
-        """Number of records and accusations that were news here, minor changes aside."""
-        return self._accusations.news
-
-    @property
     def is_metered(self) -> bool:
         """Whether this site pays for its traffic."""
         return self._own.record.is_metered
@@ -412,7 +407,7 @@ class Swim:
                 assert_never(event)
 
     def _introduced(self, event: Introduced, now: float) -> None:
-        news = self.news
+        news = self._accusations.news
         self._accusations.take_all(event.signed, now, is_caller=event.is_caller)
         if event.is_from_book:
             self._roster.excuse_all(now + self._settings.book_grace_s)
@@ -421,7 +416,7 @@ class Swim:
             return
         self._syncs.members_introduced(now)
         if not self._settings.is_metered:
-            self._syncs.learned(self.news - news, now)
+            self._syncs.learned(self._accusations.news - news, now)
 
     def _local_changed(self, event: LocalChanged, now: float) -> None:
         if self._has_left:

@@ -246,10 +246,6 @@ class SyncPlan:
         self._catalog_at, self._catalog_of = NEVER, None
         self._tried.clear()
 
-    def was_tried(self, digest: bytes) -> bool:
-        """Whether a sync was started for this digest."""
-        return digest in self._tried
-
     def run_catalog(self, now: float) -> None:
         """Start the scheduled catalog sync if due."""
         if self._catalog_at > now or self._catalog_of is None:

@@ -90,6 +90,10 @@ class MemberSync:
         """These members have a newer passport."""
         self._tree.update(sites)
 
+    def root(self) -> bytes:
+        """The digest of all records, passports and evidence here."""
+        return self._current().root()
+
     def has_tree(self, site: SiteId | None) -> bool:
         """Whether ``site`` is known to compare hash trees."""
         member = None if site is None else self._swim.members().get(site)
@@ -116,7 +120,7 @@ class MemberSync:
             if to in members or len(members) < LISTED_MAX:
                 return replace(base, members=self._listed())
             # A site that does not understand this sees no members and replies with one page.
-            return replace(base, members_digest=self._current().root())
+            return replace(base, members_digest=self.root())
         if not is_next_page:
             self._comparisons.pop(to, None)
         tree, comparison = self._current(), self._comparisons.get(to)
@@ -166,7 +170,7 @@ class MemberSync:
             answer = self._compare(request, wall_s)
         elif not request.members_digest:
             return self._compare_listed(request.members, asker)
-        elif request.members_digest == self._current().root():
+        elif request.members_digest == self.root():
             answer = MemberAnswer()
         else:  # with this site's record, because gossip needs it after a restart
             me = self.me(has_passport=bool(request.me.passport.chain))

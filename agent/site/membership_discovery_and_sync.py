@@ -367,9 +367,8 @@ class SiteMembership:
         *,
         is_from_book: bool = False,
         is_caller: bool = False,
-    ) -> int:
-        """Admit sites with a valid passport and take their records; returns how many passports and news there were."""
-        news = self.swim.news
+    ) -> None:
+        """Admit sites with a valid passport and take their records."""
         admitted = self.state_sync.admit(tuple(introductions), self._host.wall_s(now))
         if admitted:
             records = tuple(one.record for one in admitted)
@@ -377,7 +376,6 @@ class SiteMembership:
                 swim_events.Introduced(records, is_from_book, not is_from_book, is_caller), now
             )
         self._passports_changed(now)
-        return sum(bool(one.passport.chain) for one in admitted) + self.swim.news - news
 
     def _passports_changed(self, now: float) -> None:
         """Store renewed passports, and remove sites that were replaced by a new one of the same name."""
@@ -471,7 +469,9 @@ class SiteMembership:
         has_learned = self.learn_trust(reply.trust_entries, reply.trust, now)
         is_pulling = self._is_sending_pages(who, now)
         push, is_all_pushed = (None, True) if is_pulling else self.state_sync.push(reply, who)
-        admitted = self.introduce(reply.members, now)
+        root = self.state_sync.members.root()
+        self.introduce(reply.members, now)
+        has_learned = has_learned or self.state_sync.members.root() != root
         is_full = len(reply.documents) >= DOCUMENTS_PER_MESSAGE_MAX
         errors = self._host.take_documents(reply.documents, now, has_more=is_full)
         is_complete, has_parts = is_all_pushed and not reply.has_more, False
@@ -483,7 +483,7 @@ class SiteMembership:
             if not reply.parts:
                 self._warn_of_refusals(who, [one for one in errors if one != FORGOTTEN])
         has_digests = page == 0 or reply.parts or reply.member_parts
-        is_useful = bool(has_learned or admitted or errors.count("") or push or has_digests)
+        is_useful = bool(has_learned or errors.count("") or push or has_digests)
         has_more = page < PAGES_MAX and (has_parts if is_complete else is_useful)
         if self._is_fetching_pages(now, but=who):
             has_more = False  # another member sends the same pages; the next sync brings the rest

@@ -39,10 +39,12 @@ class ModelListFetch:
         self._tries: dict[SiteId, int] = {}
         """Failed attempts, of sites in ``_due``."""
         self._is_asking = False
+        self._due_at = NEVER
+        """At or before the earliest time in ``_due``."""
 
     def wake_at(self) -> float:
         """When the next call is due."""
-        return NEVER if self._is_asking else min(self._due.values(), default=NEVER)
+        return NEVER if self._is_asking else self._due_at
 
     def changed(self, site: SiteId, now: float) -> None:
         """A member's record or state changed."""
@@ -50,6 +52,7 @@ class ModelListFetch:
             self._remove(site)
         elif site not in self._due:
             self._due[site] = now + self._rng.random() * SPREAD_S * len(self._swim.members())
+            self._due_at = min(self._due_at, self._due[site])
 
     def woke(self, now: float) -> None:
         """Request the lists that are due."""
@@ -57,7 +60,8 @@ class ModelListFetch:
             return
         for site in [one for one in self._due if not self._swim.lacks_inventory(one)]:
             self._remove(site)
-        if not self._due:
+        self._due_at = min(self._due.values(), default=NEVER)
+        if now < self._due_at:
             return
         wanted = sorted(self._due, key=lambda site: self._due[site])[:INVENTORIES_PER_CALL_MAX]
         target, members = self._target(wanted[0]), self._swim.members()
@@ -74,6 +78,7 @@ class ModelListFetch:
                     self._due[site] = at + delay_s * self._rng.uniform(0.5, 1.5)
                 else:
                     self._remove(site)
+            self._due_at = min(self._due.values(), default=NEVER)
 
         message = InventoriesWanted(tuple(wanted))
         self._ask(target, members[target].record.endpoint, message, TIMEOUT_S, answered)
@@ -89,12 +94,14 @@ class ModelListFetch:
 
     def _target(self, owner: SiteId) -> SiteId:
         """The owner at first, then in turn another member that has a list itself and so knows this call."""
+        if not self._tries.get(owner, 0) % 2:
+            return owner
         others = [
             one.site
             for one in self._swim.members().values()
             if one.state == "alive" and one.record.inventory is not None and one.site != owner
         ]
-        return self._rng.choice(others) if others and self._tries.get(owner, 0) % 2 else owner
+        return self._rng.choice(others) if others else owner
 
     def _take(self, reply: Inventories, sender: SiteId, now: float) -> None:
         for one in reply.known:
@@ -107,3 +114,5 @@ class ModelListFetch:
     def _remove(self, site: SiteId) -> None:
         self._due.pop(site, None)
         self._tries.pop(site, None)
+        if not self._due:
+            self._due_at = NEVER

@@ -2,7 +2,7 @@ from mesh_of_statements import BOOT, accusation, record, signed, site
 from one_site import OneSite
 
 from agent.membership.events import Heard, MemberChanged, Revoked, SendGossip, SyncWith
-from agent.wire.gossip import Ping
+from agent.wire.gossip import Gossip, Ping
 from agent.wire.membership_records import Accusation
 
 
@@ -170,3 +170,16 @@ def test_the_evidence_against_the_dead_goes_to_its_accuser_and_is_no_rumor() -> 
     one.hear("e", accusation("e", "a"))
     assert len([s for s in one.told(site("e")) if isinstance(s, Accusation)]) == 3
     assert one.swim.waiting_rumors == 0
+
+
+def test_in_a_large_cluster_a_suspect_is_reminded_before_it_is_declared_dead() -> None:
+    one = OneSite("abcdefghijklmnopqrstuvwxyz")
+    one.run(3)
+    one.silent = {"a"}
+    one.hear("b", *(accusation(name, "a") for name in "bcd"))
+    one.run(1.5)
+    one.effects.clear()
+    while one.state("a") == "suspect":
+        one.run(0.05)
+    alone = Gossip((signed(accusation("b", "a")),))
+    assert [e.message for e in one.made(SendGossip) if e.target == site("a")].count(alone) == 3
