@@ -36,7 +36,7 @@ LOST: frozenset[State] = frozenset(("dead", "left"))
 STARTS, STARTS_WITHIN_S, STARTING_S_MAX = 32, 10.0, 60.0
 """While so many members start within this time, news of the others is probably on its way too. It is
 awaited for at most ``STARTING_S_MAX``."""
-SCAN_PAUSE_S = 0.0005
+SCAN_PAUSE_S = 0.0015
 """Pause between two scans of all suspects, per suspect, so that scanning takes a constant share of the CPU."""
 _LISTS = _REACHABLE, _UNMETERED, _CALLABLE, _METERED, _OLDER, _DEAD, _LOST = range(7)
 
@@ -398,7 +398,6 @@ class Roster:
         peer.retry_delay_s = self._settings.recovery_interval_s
         peer.retry_at = now + peer.retry_delay_s
         self._set_state(peer, "dead", now)
-        self._due = None
 
     # --- bookkeeping -----------------------------------------------------------------------------
     def refresh(self, peer: Peer) -> None:
