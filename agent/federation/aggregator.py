@@ -33,6 +33,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Literal
 
+from agent.distribution.fetch_schedule import SHARED_CHUNKS_MIN
 from agent.election.committee_reconfiguration import CommitteeRoster
 from agent.federation.aggregator_takeover import SuccessorSearch
 from agent.federation.blob_pins import BlobPins, Replication
@@ -92,7 +93,7 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.training.built_in_metrics import metrics_from
 from agent.training.error_summary import Cause
 from agent.wire import mesh_calls
-from agent.wire.limits import MESH_BODY_BYTES_MAX
+from agent.wire.limits import CHUNK_BYTES, MESH_BODY_BYTES_MAX
 from agent.wire.mesh_calls import Notice, NoticeReply, Offer, OfferReply, Reply
 from agent.wire.messagepack_codec import pack
 
@@ -196,6 +197,8 @@ class Aggregator:
         """Generation of the committee that stores the blobs named by ``_change``; None if it names none."""
         self._stuck_since = NEVER
         self._is_reading = False
+        self._is_worth_sharing = True
+        """Whether the parameters may be so large that sites should fetch them from each other."""
         self._stalled_round, self._drawn = StalledRound(), 0
         self._successor_search = SuccessorSearch(env, self._no_successor)
 
@@ -409,7 +412,8 @@ class Aggregator:
                 self._cohort.answered(site, reply)
                 self._soon("consider", now)
 
-        notice = replace(self._notice(value), peers=self._cohort.peers(site))
+        peers = self._cohort.peers(site) if self._is_worth_sharing else (self._me,)
+        notice = replace(self._notice(value), peers=peers)
         self._outbox.ask(site, notice, INVITE_TIMEOUT_S, answered)
 
     def _notice(self, value: JobValue) -> Notice:
@@ -663,6 +667,7 @@ class Aggregator:
         if token != self._token:
             return False
         self._token, self._failures = -1, 0
+        self._is_worth_sharing = size > (SHARED_CHUNKS_MIN - 1) * CHUNK_BYTES
         operation = self._outbox.operation()
         self._blob_pins.made(digest)
         self._outbox.emit(Label(digest, self._job.residency, self.phase == "initialising"))

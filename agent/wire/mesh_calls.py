@@ -329,7 +329,8 @@ class Notice:
     """Evaluate this export of those parameters instead. Older versions ignore this and return no
     ``verdict``."""
     peers: Annotated[tuple[Site, ...], AtMost(PEERS_MAX)] = omitted(())
-    """Some other sites of the round; they fetch the same parameters, and can share them."""
+    """Sites to fetch the parameters from besides the committee: some of the round if they are large, else the
+    aggregator. Empty: any."""
     has_ended: bool = omitted(False)
     """No invitation: the job is over. The receiver answers ``Done``, and tells others once it has read the end."""
 

@@ -106,6 +106,32 @@ def test_a_site_without_the_data_is_asked_once_by_each_aggregator(scenario: JobS
     assert 1 <= most <= report.epochs < scenario.rounds
 
 
+@pytest.mark.parametrize("is_large", [False, True], ids=["small", "large"])
+def test_parameters_are_fetched_from_other_sites_of_the_round_only_if_they_are_large(
+    *, is_large: bool
+) -> None:
+    asked: set[bytes] = set()
+
+    class Sources(Steady):
+        def fetch(self, site, digest, sources) -> None:
+            if self._fleet.evidence.blobs[digest].startswith(b"initial") and site.id in world.first(
+                1
+            ):
+                asked.update(sources)
+            super().fetch(site, digest, sources)
+
+    class Sized(World):
+        def feed(self, site, event, *job) -> None:
+            if isinstance(event, events.WorkDone) and is_large:
+                event = replace(event, bytes=1 << 30)
+            super().feed(site, event, *job)
+
+    world = Sized(1, replace(SAMPLED, rounds=1), Sources)
+    rounds_of(world.run())
+    committee = set(world.job.committee)
+    assert asked - committee == (world.first(1) - committee if is_large else set())
+
+
 def test_a_successor_counts_the_same_cohort_and_no_site_trains_again() -> None:
     for seed in range(1, 4):
         world = World(seed, SAMPLED)
