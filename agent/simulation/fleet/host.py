@@ -25,7 +25,7 @@ from agent.wire.membership_records import Endpoint, Gate, Stage
 from agent.wire.mesh_calls import Introduction
 from agent.wire.messagepack_codec import unpack
 
-LAG_REPORTED_MIN_S, TICK_S = 0.2, 0.001
+LAG_REPORTED_MIN_S, TICK_S, STARVED_SHARE, STARVED_CHECK_S = 0.2, 0.001, 0.5, 1.0
 """As in ``daemon.state_machine_driver``."""
 
 
@@ -104,7 +104,8 @@ class Process:
         self._perform = perform
         self.is_running = True
         self.started_at = clock.now
-        self.cpu_s = 0.0
+        self.cpu_s = self._checked_cpu_s = self._reported_s = 0.0
+        self._checked_at = clock.now
         self._busy_until, self._due_at, self._timer_at = clock.now, NEVER, NEVER
         self._waiting: deque[tuple[float, Callable[..., None], tuple[object, ...]]] = deque()
         self._unwritten: list[list[SiteEffect]] = []
@@ -151,8 +152,7 @@ class Process:
     def feed(self, event: SiteEvent) -> None:
         """Give the machine an event; call it only from an action of ``do``."""
         now = self._clock.now
-        if (lag_s := now - self._due_at) > LAG_REPORTED_MIN_S:
-            self._take(self.site.step(LoopLagged(lag_s), now))
+        self._lagged(now - self._due_at)
         self._take(self.site.step(event, now))
         self._due_at = due_at = max(self.site.wake_at(), now + TICK_S)
         if due_at < self._timer_at:
@@ -172,7 +172,21 @@ class Process:
 
     def _wake(self) -> None:
         self._timer_at = NEVER
+        if (since_s := self._clock.now - self._checked_at) >= STARVED_CHECK_S:
+            waited_s = (self.cpu_s - self._checked_cpu_s) * (1 - 1 / self._plan.cpu_factor)
+            if waited_s > STARVED_SHARE * since_s:
+                self._lagged(waited_s - self._reported_s)
+            self._checked_at, self._checked_cpu_s, self._reported_s = (
+                self._clock.now,
+                self.cpu_s,
+                0.0,
+            )
         self.feed(Woke())
+
+    def _lagged(self, lag_s: float) -> None:
+        if lag_s > LAG_REPORTED_MIN_S:
+            self._reported_s += lag_s
+            self._take(self.site.step(LoopLagged(lag_s), self._clock.now))
 
     def _take(self, effects: list[SiteEffect]) -> None:
         waiting, needs_disk = [], self._is_writing

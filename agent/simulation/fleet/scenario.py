@@ -46,4 +46,4 @@ class FleetScenario:
     commit_s: float = 0.02
     """Mean time of a write to the database."""
     cpu_factor: float = 1.0
-    """How much slower a site computes than one core of the machine where the costs were measured."""
+    """A site shares its core with others, so that all its work takes so many times as long."""
