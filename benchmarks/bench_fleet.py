@@ -1,0 +1,211 @@
+"""What a site pays as the fleet grows, and how the fleet recovers: simulated up to 1,000 sites, and with real ones.
+
+Simulated sites run the whole `Site` machine with `link = "wan"` (`agent/simulation/fleet`). Round trips are 20 to 300 ms
+with 1 % loss, 30 % of the sites are behind NAT, and a commit takes 20 ms. Each packet, call, handshake and signature costs
+the CPU time that it takes at a real site. Eight sites forward requests with the gateway's own router all the time. Bytes
+are a site's mean, with all headers, without the content of blobs and without requests. Elections run with 300 ms on all
+links and 200 ms for a commit, from the submission on. The gateway's figures come from its real code and event loop, with
+made-up members (`fleet_gateway.py`).
+
+Real sites are whole agents on this machine, whose bytes the kernel counts (`fleet_real.py`). They are compared with as many
+simulated sites that have no NAT, no loss and round trips of 1 ms.
+
+Run: make bench-fleet (as root, about an hour), or some parts: bench_fleet.py simulated gateway compared real
+"""
+
+import gc
+import json
+import multiprocessing
+import os
+import sys
+from collections.abc import Callable, Sequence
+from concurrent.futures import ProcessPoolExecutor
+
+import fleet_gateway
+import fleet_plots
+import fleet_real
+import harness
+import report
+from report import Row, row
+
+from agent.foundation.state_machine_interface import NEVER
+from agent.simulation.fleet.phases import PHASES, Figures, run_phase
+from agent.simulation.fleet.scenario import FleetScenario
+from agent.simulation.fleet.world import Fleet
+
+SIZES, GATEWAY_SIZES, REAL_SIZES = (
+    (10, 30, 100, 300, 1000),
+    (10, 30, 100, 300, 1000, 5000),
+    (6, 12, 24, 48),
+)
+SEEDS = 50
+CORES = len(os.sched_getaffinity(0))
+PLOTS = harness.ROOT / "docs/pictures/scaling.svg"
+
+FIGURES = (
+    ("idle", "sent kB/s", "sent while idle", "kB/s", 5.0),
+    ("load", "sent kB/s", "sent while half loaded", "kB/s", 5.0),
+    ("change", "sent kB", "sent for one catalog change", "kB", 10.0),
+    ("change", "at all sites s", "a catalog change is at all sites", "s", 10.0),
+    ("push", "served, without the transfer s", "a model for one site is served", "s", 5.0),
+    ("deploy", "all serve s", "a model for all sites is served", "s", None),
+    ("rollout", "ended s", "a rollout in three waves ends", "s", None),
+    ("rollout", "sent kB", "sent for a rollout to all sites", "kB", None),
+    ("deaths", "views agree s", "views agree after a tenth dies", "s", 60.0),
+    ("partition", "views agree s", "views agree after a third returns", "s", 60.0),
+    ("power", "views agree s", "views agree after a power cut", "s", 60.0),
+    ("elections", "slowest s", "slowest of 50 elections", "s", 10.0),
+    ("sampling", "round s", "a round with a tenth of the sites", "s", None),
+    ("sampling", "sent by the others kB", "sent for that round by all other sites", "kB", 0.0),
+)
+"""Phase, its figure, name, unit and goal."""
+
+_settled: list[Fleet] = []
+"""The fleet that forked processes inherit."""
+
+
+def _election(seed: int) -> float:
+    (fleet,) = _settled
+    fleet.rng.seed(seed)
+    return PHASES["election"](fleet)["elected s"]
+
+
+def elections(fleet: Fleet) -> Figures:
+    """Run each seed in a copy of the fleet, because starting one takes longer than an election."""
+    _settled[:] = [fleet]
+    with multiprocessing.get_context("fork").Pool(CORES, maxtasksperchild=1) as pool:
+        times_s = pool.map(_election, range(SEEDS), chunksize=1)
+    return {"slowest s": max(times_s), "median s": harness.quantile(times_s, 0.5)}
+
+
+def simulate(sites: int) -> dict[str, Figures]:
+    """Run all phases in one fleet."""
+    gc.disable()  # a pass over a million members takes seconds
+    fleet, found = Fleet(FleetScenario(sites)), {}
+    for name in PHASES:
+        found[name] = run_phase(fleet, name)
+        print(sites, name, json.dumps(found[name]), file=sys.stderr, flush=True)
+        gc.collect()
+        if name == "idle":
+            found["elections"] = elections(fleet)
+            print(sites, "elections", json.dumps(found["elections"]), file=sys.stderr, flush=True)
+    return found
+
+
+def _series(name: str, values: dict[int, float], unit: str, goal: float | None) -> Row:
+    """The value at the largest size, compared with those at the others."""
+    sites = max(values)
+    others = {f"{n:,} sites": one for n, one in values.items() if n != sites and one != NEVER}
+    value = None if values[sites] == NEVER else values[sites]
+    return row(name, value, unit, goal, others=others) | {"sites": sites}
+
+
+def simulated(sizes: Sequence[int]) -> list[Row]:
+    """All figures of simulated fleets."""
+    with ProcessPoolExecutor(CORES, max_tasks_per_child=1) as pool:
+        largest_first = sorted(sizes, reverse=True)
+        runs = dict(sorted(zip(largest_first, pool.map(simulate, largest_first), strict=True)))
+    rows = [
+        _series(name, {sites: run[phase][figure] for sites, run in runs.items()}, unit, goal)
+        for phase, figure, name, unit, goal in FIGURES
+    ]
+    largest = runs[max(runs)]
+    for phase, words in (("idle", "idle"), ("load", "half loaded")) if 30 in runs else ():
+        ratio = largest[phase]["sent kB/s"] / runs[30][phase]["sent kB/s"]
+        rows.append(row(f"sent while {words}, compared with 30 sites", ratio, "times", 2.0))
+    rows.append(
+        row("sent by the busiest site while idle", largest["idle"]["busiest site kB/s"], "kB/s")
+    )
+    for figure, goal in (("requests", None), ("failed requests", 0), ("wrong deaths", 0)):
+        counts = [one.get(figure, 0) for run in runs.values() for one in run.values()]
+        rows.append(row(f"{figure} in all phases and sizes", sum(counts), "", goal))
+    return rows
+
+
+def gateway(sizes: Sequence[int]) -> list[Row]:
+    """The costs of a real gateway."""
+    runs = {sites: fleet_gateway.measure(sites) for sites in sizes}
+    return [
+        _series(name, {sites: run[key] for sites, run in runs.items()}, "ms", goal)
+        for key, name, goal in (
+            ("decision_ms", "one routing decision", 0.1),
+            ("stall_ms", "longest stall of the gateway's loop", 10.0),
+        )
+    ]
+
+
+def compared(sizes: Sequence[int]) -> list[Row]:
+    """Real sites beside as many simulated ones."""
+    rows = []
+    for sites in sizes:
+        real = fleet_real.measure(sites, ("settle", "idle", "catalog"))
+        plan = FleetScenario(sites, hidden_share=0.0, rtt_s=(0.001, 0.001), loss=0.0)
+        fleet = Fleet(plan)
+        run_phase(fleet, "start")
+        fleet.run(20.0)
+        idle, change = run_phase(fleet, "idle"), run_phase(fleet, "change")
+        rows += [
+            row(f"{sites} sites: {name}", value, unit, others={"simulated": simulated_value})
+            for name, value, unit, simulated_value in (
+                ("sent while idle", real["idle"]["bytes_per_s"] / 1e3, "kB/s", idle["sent kB/s"]),
+                ("CPU of an idle control process", 100 * real["idle"]["control_cpu_share"], "%", idle["CPU %"]),
+                ("sent for one catalog change", real["catalog"]["bytes_over_idle"] / 1e3, "kB", change["sent kB"]),
+            )
+        ]  # fmt: skip
+    return rows
+
+
+def real(sizes: Sequence[int]) -> list[Row]:
+    """Real sites through all phases."""
+    rows = []
+    for sites in sizes:
+        run = fleet_real.measure(sites)
+        print(fleet_real.table(run), file=sys.stderr)
+        for phase, key, name in (
+            ("start", "ready_s", "all start at once, and are ready"),
+            ("rollout", "ended_s", "a rollout under load ends"),
+            ("power", "answering_s", "all answer after a power cut"),
+            ("job", "elected_s", "a job has its aggregator"),
+            ("job", "ended_s", "24 of them end three rounds"),
+        ):
+            rows.append(row(f"{sites} sites: {name}", run.get(phase, {}).get(key), "s"))
+        for key, goal in (
+            ("requests", None),
+            ("failed_requests", 0),
+            ("wrong_deaths", 0),
+            ("killed_children", 0),
+        ):
+            count = sum(one.get(key, 0) for one in run.values())
+            rows.append(row(f"{sites} sites: {key.replace('_', ' ')}", count, "", goal))
+    return rows
+
+
+PARTS: dict[str, tuple[str, Callable[[Sequence[int]], list[Row]], Sequence[int]]] = {
+    "simulated": ("1,000 simulated sites", simulated, SIZES),
+    "gateway": ("A real gateway with 5,000 members", gateway, GATEWAY_SIZES),
+    "compared": ("Real sites beside simulated ones", compared, REAL_SIZES),
+    "real": ("Real sites on one machine", real, (48,)),
+}
+
+
+def main() -> None:
+    """Measure the parts, publish them, and draw the plots."""
+    parser = harness.argument_parser(__doc__)
+    parser.add_argument("parts", nargs="*", default=list(PARTS), help=", ".join(PARTS))
+    parser.add_argument("--sites", type=int, nargs="+", help="other sizes; nothing is published")
+    args = parser.parse_args()
+    if unknown := set(args.parts) - set(PARTS):
+        parser.error(f"no such part: {', '.join(unknown)}")
+    for title, measure, sizes in (PARTS[one] for one in args.parts):
+        if args.sites:
+            report.show(measure(args.sites))
+            continue
+        report.publish("fleet", {title: measure(sizes)})
+        rows = json.loads((report.RESULTS / "fleet.json").read_text())
+        PLOTS.write_text(
+            fleet_plots.svg([one for one in rows if "sites" in one and one.get("goal") != 0])
+        )
+
+
+if __name__ == "__main__":
+    main()
