@@ -92,7 +92,7 @@ def _cause(job: str, reports: Sequence[MemberReport]) -> tuple[str, str, str]:
         )
     standings = {one.name: one.standing for one in reports if one.standing is not None}
     able = {name: one for name, one in standings.items() if not one.cannot_aggregate}
-    if standings and not able:
+    if not able and all(one.standing or one.silent_because for one in reports):
         return _no_candidate(standings)
     if collisions := sum(one.collisions for one in able.values()):
         return (

@@ -1,6 +1,6 @@
 from agent.election.acceptor import Acceptor, AcceptorState
 from agent.election.proposer import Ask, Decided, NoQuorum, RegisterEffect, Replied
-from agent.election.reader import Reader
+from agent.election.reader import UNSETTLED, Reader
 from agent.election.unique_ballots import proposer_id
 from agent.foundation.ids import JobId, SiteId
 from agent.foundation.randomness import Rng
@@ -151,3 +151,14 @@ def test_a_write_back_that_is_not_answered_is_no_quorum() -> None:
         effects = list(machine.step(Woke(), now)) if now < NEVER else []
     assert isinstance(outcomes[0], NoQuorum)
     assert accepts == 0
+
+
+def test_a_change_that_is_not_known_to_be_abandoned_is_not_pre_empted() -> None:
+    machine = Reader(
+        job=JOB, committee=(A, B, C), me=X, boot_epoch=1, rng=Rng(1), now=0.0,
+        is_abandoned=lambda ballot: ballot != HIGH,
+    )  # fmt: skip
+    machine.start()
+    machine.step(Replied(A, ReadReply(LOW, b"v")), 0.1)
+    machine.step(Replied(B, ReadReply(HIGH, b"w")), 0.1)
+    assert machine.step(Replied(C, None), 0.2) == [NoQuorum(UNSETTLED)]
