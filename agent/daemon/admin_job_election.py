@@ -11,7 +11,7 @@ from agent.daemon.site_names import name_of
 from agent.drivers.clock import monotonic_s, wall_s
 from agent.drivers.mesh_client import MeshClient
 from agent.election.unique_ballots import quorum_of
-from agent.federation.aggregator_takeover import NOT_APPROVED, STILL_FETCHING
+from agent.federation.aggregator_takeover import NOT_ALLOWED, NOT_APPROVED, STILL_FETCHING
 from agent.federation.job_state_machine import JobMachine
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
@@ -121,10 +121,10 @@ def _no_candidate(standings: Mapping[str, Standing]) -> tuple[str, str, str]:
         reasons |= Counter(dict(one.declined))
     reasons.update(one.cannot_aggregate for one in standings.values())
     told = "; ".join(f"{n} say{'s' * (n == 1)} \"{why}\"" for why, n in reasons.most_common(REASONS_SHOWN_MAX))  # fmt: skip
-    mend = "an aggregator needs PyTorch, and must be reachable and neither draining nor throttled"
+    mend = "change that at one site, or start one that can train; the job then goes on by itself"
     if STILL_FETCHING in reasons:
         mend = "wait, and keep the site running at which the job was submitted"
-    if NOT_APPROVED in reasons:
+    if NOT_APPROVED in reasons or NOT_ALLOWED in reasons:
         mend = "approve the job's code at one site at least: see atoll code list there"
     return "no_candidate", f"none of the {reasons.total()} sites asked can aggregate: {told}", mend
 

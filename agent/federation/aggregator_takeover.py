@@ -57,6 +57,7 @@ NOT_KNOWN = "this epoch is not known here yet"
 CANNOT_AGGREGATE = "this site does not aggregate"
 STILL_FETCHING = "this site still fetches the job's files"
 NOT_APPROVED = "this site's operator may still approve the job's code"
+NOT_ALLOWED = "the job's code may not run at this site"
 CODE_FAILED = "the job's code has failed here: "
 UNABLE = "this site cannot begin the job: "
 UNABLE_S = 60.0
@@ -128,6 +129,10 @@ class AggregatorClaim:
         self._nominated_until, self._is_hurried = now + NOMINATED_S, True
         return Done()
 
+    def is_nominated(self, now: float) -> bool:
+        """Whether some site has lately asked this one to aggregate."""
+        return now < self._nominated_until
+
     def why_not(self, now: float) -> str:
         """Why this site does not take over, for the site that has asked."""
         if now < self._unable_until:
@@ -140,7 +145,9 @@ class AggregatorClaim:
         may = context.can_aggregate() and context.may_hold(job, self._me)
         if may and not is_complete:
             return STILL_FETCHING
-        return NOT_APPROVED if may and context.awaits_approval(job) else CANNOT_AGGREGATE
+        if may:
+            return NOT_APPROVED if context.awaits_approval(job) else NOT_ALLOWED
+        return context.why_not_aggregate()[:400] or CANNOT_AGGREGATE
 
     def consider(
         self,
@@ -179,7 +186,7 @@ class AggregatorClaim:
             pause_s = min(
                 IDLE_EPOCH_PAUSE_S * 2 ** min(self._idle_epochs, 10), IDLE_EPOCH_PAUSE_MAX_S
             )
-        if now < self._nominated_until:  # the site that has asked does not wait for long
+        if self.is_nominated(now):  # the site that has asked does not wait for long
             pause_s = min(pause_s, TAKE_OVER_S / 2)
         if self._is_cut_off(value):
             pause_s += CUT_OFF_PAUSE_S
@@ -193,7 +200,7 @@ class AggregatorClaim:
 
     def _turns(self, value: JobValue | None, now: float, *, are_all_asked: bool) -> float:
         """Turns that this site leaves to others; ``are_all_asked``: no site has to be nominated first."""
-        if now < self._nominated_until:
+        if self.is_nominated(now):
             return 0
         members = self._register.members
         if self._me in members:
@@ -240,7 +247,7 @@ class AggregatorClaim:
                 members = self._register.members
                 order = [site for site in self._order(value) if site not in members]
                 self.nominations.ask(order, self._register.timeout_s, now)
-        elif self._register.is_held_here or now < self._nominated_until:
+        elif self._register.is_held_here or self.is_nominated(now):
             self._take_over(value, now)
         else:
             self._read_first(value, now)

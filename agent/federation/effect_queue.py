@@ -50,6 +50,10 @@ class JobContext(Protocol):
         """Whether this site has what an aggregator needs (PyTorch)."""
         ...
 
+    def why_not_aggregate(self) -> str:
+        """What ``can_aggregate`` misses, for people; empty if nothing, or if that is not known."""
+        ...
+
     def may_run(self, job: Job) -> bool:
         """Whether this site may run the job's code; first parameters and exports need it."""
         ...

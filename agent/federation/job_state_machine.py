@@ -809,7 +809,7 @@ class JobMachine:
         """Claim if the aggregator was seen and is gone; a site that has just started has seen no site yet."""
         if value.aggregator in self._context.alive():
             self._seen = value.aggregator
-        elif self._seen == value.aggregator:
+        elif self._seen == value.aggregator or self._claims.is_nominated(now):
             self._consider_claim(now)
 
     # --- calls from other sites ------------------------------------------------------------------

@@ -97,6 +97,10 @@ class RegionContext:
         """See ``JobContext``."""
         return self._around.can_aggregate()
 
+    def why_not_aggregate(self) -> str:
+        """See ``JobContext``."""
+        return self._around.why_not_aggregate()
+
     def may_run(self, job: Job) -> bool:  # noqa: ARG002 - the protocol's shape
         """As for the whole job."""
         return self._around.may_run(self._whole)

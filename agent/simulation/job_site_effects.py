@@ -76,6 +76,10 @@ class SimulatedContext:
         """True unless the site is idle."""
         return not self._site.is_idle
 
+    def why_not_aggregate(self) -> str:
+        """No reason is given."""
+        return ""
+
     def may_run(self, job: Job) -> bool:
         """Whether the code is here and approved."""
         return not job.code or (self._site.has_approved and job.code in self._site.blobs)

@@ -158,8 +158,19 @@ class SiteJobContext:
 
     def can_aggregate(self) -> bool:
         """Whether this site may run rounds."""
-        is_free = not (self.is_draining or self.is_double or self.resting_because)
-        return self._settings.can_train and is_free and is_reachable(self._swim.record)
+        return self._settings.can_train and not self.why_not_aggregate()
+
+    def why_not_aggregate(self) -> str:
+        """See ``JobContext``."""
+        if not self._settings.can_train:
+            return self._settings.why_not
+        if self.is_draining:
+            return "this site is draining"
+        if self.is_double:
+            return "another process uses this site's key"
+        if not is_reachable(self._swim.record):
+            return "other sites cannot call this one"
+        return self.resting_because
 
     def may_run(self, job: Job) -> bool:
         """Whether the operator allows the job's code here; a site without the data set requires approval."""

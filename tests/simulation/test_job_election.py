@@ -187,9 +187,8 @@ def test_a_bystander_that_was_cut_off_at_the_end_reads_it_when_it_is_back() -> N
 
 
 def test_an_operator_at_a_bystander_sees_the_round_and_on_request_all_before() -> None:
-    world = World(1, replace(QUIET, sites=10, rounds=1000))
-    site = world.others[0]
-    site.is_idle = True
+    world = World(1, replace(QUIET, sites=12, rounds=1000, idle_sites=0.5))
+    site = next(one for one in world.others if one.is_idle)
     assert world.within(40.0, lambda: any(c.value.round == 5 for c in world.evidence.chosen))
     assert machine(site).value is None
     world.feed(site, events.Observed())

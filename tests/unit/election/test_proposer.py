@@ -4,6 +4,7 @@ import pytest
 
 from agent.election.acceptor import Acceptor, AcceptorState
 from agent.election.proposer import (
+    PRE_EMPTED,
     TRIES_MAX,
     Ask,
     ChangeDeclined,
@@ -189,6 +190,18 @@ def test_a_conflict_with_the_own_ballot_is_a_repeated_delivery() -> None:
         assert machine.step(Replied(site, Conflict(ballot)), 0.0) == []
     assert machine.step(Replied(A, Promise(ballot, None, None)), 0.0) == []
     assert asked(machine.step(Replied(B, Promise(ballot, None, None)), 0.0))
+
+
+def test_a_proposer_that_yields_learns_the_ballot_once_and_then_gives_way() -> None:
+    machine = Proposer(
+        job=JOB, committee=(A, B, C), me=B, boot_epoch=1, rng=Rng(1), now=0.0, change=append,
+        yields=True,
+    )  # fmt: skip
+    machine.start()
+    machine.step(Replied(A, Conflict(Ballot(7, OTHER))), 0.1)
+    assert ballot_of(machine.step(Replied(B, Conflict(Ballot(7, OTHER))), 0.1)).number == 8
+    machine.step(Replied(A, Conflict(Ballot(9, OTHER))), 0.2)
+    assert machine.step(Replied(B, Conflict(Ballot(9, OTHER))), 0.2) == [NoQuorum(PRE_EMPTED)]
 
 
 def test_a_pre_empted_proposer_waits_with_full_jitter_and_goes_above() -> None:

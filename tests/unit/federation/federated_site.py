@@ -101,6 +101,9 @@ class Around:
     def can_aggregate(self) -> bool:
         return self.aggregates
 
+    def why_not_aggregate(self) -> str:
+        return ""
+
     def may_run(self, job: Job) -> bool:  # noqa: ARG002
         return self.runs
 
