@@ -160,7 +160,18 @@ def _models(remote: RemoteSite | None) -> bytes:
 
 def _differing(one: bytes, other: bytes) -> set[bytes]:
     """Return the entries that are in only one of two packed lists."""
-    return set() if one == other else _entries(one) ^ _entries(other)
+    if one == other:
+        return set()
+    size, count = INVENTORY_ENTRY_BYTES, min(len(one), len(other)) // INVENTORY_ENTRY_BYTES
+    # Leave out what both begin and end with: most changes of a long list concern a small part.
+    head = size * bisect_left(
+        range(1, count + 1), 1, key=lambda n: not one.startswith(other[: size * n])
+    )
+    one, other, count = one[head:], other[head:], count - head // size
+    tail = size * bisect_left(
+        range(1, count + 1), 1, key=lambda n: not one.endswith(other[-size * n :])
+    )
+    return _entries(one[: len(one) - tail]) ^ _entries(other[: len(other) - tail])
 
 
 def _entries(packed: bytes) -> set[bytes]:

@@ -31,8 +31,9 @@ class View:
         self._names: list[str] = []
         """Of all models, sorted."""
         self._named: dict[str, SiteId] = {}
-        self._labels: dict[Digest, str] = {}
-        """Joined by commas: the garbage collector skips a dict that holds only bytes and strings."""
+        self._labels: defaultdict[int, dict[Digest, str]] = defaultdict(dict)
+        """By the digest's last byte, as one large dict takes milliseconds to grow. The names are joined by commas: the garbage
+        collector skips a dict that holds only bytes and strings."""
         self.apply(first)
 
     def __len__(self) -> int:
@@ -57,7 +58,7 @@ class View:
         self._apply_known(change.known, change.known_gone)
         self._apply_sites(change.sites, change.sites_gone)
         for digest in change.blobs_gone:
-            self._labels.pop(digest, None)
+            self._labels[digest[-1]].pop(digest, None)
         for label in change.blobs:
             self.set_label(label)
 
@@ -105,10 +106,10 @@ class View:
 
     def label(self, digest: Digest) -> tuple[str, ...] | None:
         """Return the residency label of a blob; None if members may not fetch it here."""
-        if (joined := self._labels.get(digest)) is None:
+        if (joined := self._labels[digest[-1]].get(digest)) is None:
             return None
         return tuple(joined.split(",")) if joined else ()
 
     def set_label(self, label: BlobLabel) -> None:
         """Let members fetch a blob."""
-        self._labels[label.manifest] = sys.intern(",".join(label.residency))
+        self._labels[label.manifest[-1]][label.manifest] = sys.intern(",".join(label.residency))

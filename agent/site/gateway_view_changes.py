@@ -4,6 +4,7 @@ Changes that fit into one message take effect together. Larger ones are ordered 
 safe: restrictions come first, a version becomes the default after the sites that serve it, and removals come last.
 """
 
+import math
 from collections import defaultdict, deque
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
@@ -29,16 +30,17 @@ from agent.wire.gateway_control_messages import (
     ViewChange,
 )
 from agent.wire.membership_records import INVENTORY_ENTRY_BYTES
+from agent.wire.model_inventory import offset_of
 
 PIECE_COST_MAX: Final = 1000
-"""Work that one message causes in either process, in about microseconds (``_cost``); requests run between messages."""
+"""Work that one message causes in either process, in about microseconds; requests run between messages."""
 SWEPT: Final = 32
 """Members that each ``refresh`` looks at in turn, besides those in use."""
 USED_MAX: Final = 32
 """Members that count as in use: the last ones to which the gateway has connected."""
 
-_Entry = tuple[str, Any]
-"""A field of ``ViewChange``, and one of its elements."""
+_Entry = tuple[str, Any, int]
+"""A field of ``ViewChange``, one of its elements, and the cost of that."""
 
 
 class ViewChanges:
@@ -58,6 +60,7 @@ class ViewChanges:
         """By field of ``ViewChange``, and key."""
         self._told_own: ViewChange | None = None
         self._told_position: tuple[bool, ...] = ()
+        self._told_basis: object = None
         self._told_ready_changes = 0
         self._is_own_stale = True
         self._members: set[SiteId] = set()
@@ -100,9 +103,9 @@ class ViewChanges:
     def _cut(self, entries: Iterator[_Entry]) -> Iterator[ViewChange]:
         fields: defaultdict[str, list[Any]] = defaultdict(list)
         cost, has_begun = 0, False
-        for name, element in entries:
+        for name, element, its_cost in entries:
             fields[name].append(element)
-            cost += _cost(element)
+            cost += its_cost
             if cost >= PIECE_COST_MAX:
                 yield self._piece(fields, has_more=True)
                 fields.clear()
@@ -127,19 +130,29 @@ class ViewChanges:
         # Default versions depend on whether any member serves a version, not on who does.
         if is_own_stale or self._told_ready_changes != site.site_blobs.index.ready_changes:
             self._told_ready_changes = site.site_blobs.index.ready_changes
-            # For a moment, a model may have two default versions, but never none.
-            known = sorted(known_models(site), key=lambda one: not one.is_default)
-            yield from self._compare("known", {one.key: one for one in known}, gone)
+            yield from self._known_entries(gone)
         blobs, self._blobs = self._blobs, set()
         for digest in blobs:
             label = site.labels.get(digest)
-            yield ("blobs_gone", digest) if label is None else ("blobs", BlobLabel(digest, label))
+            yield (
+                _entry("blobs_gone", digest)
+                if label is None
+                else _entry("blobs", BlobLabel(digest, label))
+            )
         yield from gone
 
     def _compare(self, name: str, table: dict[Any, Any], gone: list[_Entry]) -> Iterator[_Entry]:
         told, self._told[name] = self._told[name], table
-        gone += ((f"{name}_gone", key) for key in told if key not in table)
-        return ((name, element) for key, element in table.items() if told.get(key) != element)
+        gone += (_entry(f"{name}_gone", key) for key in told if key not in table)
+        return (_entry(name, element) for key, element in table.items() if told.get(key) != element)
+
+    def _known_entries(self, gone: list[_Entry]) -> Iterator[_Entry]:
+        basis = self._site.versions.basis(), tuple(self._site.site_blobs.overrides)
+        if basis != self._told_basis:
+            self._told_basis = basis
+            # For a moment, a model may have two default versions, but never none.
+            known = sorted(known_models(self._site), key=lambda one: not one.is_default)
+            yield from self._compare("known", {one.key: one for one in known}, gone)
 
     def _member_entries(self) -> Iterator[_Entry]:
         site, told = self._site, self._told["sites"]
@@ -153,19 +166,38 @@ class ViewChanges:
             self._members.update(site.swim.members())
         members, self._members = self._members, set()
         for member in sorted(members):
-            remote = remote_site(site, member)
-            if remote is None:
-                if told.pop(member, None) is not None:
-                    yield "sites_gone", member
-            elif remote != told.get(member):
-                told[member] = remote
-                yield "sites", remote
+            before, after = told.get(member), remote_site(site, member)
+            if after != before:
+                yield from _in_steps(before, after)
+                if after is None:
+                    del told[member]
+                else:
+                    told[member] = after
+
+
+def _in_steps(before: RemoteSite | None, after: RemoteSite | None) -> Iterator[_Entry]:
+    """Yield the change of a member; the gateway indexes a long list of models one part at a time."""
+    remote = after or before
+    assert remote is not None, "they differ"
+    old, new = (b"" if one is None else one.inventory for one in (before, after))
+    models = max(len(old), len(new)) // INVENTORY_ENTRY_BYTES
+    cost, steps = 40 + 5 * len(remote.serving) + models, math.ceil(models / PIECE_COST_MAX)
+    told = old
+    for step in range(1, steps):
+        key = bytes((256 * step // steps,))  # keys are hashes, so equal ranges hold equally many
+        mixed = new[: offset_of(new, key)] + old[offset_of(old, key) :]
+        if mixed not in (told, new):
+            told = mixed
+            yield "sites", replace(remote, inventory=mixed), cost
+    yield ("sites_gone", remote.site, cost) if after is None else ("sites", after, cost)
+
+
+def _entry(name: str, element: object) -> _Entry:
+    return name, element, _cost(element)
 
 
 def _cost(element: object) -> int:
     match element:
-        case RemoteSite():
-            return 40 + 5 * len(element.serving) + len(element.inventory) // INVENTORY_ENTRY_BYTES
         case LocalModel():
             return 20 + len(element.residency) + len(element.metadata) // 256
         case KnownModel():

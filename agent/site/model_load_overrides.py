@@ -4,7 +4,7 @@ An override lasts until the opposite is decided here. One for a version takes pr
 for the whole model. Residency is never overridden.
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
@@ -59,6 +59,10 @@ class ModelOverrides:
     def __len__(self) -> int:
         """Number of overrides."""
         return len(self._known)
+
+    def __iter__(self) -> Iterator[ModelOverride]:
+        """All overrides."""
+        return iter(self._known.values())
 
     def get(self, name: str, version: str) -> ModelOverride | None:
         """The override that applies to a model version."""

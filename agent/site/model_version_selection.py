@@ -230,6 +230,10 @@ class ModelVersions:
         found = {key for key, item in self._site_models.items.items() if item.stage == "ready"}
         return found.union(self._index.ready)
 
+    def basis(self) -> tuple[object, ...]:
+        """All that ``all_versions`` and ``defaults`` depend on; much quicker than they are in a large catalog."""
+        return self._catalog.digest8, self.published(), self._deployed(), self._ready()
+
     def defaults(self, versions: Iterable[ModelVersion]) -> dict[str, str]:
         """The version that answers by default, by model: the deployed one, else the newest that is served."""
         ready = self._ready()

@@ -104,8 +104,9 @@ class RemoteSite:
     """As membership has heard it; 0 if that may be long ago."""
     serving: tuple[Served, ...]
     """Language models, whose times for a token do not fit into ``inventory``."""
-    inventory: Annotated[bytes, AtMost(INVENTORY_ENTRY_BYTES * INVENTORY_MAX)] = b""
-    """Its other models, served or refused; packed (``wire/model_inventory.py``)."""
+    inventory: Annotated[bytes, AtMost(2 * INVENTORY_ENTRY_BYTES * INVENTORY_MAX)] = b""
+    """Its other models, served or refused; packed (``wire/model_inventory.py``). While a long list changes, it has parts
+    of both the old and the new one."""
     closed: Text = ""
     """Why others cannot call it, by its own record; empty if they can."""
     is_metered: bool = False

@@ -8,6 +8,7 @@ number of models.
 
 import hashlib
 import math
+from bisect import bisect_left
 from collections.abc import Mapping
 from functools import lru_cache
 from itertools import pairwise
@@ -72,6 +73,13 @@ def find_model(packed: bytes, key: bytes) -> Served | None:
             return _served(packed[at : at + INVENTORY_ENTRY_BYTES])
         at = packed.find(key, at + 1)
     return None
+
+
+def offset_of(packed: bytes, key: bytes) -> int:
+    """Where the entries of a packed list begin that are not less than ``key``."""
+    size = INVENTORY_ENTRY_BYTES
+    starts = range(0, len(packed), size)
+    return size * bisect_left(starts, key, key=lambda at: packed[at : at + size])
 
 
 def digest_of(packed: bytes) -> bytes:

@@ -251,6 +251,16 @@ def member_get(keys: keystore.SiteKeys | None, target: ServingSite, path: str) -
     return member_call(keys, target, "GET", path)
 
 
+def test_an_answer_tells_the_sender_the_load(cluster: Cluster) -> None:
+    paris, context = cluster.paris, tls.client_context(cluster.berlin.keys)
+    call = http.client.HTTPSConnection(paris.host, paris.data_port, context=context, timeout=60)
+    with contextlib.closing(call):
+        call.request("GET", "/v2/health/live")
+        with call.getresponse() as response:
+            assert 0 <= float(response.headers["Atoll-Load"]) <= 1
+    assert "atoll-load" not in paris.get("/v2/health/live")[1], "not for applications"
+
+
 def test_the_data_port_is_for_members_only(cluster: Cluster, tmp_path: Path) -> None:
     status, body = member_get(None, cluster.paris, "/v2/models/cls")
     assert status == 403

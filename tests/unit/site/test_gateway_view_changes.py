@@ -18,9 +18,11 @@ from agent.site.site_events_and_effects import (
     DrainRequested,
     GatewayChanged,
     LeaveRequested,
+    ModelOverridden,
 )
 from agent.wire.catalog_documents import Policy
-from agent.wire.gateway_control_messages import TO_GATEWAY, ViewChange
+from agent.wire.gateway_control_messages import TO_GATEWAY, ViewChange, model_key
+from agent.wire.model_inventory import paces_of, pack_inventory
 
 
 class Gateway:
@@ -54,7 +56,8 @@ class Gateway:
                 (site, replace(remote, rtt_ms=0.0)) for site, remote in one.sites.items()
             )
         assert vars(view) == vars(whole) | {"_labels": view._labels}
-        assert {digest: view.label(digest) for digest in view._labels} == dict(self.site.labels)
+        digests = (digest for some in view._labels.values() for digest in some)
+        assert {digest: view.label(digest) for digest in digests} == dict(self.site.labels)
 
 
 def cluster(sites: int) -> tuple[World, list[Node], Gateway]:
@@ -78,6 +81,7 @@ def test_the_gateway_follows_a_cluster(piece_cost: int, monkeypatch: pytest.Monk
     for happen in (
         lambda: world.submit(one, model(), deployment(), policy),
         lambda: world.submit(one, model("2"), deployment("2", sites=("site-2",))),
+        lambda: world.feed(one, ModelOverridden(1, "m", "2", False, "me")),
         lambda: world.feed(one, DrainRequested(True)),
         lambda: world.feed(three, DrainRequested(True)),
         lambda: world.submit(one, replace(policy, is_active=False)),
@@ -101,10 +105,10 @@ def test_a_change_of_a_member_reads_and_sends_only_that_member() -> None:
     ):
         world.run(0.5)
         (piece,) = gateway.follow()
+        gateway.changes.changed()
+        assert gateway.follow() == []
     assert [one.name for one in piece.sites] == ["site-2"]
     assert (read.call_count, known.call_count) == (1, 0)
-    gateway.changes.changed()
-    assert gateway.follow() == []
 
 
 def test_the_default_follows_what_other_sites_serve_and_never_lacks(monkeypatch) -> None:
@@ -155,3 +159,21 @@ def test_a_load_that_membership_hears_is_told_only_in_a_small_cluster(monkeypatc
     monkeypatch.setattr(gateway_view, "GOSSIPED_LOAD_SITES_MAX", 1)
     assert told(0.7) == [0.0]
     assert told(0.2) == []
+
+
+def test_a_long_model_list_changes_in_steps_that_lose_no_model() -> None:
+    _, (one, two), gateway = cluster(2)
+    keys = [model_key(f"m{number}", "1") for number in range(5000)]
+    remote, router = gateway_view.remote_site(one.site, two.site.me), gateway.state.router
+    told: dict[bytes, int] = {}
+    for paces in (dict.fromkeys(keys[:4000], 10), dict.fromkeys(keys[1000:], 90), {}):
+        after = replace(remote, inventory=pack_inventory(paces)) if paces else None
+        gateway.changes.changed(two.site.me)
+        with patch.object(gateway_view_changes, "remote_site", return_value=after):
+            while piece := gateway.changes.take():
+                gateway.state.apply(piece)
+                now = router.view.sites.get(two.site.me)
+                before, told = told, paces_of(now.inventory if now else b"")
+                assert len({key for key, _ in before.items() ^ told.items()}) < 1500
+                assert keys[1000] not in before.keys() & paces or any(router.serving(keys[1000]))
+        assert {key for key in keys if any(router.serving(key))} == paces.keys()
