@@ -166,7 +166,6 @@ class SiteBlobs:
                 why = f": {state.reason}" if state.reason else ""
                 text = f"rollout of {part.version}: this site is {state.stage.name.lower()}{why}"
                 self._emit(Noted(text, state.stage in GONE_BACK))
-        self._update_record(LocalChanged(trials=self.rollouts.trials()), now)
         return bool(writes)
 
     def members_changed(self, now: float) -> None:
@@ -187,7 +186,9 @@ class SiteBlobs:
         self.members_changed(now)  # this site's own record may just have been published
         is_due = now >= min(self._rollouts_at, self.rollouts.wake_at())
         if now >= self._placement_at() or (is_due and self._check_rollouts(now)):
-            self.update_models(now)
+            self.update_models(now)  # one record tells of stages and models
+        elif is_due:
+            self._update_record(LocalChanged(trials=self.rollouts.trials()), now)
 
     def wake_at(self) -> float:
         """When the next placement, rollout check or fetch is due."""
@@ -200,8 +201,10 @@ class SiteBlobs:
         return min(self._update_at, lingers_until)
 
     def serving_changed(self, now: float) -> None:
-        """Announce which models are ready and which are refused here."""
-        self._update_record(LocalChanged(serving=self._serving()), now)
+        """Announce which models are ready and which are refused here, and how far its rollouts are."""
+        self._update_record(
+            LocalChanged(serving=self._serving(), trials=self.rollouts.trials()), now
+        )
         self._emit(GatewayChanged())
 
     def gateway_answers(self, models: frozenset[bytes], now: float) -> None:

@@ -6,6 +6,7 @@ import pytest
 from sites_of_one_cluster import Node, World, deployment, model, remembered
 
 from agent.catalog.rollout_gates import RequestCounts
+from agent.daemon.admin_rollout_status import AdminRollouts
 from agent.foundation.ids import SiteId
 from agent.site.gateway_view import view_of
 from agent.site.site_events_and_effects import (
@@ -307,3 +308,33 @@ def test_a_version_is_judged_by_what_its_rollout_says_and_the_previous_one_is_no
     world.run(5)
     judged = {load.version.version: load.judged for load in one.loaded}
     assert judged == {"1": None, "2": Judged("digits", 0.9)}
+
+
+def test_a_rollout_takes_four_records_of_a_site() -> None:
+    six, told = Six(), set()
+    swim = six.nodes[0].site.swim
+    six.begin()
+    for _ in range(800):
+        six.world.run(0.1)
+        told.add((swim.record.trials, swim.record.serving))
+    assert six.stages() == ["ENDED"] * 6
+    assert len([one for one in told if one[0]]) == 4
+
+
+@pytest.mark.slow
+def test_a_site_that_cannot_fetch_the_version_is_left_behind_named_and_follows_later() -> None:
+    six = Six()
+    six.begin(replace(TERMS, is_paused=True))
+    six.world.run(3)
+    slow = six.in_order()[1]
+    slow.site.held.discard(model("2").manifest)
+    slow.site.site_models._fetch, fetch = lambda _: None, slow.site.site_models._fetch
+    six.begin(replace(TERMS, patience_s=30.0))
+    six.world.run(200)
+    assert six.stages() == ["ENDED", "TRYING", *["ENDED"] * 4]
+    assert default(slow) == "1"
+    (row,) = AdminRollouts(six.in_order()[0].site).rollouts("m")
+    assert row["late"] == [slow.site.identity.claims.name]
+    fetch(model("2"))
+    six.world.run(25)
+    assert six.stages() == ["ENDED"] * 6

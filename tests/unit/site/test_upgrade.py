@@ -412,3 +412,21 @@ def test_whatever_is_switched_off_meanwhile_the_fleet_gets_there(seed: int) -> N
     fleet.finish(200)
     assert fleet.versions() == ["2.0"] * 6
     assert fleet.stages() <= {"PASSED", "ENDED"}
+
+
+@pytest.mark.parametrize("place", [0, 1, 3])
+def test_a_site_that_never_takes_its_turn_is_overtaken_and_named(place: int) -> None:
+    fleet, wanted = Fleet(), release()
+    order = in_order("2.0", [one.node.site.me for one in fleet.machines])
+    slow = next(one for one in fleet.machines if one.node.site.me == order[place])
+    slow.node.site.upgrade._why_held_back = lambda *_: "it fetches the package"
+    for machine in fleet.machines:
+        machine.node.site.held.add(PACKAGE)
+    fleet.submit(replace(wanted, rollout=replace(wanted.rollout, patience_s=20.0)))
+    fleet.run(150)
+    assert [one for one in fleet.machines if one.version == "1.0"] == [slow]
+    assert min(fleet.serving[10:]) >= 5, "one restarts at a time"
+    other = next(one for one in fleet.machines if one is not slow)
+    assert AdminUpgrade(other.node.site).upgrade()["release"]["late"] == [
+        slow.node.site.identity.claims.name
+    ]
