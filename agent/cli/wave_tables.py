@@ -23,7 +23,7 @@ def print_progress(
     here, late = rollout["here"], rollout.get("late", [])  # older agents send none
     why = clean(here["reason"] or here["waiting"])
     if (left_s := here.get("patience_left_s")) is not None:
-        why += f", for {span(left_s)} more at most"
+        why += f"; slow sites count as late in {span(left_s)}"
     print(f"  this site: {here['stage']}{f' - {why}' if why else ''}")
     if late:
         print(f"  late, no longer waited for: {abridged(late, LATE_SHOWN_MAX)}; `atoll status SITE` says why")  # fmt: skip

@@ -56,6 +56,16 @@ class Leads:
 
 
 @dataclass(slots=True)
+class _Asked:
+    """What the earlier searches for a blob have learned."""
+
+    up_to: int
+    """Position among the members at which the next search continues."""
+    holders: deque[SiteId] = field(default_factory=lambda: deque(maxlen=PARENTS))
+    """They have it, but the fetch failed: they are tried again, and the search goes on for others."""
+
+
+@dataclass(slots=True)
 class _Search:
     leads: Leads
     bytes_max: int
@@ -84,8 +94,7 @@ class BlobSearch:
         self._swim, self._identities, self._rng = swim, identities, rng
         self._emit, self._ask = emit, ask
         self._searches: dict[Digest, _Search] = {}
-        self._asked_up_to: dict[Digest, int] = {}
-        """Position among the members at which the next search for a missing blob continues."""
+        self._asked: dict[Digest, _Asked] = {}
 
     def fetch(self, digest: Digest, sites: Iterable[SiteId], bytes_max: int) -> None:
         """Fetch a blob from those of ``sites`` that are members, in this order, without a search."""
@@ -119,7 +128,7 @@ class BlobSearch:
     def stored(self, digest: Digest) -> None:
         """The blob is complete."""
         self._searches.pop(digest, None)
-        self._asked_up_to.pop(digest, None)
+        self._asked.pop(digest, None)
 
     def goes_on(self, digest: Digest, now: float) -> bool:
         """A fetch has failed; returns whether a search continues, so that nobody need be told."""
@@ -150,7 +159,8 @@ class BlobSearch:
         if len(self._allowed(leads.residency)) < SOURCES_MAX:
             self._try_last(digest, search, self.likely_holders(leads))
             return
-        holders, origins = self._living(leads.holders()), self._living(leads.origins)
+        found = self._asked[digest].holders if digest in self._asked else ()
+        holders, origins = self._living(leads.holders()), self._living((*leads.origins, *found))
         if not (holders or origins):
             search.has_tried_holders = True
             self._ask_around(digest, search)
@@ -189,16 +199,19 @@ class BlobSearch:
         """Ask the likely holders and this site's share of the members; later searches ask only the next few."""
         leads, me = search.leads, self._swim.record.site
         members, sharing = sorted(self._allowed(leads.residency)), len(leads.fetchers) or 1
-        first, count = self._asked_up_to.pop(digest, None), SOURCES_MAX
-        if first is None:
+        asked, count = self._asked.get(digest), SOURCES_MAX
+        if asked is None:
             rank = leads.fetchers.index(me) if me in leads.fetchers else 0
-            first = rank * len(members) // sharing
+            asked = _Asked(rank * len(members) // sharing)
             count = max(PARENTS, 2 * len(members) // sharing)  # twice: views differ, and sites die
-        if len(self._asked_up_to) < RESUMED_MAX:
-            self._asked_up_to[digest] = first + count
+            if len(self._asked) < RESUMED_MAX:
+                self._asked[digest] = asked
+        first, asked.up_to = asked.up_to, asked.up_to + count
         share = (members[(first + at) % len(members)] for at in range(min(count, len(members))))
         likely = (*leads.origins, *self._best(leads.holders(), PARENTS), *self._guesses(leads))
-        search.unasked = deque(dict.fromkeys((*likely, *share)))
+        search.unasked = deque(
+            one for one in dict.fromkeys((*likely, *share)) if one not in asked.holders
+        )
         self._ask_next(digest, search)
 
     def _ask_next(self, digest: Digest, search: _Search) -> None:
@@ -218,6 +231,8 @@ class BlobSearch:
         if self._searches.get(digest) is not search or search.is_last_try:
             return
         if is_held:
+            if digest in self._asked:
+                self._asked[digest].holders.append(site)
             self._try_last(digest, search, [site])
         else:
             self._ask_next(digest, search)

@@ -226,7 +226,7 @@ def test_of_many_sites_the_stages_are_counted_and_late_ones_named(
     }
     print_progress({"waves": [wave], "late": ["shop-7"], "here": here}, (), lambda _: ())
     printed = capsys.readouterr().out
-    assert "it waits for shop-9, for 5 min more at most" in printed
+    assert "it waits for shop-9; slow sites count as late in 5 min" in printed
     assert "100 passed, 1 trying" in printed
     assert "late, no longer waited for: shop-7;" in printed
     assert "shop-8" not in printed

@@ -29,6 +29,7 @@ class Crowd:
         record = SimpleNamespace(endpoint=None, is_metered=False, closed=0)
         self.members = {one: SimpleNamespace(state="alive", record=record) for one in self.ids}
         self.held_at: dict[SiteId, float] = {}
+        self.sending_nothing: set[SiteId] = set()
         self.readers, self.contacts = Counter[SiteId](), Counter[SiteId]()
         self.failed: list[SiteId] = []
         self.now, self.rng = 0.0, Random(1)
@@ -60,7 +61,11 @@ class Crowd:
 
     def _fetch(self, me, effect) -> None:
         self.contacts[me] += len(effect.sources)
-        holders = [site for site, _ in effect.sources if site in self.held_at]
+        holders = [
+            site
+            for site, _ in effect.sources
+            if site in self.held_at and site not in self.sending_nothing
+        ]
         self.readers.update(holders)
         self._after(CALL_S, partial(self._stored if holders else self._failed, me))
 
@@ -134,6 +139,17 @@ def test_later_searches_for_a_lost_file_ask_few_members_and_other_ones_each_time
         crowd.find(me, Leads(()))
         crowd.run()
         assert crowd.contacts[me] <= SOURCES_MAX + 1
+    assert me in crowd.held_at
+
+
+def test_a_holder_that_answers_but_sends_nothing_does_not_hide_another() -> None:
+    crowd = Crowd(100)
+    origin, me = crowd.ids[:2]
+    crowd.held_at |= {origin: 0.0, crowd.ids[50]: 0.0}
+    crowd.sending_nothing.add(origin)
+    for _ in range(100 // SOURCES_MAX + 2):
+        crowd.find(me, Leads((), [origin]))
+        crowd.run()
     assert me in crowd.held_at
 
 
