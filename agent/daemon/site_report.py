@@ -5,7 +5,7 @@ It has no texts of requests and no log records.
 
 import asyncio
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -26,7 +26,9 @@ STATUS_KEYS = (
 class SiteReport:
     """Collects the report from the parts of the agent."""
 
-    def __init__(self, status: Callable[[], Json], load: Callable[[], float], disk: Path) -> None:
+    def __init__(
+        self, status: Callable[[], Awaitable[Json]], load: Callable[[], float], disk: Path
+    ) -> None:
         """``status``: see ``AdminStatus.status``; ``disk``: a folder on the disk of the site's state."""
         self._status, self._load, self._disk = status, load, disk
         self._latest: Json = {}
@@ -42,7 +44,7 @@ class SiteReport:
             return self._latest
 
     async def _collect(self) -> Json:
-        status = self._status()
+        status = await self._status()
         return {
             **{key: status[key] for key in STATUS_KEYS},
             "reasons": [redacted(reason) for reason in status["reasons"]],

@@ -8,7 +8,7 @@ from agent.daemon.site_report import STATUS_KEYS, SiteReport
 async def test_one_report_serves_all_who_ask_at_once(tmp_path):
     asked = []
 
-    def status():
+    async def status():
         asked.append(1)
         model = {
             "name": "m",
