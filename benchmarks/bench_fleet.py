@@ -29,7 +29,7 @@ import report
 from report import Row, row
 
 from agent.foundation.state_machine_interface import NEVER
-from agent.simulation.fleet.phases import PHASES, Figures, run_phase
+from agent.simulation.fleet.phases import Figures, run_phase
 from agent.simulation.fleet.scenario import FleetScenario
 from agent.simulation.fleet.world import Fleet
 
@@ -60,35 +60,40 @@ FIGURES = (
 )
 """Phase, its figure, name, unit and goal."""
 
+STORIES = (
+    ("deaths", "partition", "power"),
+    ("rollout",),
+    ("idle", "load", "change", "push", "sampling"),
+)
+"""Phases that follow each other in one copy of the fleet; the longest first."""
+
 _settled: list[Fleet] = []
-"""The fleet that forked processes inherit."""
+"""The fleet that forked processes inherit, because starting one takes longer than most phases."""
 
 
-def _election(seed: int) -> float:
-    (fleet,) = _settled
-    fleet.rng.seed(seed)
-    return PHASES["election"](fleet)["elected s"]
-
-
-def elections(fleet: Fleet) -> Figures:
-    """Run each seed in a copy of the fleet, because starting one takes longer than an election."""
-    _settled[:] = [fleet]
-    with multiprocessing.get_context("fork").Pool(CORES, maxtasksperchild=1) as pool:
-        times_s = pool.map(_election, range(SEEDS), chunksize=1)
-    return {"slowest s": max(times_s), "median s": harness.quantile(times_s, 0.5)}
+def _run(phases: Sequence[str], seed: int | None = None) -> dict[str, Figures]:
+    (fleet,), found = _settled, {}
+    if seed is not None:
+        fleet.rng.seed(seed)
+    for name in phases:
+        found[name] = run_phase(fleet, name)
+        print(fleet.plan.sites, name, json.dumps(found[name]), file=sys.stderr, flush=True)
+    return found
 
 
 def simulate(sites: int) -> dict[str, Figures]:
-    """Run all phases in one fleet."""
+    """Run all phases, and the election with each seed."""
     gc.disable()  # a pass over a million members takes seconds
-    fleet, found = Fleet(FleetScenario(sites)), {}
-    for name in PHASES:
-        found[name] = run_phase(fleet, name)
-        print(sites, name, json.dumps(found[name]), file=sys.stderr, flush=True)
-        gc.collect()
-        if name == "idle":
-            found["elections"] = elections(fleet)
-            print(sites, "elections", json.dumps(found["elections"]), file=sys.stderr, flush=True)
+    _settled[:] = [Fleet(FleetScenario(sites))]
+    found = _run(("start", "deploy"))
+    tasks = [*((one, None) for one in STORIES), *((("election",), seed) for seed in range(SEEDS))]
+    with multiprocessing.get_context("fork").Pool(CORES, maxtasksperchild=1) as pool:
+        results = pool.starmap(_run, tasks, chunksize=1)
+    for one in results[: len(STORIES)]:
+        found |= one
+    elections = [one["election"] for one in results[len(STORIES) :]]
+    found["elections"] = {name: sum(one[name] for one in elections) for name in elections[0]}
+    found["elections"]["slowest s"] = max(one["elected s"] for one in elections)
     return found
 
 
