@@ -241,13 +241,19 @@ def sampling(fleet: Fleet) -> Figures:
     fleet.submit(origin, the_job)
     first_s, meter = _wait_for(fleet, the_job, 1), _Meter(fleet)
     round_s = _wait_for(fleet, the_job, 2)
+    sent_kb = {one: meter.kb(one, "jobs") + meter.kb(one, "blobs") for one in fleet.hosts}
+    content_kb = max(meter.kb(one, "content") for one in fleet.hosts)
+    _wait_for(
+        fleet, the_job, 3
+    )  # its invitations, like the end of the first, are in the measured time
     trained = fleet.work.trained
     involved = {one.id for n in (1, 2, 3) for one in trained.get((the_job.id, n), ())}
     others = [one for one in fleet.hosts if one.id not in {*involved, *the_job.committee}]
     figures = {
         "first round s": first_s, "round s": round_s, "sites that train": len(trained.get((the_job.id, 2), ())),
-        "sent by the others kB": sum(meter.kb(one, "jobs") + meter.kb(one, "blobs") for one in others),
-        "most content sent MB": max(meter.kb(one, "content") for one in fleet.hosts) / 1e3,
+        "sent by the others kB": sum(sent_kb[one] for one in others if one.has_data),
+        "sites without data that are asked": sum(sent_kb[one] > 0 for one in others if not one.has_data),
+        "most content sent MB": content_kb / 1e3,
     }  # fmt: skip
     fleet.submit(origin, replace(the_job, is_cancelled=True))
     fleet.run(REST_S)
