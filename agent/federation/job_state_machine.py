@@ -933,7 +933,7 @@ class JobMachine:
         is_last = notice.evaluate is not None
         if takes_part or is_last:
             self._following.invited(notice.round + 1)
-        if self.is_passive and not is_last:
+        if self.is_over or (self.is_passive and not is_last):
             return
         if news > known or (news == known and (value is None or value.is_between_rounds)):
             self._refresh(now)

@@ -556,3 +556,10 @@ def test_who_has_not_heard_of_the_cancellation_is_told_by_the_committee() -> Non
     told = answered(bench.step(Called(5, ANNA, Read(JOB))))
     assert isinstance(told, Buried)
     assert told.end == "cancelled"
+
+
+def test_a_late_invitation_to_a_job_that_is_over_causes_no_call() -> None:
+    ended = Restored(value(state="finished", round=3))
+    bench = Bench(job(), ANNA, restored=ended).start()
+    effects = bench.step(Called(1, ANNA, Notice(JOB, 1, 1, ANNA)))
+    assert not of(effects, Ask)
