@@ -138,6 +138,8 @@ class MeshClient:
                 _url(endpoint.host, endpoint.mesh_port, CALL_PATH), data=CALLS.pack(message),
                 headers={"Connection": "close"} if site is None else {}, ssl=self._context,
                 server_hostname=Target(site, may_detour=may_detour).key, allow_redirects=False,
+                # At a seed, the handshake may have to wait for those of all other new sites.
+                timeout=aiohttp.ClientTimeout(sock_connect=None if site is None else CONNECT_TIMEOUT_S),
             ) as response:  # fmt: skip
                 body = await read_body(response, MESH_BODY_BYTES_MAX)
                 return response.status, body, LAST_CONNECTION.get().site
