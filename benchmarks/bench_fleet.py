@@ -143,11 +143,10 @@ def compared(sizes: Sequence[int]) -> list[Row]:
     """Real sites beside as many simulated ones."""
     rows = []
     for sites in sizes:
-        real = fleet_real.measure(sites, ("settle", "idle", "catalog"))
+        real = fleet_real.measure(sites, ("settle", "idle", "catalog"), idle_s=45.0)
         plan = FleetScenario(sites, hidden_share=0.0, rtt_s=(0.001, 0.001), loss=0.0)
         fleet = Fleet(plan)
         run_phase(fleet, "start")
-        fleet.run(20.0)
         idle, change = run_phase(fleet, "idle"), run_phase(fleet, "change")
         rows += [
             row(f"{sites} sites: {name}", value, unit, others={"simulated": simulated_value})

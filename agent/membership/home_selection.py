@@ -18,7 +18,7 @@ from agent.wire.membership_records import SiteRecord
 
 MOVE_SHARE, MOVE_GAIN_S, MOVE_AFTER_S = 0.7, 0.005, 60.0
 """Another relay replaces a home if its round trip stays below this share of the home's, and shorter by this much."""
-MOVE_SPREAD_S: Final = 10.0
+MOVE_SPREAD_S: Final = 20.0
 """In a large fleet a move waits up to so much longer for each relay, because every site pays for every move."""
 RETRY_MIN_S, RETRY_MAX_S, HOMELESS_RETRY_MAX_S = 0.4, 60.0, 4.0
 """First and longest pause before a relay is tried again. It is random, because all guests lose a home at once. A site

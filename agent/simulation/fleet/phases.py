@@ -25,8 +25,10 @@ Figures = dict[str, float]
 
 PATIENCE_S: Final = 180.0
 """Three times the longest goal."""
-MEASURED_S, REST_S = 20.0, 10.0
+MEASURED_S, REST_S = 30.0, 10.0
 """Length of a measurement of traffic, and of the pause before it."""
+SETTLED_S: Final = 90.0
+"""Sites that have missed answers at their start keep homes for a minute."""
 SLOW_RTT_S, SLOW_COMMIT_S = 0.3, 0.2
 PUSHES: Final = 5
 
@@ -127,34 +129,40 @@ def deploy(fleet: Fleet) -> Figures:
     return {"all serve s": served_s, "views agree s": known_s, "sent kB": meter.mean_kb()}
 
 
-def idle(fleet: Fleet) -> Figures:
-    """Nothing happens."""
-    fleet.run(REST_S)
+def _traffic(fleet: Fleet, rest_s: float) -> Figures:
+    fleet.run(rest_s)
     meter = _Meter(fleet)
     fleet.run(MEASURED_S)
     return meter.rates()
 
 
+def idle(fleet: Fleet) -> Figures:
+    """Nothing happens."""
+    return _traffic(fleet, max(REST_S, SETTLED_S - fleet.now))
+
+
 def load(fleet: Fleet) -> Figures:
     """Each site is half loaded."""
     fleet.gateways.utilisation = 0.5
-    figures = idle(fleet)
+    figures = _traffic(fleet, REST_S)
     fleet.gateways.utilisation = 0.0
     times_s = [one for one in fleet.gateways.times_s if one is not None]
     return figures | ({"forwarded request, median ms": 1000 * median(times_s)} if times_s else {})
 
 
 def change(fleet: Fleet) -> Figures:
-    """One document changes; the traffic counts beyond that of as long a time before."""
-    fleet.run(REST_S)
+    """Three documents change, one after the other; the median traffic counts, less that of as long a time before."""
     meter = _Meter(fleet)
     fleet.run(REST_S)
-    idle_kb, meter, origin = meter.mean_kb() / REST_S, _Meter(fleet), _any_site(fleet)
-    before, began = origin.site.catalog.digest8, fleet.now
-    fleet.submit(origin, Deployment(f"other-{began:.0f}", "1", (), is_active=False))
-    spread_s = fleet.wait(lambda one: one.site.catalog.digest8 != before, PATIENCE_S)
-    fleet.run(REST_S)
-    return {"at all sites s": spread_s, "sent kB": meter.mean_kb() - idle_kb * (fleet.now - began)}
+    idle_kb, times_s, sent_kb = meter.mean_kb() / REST_S, [], []
+    for number in range(3):
+        meter, origin, began = _Meter(fleet), _any_site(fleet), fleet.now
+        before = origin.site.catalog.digest8
+        fleet.submit(origin, Deployment(f"other-{number}", "1", (), is_active=False))
+        times_s.append(fleet.wait(lambda one: one.site.catalog.digest8 != before, PATIENCE_S))  # noqa: B023 - called at once
+        fleet.run(REST_S)
+        sent_kb.append(meter.mean_kb() - idle_kb * (fleet.now - began))
+    return {"at all sites s": max(times_s), "sent kB": median(sent_kb)}
 
 
 def push(fleet: Fleet) -> Figures:

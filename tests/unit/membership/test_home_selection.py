@@ -171,7 +171,7 @@ def test_a_site_among_many_relays_reads_few_of_them_and_still_finds_a_nearer_one
     assert fleet.read < 100 * 30
     fleet.relays.append(relay("new", 1))
     assert site("new") not in fleet.run(120), "every site pays for a move"
-    assert site("new") in fleet.run(5000)
+    assert site("new") in fleet.run(10_000)
 
 
 def test_other_homes_are_found_in_seconds_when_all_watched_relays_are_gone():
