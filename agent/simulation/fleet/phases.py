@@ -10,6 +10,7 @@ from typing import Final
 from agent.foundation.ids import Digest, JobId
 from agent.foundation.state_machine_interface import NEVER
 from agent.membership.member_addresses import is_hidden
+from agent.membership.settings import Settings
 from agent.simulation.fleet.host import Host, Process
 from agent.simulation.fleet.scenario import EVENT_S
 from agent.simulation.fleet.work import BLOB_BYTES
@@ -27,8 +28,9 @@ PATIENCE_S: Final = 180.0
 """Three times the longest goal."""
 MEASURED_S, REST_S = 30.0, 10.0
 """Length of a measurement of traffic, and of the pause before it."""
-SETTLED_S: Final = 90.0
-"""Sites that have missed answers at their start keep homes for a minute."""
+SETTLED_S, SETTLED_SYNCS = 90.0, 1.5
+"""A new fleet is idle only after so many seconds and periodic syncs: sites that have missed answers at their start
+keep homes for a minute, and the first coordinates come with syncs."""
 SLOW_RTT_S, SLOW_COMMIT_S = 0.3, 0.2
 PUSHES: Final = 5
 
@@ -138,7 +140,8 @@ def _traffic(fleet: Fleet, rest_s: float) -> Figures:
 
 def idle(fleet: Fleet) -> Figures:
     """Nothing happens."""
-    return _traffic(fleet, max(REST_S, SETTLED_S - fleet.now))
+    settled_at = max(SETTLED_S, SETTLED_SYNCS * Settings.wan().sync_period_s(len(fleet.hosts)))
+    return _traffic(fleet, max(REST_S, settled_at - fleet.now))
 
 
 def load(fleet: Fleet) -> Figures:
