@@ -6,6 +6,7 @@ that answers only over TCP. The number of open syncs, their rate and the rate pe
 and each kind has its own random delay.
 """
 
+from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
@@ -30,6 +31,9 @@ LOOK_UP_AFTER_S = (0.0, 0.02)
 all."""
 LOOK_UP_SPACING_S = 0.1
 """Least time between two such syncs, because each needs a TLS handshake."""
+FAILED_MAX = 16
+"""Members whose last sync failed. One is tried again with each periodic sync, because the operator is shown its port as
+blocked until a sync succeeds, and chance may not choose it for hours."""
 
 CATALOG_TARGET_SPACING_S = 0.5
 """Least time between two syncs with one member when catalogs differ."""
@@ -71,6 +75,7 @@ class SyncPlan:
         self._look_up_at, self._look_up_free_at = NEVER, now
         self._look_up_with: SiteId | None = None
         self._periodic_with: SiteId | None = None
+        self._failed: deque[SiteId] = deque(maxlen=FAILED_MAX)
         self._cpu = cpu or CpuShortage(now)
         self._budget, self._budget_at = float(settings.sync_burst), now
         self._catalog_at = NEVER
@@ -115,6 +120,10 @@ class SyncPlan:
         """A sync has ended; the first successful one is the join."""
         if (target := self._targets.get(site)) is not None:
             target.is_open = False
+        if site in self._failed:
+            self._failed.remove(site)
+        if not succeeded:
+            self._failed.append(site)
         if site == self._periodic_with:
             self._periodic_with = None
             if not succeeded and self.has_joined:
@@ -191,7 +200,7 @@ class SyncPlan:
         if self._periodic_at > now:
             return
         self._is_brought_forward = False
-        period_s = 1.0
+        period_s = self._cpu.patience(now)
         if self.has_joined:
             period_s = max(self._settings.sync_period_s(sites), least_s)
         self._periodic_at = now + period_s * self._rng.uniform(0.8, 1.2)
@@ -199,6 +208,11 @@ class SyncPlan:
         for site in self._rng.sample(partners, min(PARTNERS_MAX, len(partners))):
             if self.start(site, reason, now, spacing_s=1.0):
                 self._periodic_with = site
+                break
+        while self._failed and self.has_joined:
+            if (site := self._failed.popleft()) in partners:
+                if not self.start_with_silent(site, "failed before", now):
+                    self._failed.append(site)
                 break
 
     # --- differing views -------------------------------------------------------------------------

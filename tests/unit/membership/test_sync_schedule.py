@@ -155,6 +155,20 @@ def test_no_catalog_sync_happens_once_the_member_agrees() -> None:
     assert bench.asked == []
 
 
+def test_a_living_member_whose_sync_failed_is_tried_with_each_periodic_one_until_it_answers() -> (
+    None
+):
+    bench = Bench()
+    partners = (A, *(site(str(number)) for number in range(1000)))
+    bench.plan.ended(C, succeeded=True, now=0.0)
+    for failed in (B, A):  # B is no partner, because it has died
+        bench.plan.ended(failed, succeeded=False, now=0.0)
+    for now in (100.0, 200.0, 300.0):
+        bench.plan.run_periodic(partners, 1000, now)
+        bench.plan.ended(A, succeeded=now > 100.0, now=now)
+    assert [asked for asked in bench.asked if asked[1] != "periodic"] == [(A, "failed before")] * 2
+
+
 def test_syncs_have_a_budget_of_which_silent_members_get_half() -> None:
     bench = Bench()
     for number in range(1000):
