@@ -13,6 +13,7 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from random import SystemRandom
 from typing import Annotated, Any, Final, Self
 from urllib.parse import urlsplit
 
@@ -203,7 +204,8 @@ class Alerting:
             message = self._outbox.next(channel, monotonic_s(), wall_s())
             if message is None:
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(EVERY_S):
+                    # Random, because many sites may retry at the same server or site.
+                    async with asyncio.timeout(EVERY_S * SystemRandom().uniform(0.5, 1.0)):
                         await self._has_messages[channel].wait()
                 continue
             try:

@@ -154,9 +154,8 @@ class MeshNetwork:
             self._older_relays_until = now + MEMBER_REST_S * len(members)
             self._older_relays = ()
             if has_older(members.values()):
-                self._older_relays = relays(site.me, members, site.planner.jurisdiction)[
-                    :WAITING_RELAYS
-                ]
+                ordered = relays(site.me, members, site.planner.jurisdiction)
+                self._older_relays = ordered[:WAITING_RELAYS]
         return self._older_relays
 
     async def _stay_at(self, home: SiteId) -> None:

@@ -588,7 +588,8 @@ class _Daemon:
             self._not_ready = f"the gateway is not up: {inference.gateway.state}"
             _log.error("%s; it is still being tried", self._not_ready)
             await inference.gateway_ready.wait()
-        self._ready(site)
+        if not self._stopping.is_set():
+            self._ready(site)
 
     def _ready(self, site: Site) -> None:
         self._not_ready = ""

@@ -74,9 +74,8 @@ async def hang_of(pid: int, liveness: Liveness, ask: Callable[[], object] = lamb
         looked_at = monotonic_s()
         await asyncio.sleep(LOOK_S)
         if liveness.is_answered:
-            progress = (
-                None  # reading /proc each second would cost a twentieth of an idle site's CPU time
-            )
+            # Reading /proc each second would take a twentieth of an idle site's CPU time.
+            progress = None
             continue
         if progress is None:
             progress, wait = Progress(pid), CpuWait(pid)
