@@ -22,14 +22,21 @@ async def observe(driver: Driver, machines: Iterable[JobMachine], how: Observed)
     site_jobs = driver.site.site_jobs
     parts = [one for job in machines for one in (job, site_jobs.region(job.job.id)) if one]
     since = monotonic_s() - how.age_s
-    known = [len(one.history.rounds) for one in parts]
+    behind = [one for one in parts if _is_behind(one)]
+    known = [len(one.history.rounds) for one in behind]
     for one in parts:
         driver.feed(JobEventReceived(one.job.id, how))
     await _until(lambda: all(one.is_current(since) for one in parts), READ_WAIT_S)
     wait_s = ROUNDS_WAIT_S if how.wants_rounds else LAST_ROUND_WAIT_S
-    await _until(lambda: not any(one.history.is_catching_up for one in parts), wait_s)
-    if how.wants_rounds and known != [len(one.history.rounds) for one in parts]:
+    await _until(lambda: not any(one.history.is_catching_up for one in behind), wait_s)
+    if how.wants_rounds and known != [len(one.history.rounds) for one in behind]:
         await _until(lambda: not driver.is_writing, READ_WAIT_S)  # they are shown from the database
+
+
+def _is_behind(machine: JobMachine) -> bool:
+    """Whether to wait for its rounds; a site that follows the job lacks the last one at most, and only briefly."""
+    value = machine.value
+    return machine.is_passive or value is None or len(machine.history.rounds) < value.round - 1
 
 
 async def _until(is_done: Callable[[], bool], timeout_s: float) -> None:

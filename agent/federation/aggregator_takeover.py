@@ -232,7 +232,7 @@ class AggregatorClaim:
         self._idle_epochs = 0 if has_progressed else self._idle_epochs + 1
 
     def stop(self) -> None:
-        """Cancel the scheduled claim, as the job is over."""
+        """Cancel the scheduled claim: the job is over or paused, or this site no longer follows it."""
         self._at, self._asking = NEVER, None
         self._requests.withdraw()
         self.nominations.stop()
@@ -268,8 +268,8 @@ class AggregatorClaim:
         self._register.read(now, read)
 
     def _take_over(self, value: JobValue | None, now: float) -> None:
-        others = self._context.alive().keys() - {self._me}
-        if value is not None and value.aggregator in others and not self._is_asked:
+        is_other = value is not None and value.aggregator != self._me and not self._is_asked
+        if value is not None and is_other and value.aggregator in self._context.alive():
             self._ask_others(value, now)
         else:
             self._claim(value, now)
@@ -298,9 +298,8 @@ class AggregatorClaim:
 
         def settled(outcome: Outcome, at: float) -> None:
             self.is_under_way = False
-            if isinstance(outcome, Committed) and outcome.is_ours:
-                self._undecided = None
             if isinstance(outcome, Committed):
+                self._undecided = None
                 self.failures = self.collisions = 0
             else:
                 self.failures += 1
@@ -314,8 +313,11 @@ class AggregatorClaim:
         """Whether ``value`` holds a claim of this process that gave way and was completed by another site; true once."""
         if self.is_under_way or self._undecided is None:
             return False
-        (expected, operation), self._undecided = self._undecided, None
-        return value.epoch == expected + 1 and operation in value.operations
+        expected, operation = self._undecided
+        if value.epoch != expected + 1 or operation not in value.operations:
+            return False
+        self._undecided = None
+        return True
 
     def wake_at(self) -> float:
         """When the claim is due."""
