@@ -52,18 +52,21 @@ async def election(site: Site, mesh: MeshClient, machine: JobMachine) -> Json | 
     Keys: since (Unix time), for_s, and those of ``explained``.
     """
     own_s = machine.vacant_s(monotonic_s())
-    if machine.is_over or machine.job.is_paused or (own_s is None and not machine.is_passive):
+    if _needs_none(machine) or (own_s is None and not machine.is_passive):
         return None
     reports = await asyncio.gather(*(_ask(site, mesh, machine, one) for one in machine.committee))
-    if machine.is_over:
-        return None
     own_s = machine.vacant_s(monotonic_s())
     told = [one.standing.vacant_s for one in reports if one.standing is not None]
     found = explained(machine.job.id, reports)
-    if found["cause"] != "no_majority" and (None in told or (not told and own_s is None)):
+    has_one = None in told or (not told and own_s is None)
+    if _needs_none(machine) or (has_one and found["cause"] != "no_majority"):
         return None
     for_s = max(one or 0.0 for one in (own_s, *told))
     return {"since": wall_s() - for_s, "for_s": for_s, **found}
+
+
+def _needs_none(machine: JobMachine) -> bool:
+    return machine.is_over or machine.job.is_paused
 
 
 def explained(job: str, reports: Sequence[MemberReport]) -> Json:
@@ -111,6 +114,12 @@ def _cause(job: str, reports: Sequence[MemberReport]) -> tuple[str, str, str]:
                 "timeouts grow by themselves; run atoll doctor there, for blocked ports and full or"
                 " slow disks"
             ),
+        )
+    if not able:
+        return (
+            "under_way",
+            "the members that could elect one are of an older version, which gives no reason",
+            "if this lasts, no site may be able to aggregate: see the participants",
         )
     return "under_way", "the committee is electing one", ""
 

@@ -2,9 +2,8 @@
 
 Reads and votes are measured apart, because a vote waits for the member's disk.
 
-A call that times out is given twice the time when it is repeated (as TCP does, RFC 6298 section 5.5). A phase of a
-read or change waits longer only once such a call *was* answered late. So slow links, disks and machines get the time
-that they need, and a site that was merely cut off is as quick as before when the link is back.
+A call that times out is given twice the time when it is repeated (as TCP does, RFC 6298 section 5.5), so slow links,
+disks and machines get the time that they need. A member that refuses a call at once is not slow, and gets no more time.
 """
 
 from collections.abc import Collection
@@ -35,23 +34,27 @@ class RoundTrips:
         self._next_timeout_s.pop(site, None)
 
     def unanswered(self, site: SiteId, took_s: float) -> None:
-        """Note a call that ended without a reply; a connection that is refused at once changes no timeout."""
-        longer_s = 2 * took_s * self._rng.uniform(1 - JITTER, 1 + JITTER)
-        self._next_timeout_s[site] = max(longer_s, self._next_timeout_s.get(site, 0.0))
+        """Note a call that ended without a reply."""
+        self._next_timeout_s[site] = 2 * took_s * self._rng.uniform(1 - JITTER, 1 + JITTER)
 
     def majority_s(self, members: Collection[SiteId]) -> float:
         """Time in which a majority of ``members`` answers, judged by those that have; 0 if none has."""
         known = sorted(self._took_s[site] for site in members if site in self._took_s)
         return known[min(quorum_of(len(members)), len(known)) - 1] if known else 0.0
 
+    def usual_timeout_s(self, members: Collection[SiteId]) -> float:
+        """How long to wait for a majority of ``members``, judged by their replies alone."""
+        usual_s = TIMEOUT_ROUND_TRIPS * self.majority_s(members)
+        return min(max(usual_s, TIMEOUT_MIN_S), TIMEOUT_MAX_S)
+
     def phase_timeout_s(self, members: Collection[SiteId]) -> float:
-        """How long to wait for a majority of ``members``."""
-        wanted_s = TIMEOUT_ROUND_TRIPS * self.majority_s(members)
-        return min(max(wanted_s, TIMEOUT_MIN_S), TIMEOUT_MAX_S)
+        """How long to wait for a majority of ``members``, also after calls that timed out."""
+        return sorted(map(self._timeout_s, members))[quorum_of(len(members)) - 1]
 
     def call_timeout_s(self, site: SiteId, members: Collection[SiteId]) -> float:
         """How long to wait for ``site``, one of ``members``."""
-        own_s = max(
-            TIMEOUT_ROUND_TRIPS * self._took_s.get(site, 0.0), self._next_timeout_s.get(site, 0.0)
-        )
-        return max(self.phase_timeout_s(members), min(own_s, TIMEOUT_MAX_S))
+        return max(self.phase_timeout_s(members), self._timeout_s(site))
+
+    def _timeout_s(self, site: SiteId) -> float:
+        usual_s = TIMEOUT_ROUND_TRIPS * self._took_s.get(site, 0.0)
+        return min(max(usual_s, self._next_timeout_s.get(site, 0.0), TIMEOUT_MIN_S), TIMEOUT_MAX_S)

@@ -57,6 +57,10 @@ ANSWERS_MIN = 20
 """Reports needed if only one site makes them: at least half a minute in which no member answers."""
 RUNNING_ANSWERS_MIN = 3
 """The same for the value of a running job: a wrong one does no lasting harm, since the next one replaces it."""
+REPEATED_S = 30.0
+"""Where timeouts have grown and reports are few, that many also suffice for any report that has stood for this long."""
+REPORTS_AWAITED_MAX = 3
+"""More unanswered questions would only add to an overload."""
 HEARD_MAX = 64
 """Sites whose reports are remembered until enough of them agree."""
 CONVERSATIONS_MAX = 8
@@ -118,8 +122,8 @@ class Register:
         ] = {}
         self._end: bytes | None = None
         self._committed: JobValue | None = None
-        self._heard: dict[SiteId, tuple[Report, int]] = {}
-        """Each site's last report, and how often in a row it has repeated it when asked."""
+        self._heard: dict[SiteId, tuple[Report, int, float]] = {}
+        """Each site's last report, how often in a row it has repeated it when asked, and since when."""
         self.lease = Lease()
         """Renewed by whatever a majority of the committee answers."""
         self.took_s: deque[float] = deque(maxlen=CHANGES_REMEMBERED)
@@ -130,6 +134,9 @@ class Register:
         self._reads, self._votes = RoundTrips(rng), RoundTrips(rng)
         self._last_calls: dict[tuple[int, SiteId], mesh_calls.Call] = {}
         """The newest unanswered call of each conversation to each site."""
+        self._next_reads: dict[SiteId, list[int]] = {}
+        """Members that have not answered a read yet, and the conversations that read there next."""
+        self._reporting: set[SiteId] = set()
         self._unfinished: mesh_calls.Ballot | None = None
         self.sightings = 0
         """Reads in a row that have found the same unfinished change."""
@@ -177,10 +184,12 @@ class Register:
 
     def read(self, now: float, then: Then) -> None:
         """Read the committed value; ``then`` takes the outcome."""
+        # A read gives up before its calls do, so that a site which is cut off soon asks others. Late replies still
+        # count as round trips, and give the next read more time.
         reader = Reader(
             job=self._job.id, committee=self._job.committee, me=self._me,
             boot_epoch=self._boot_epoch, rng=self._rng, now=now,
-            timeout_s=self._reads.phase_timeout_s(self.members), write_timeout_s=self.timeout_s(),
+            timeout_s=self._reads.usual_timeout_s(self.members), write_timeout_s=self.timeout_s(),
             known=self._known, roster_of=roster_of, is_abandoned=self._is_abandoned,
         )  # fmt: skip
         self._open(reader, then, now)
@@ -354,7 +363,15 @@ class Register:
                     self._close(number, NoMajority(reason), now)
 
     def _ask(self, number: int, site: SiteId, call: mesh_calls.Call, asked_at: float) -> None:
-        trips = self._reads if isinstance(call, mesh_calls.Read) else self._votes
+        is_read = isinstance(call, mesh_calls.Read)
+        if is_read and site in self._next_reads:
+            # A second call would need a second connection, and make an overloaded member slower still.
+            waiting = [one for one in self._next_reads[site] if one in self._conversations]
+            self._next_reads[site] = [*waiting, number]
+            return
+        if is_read:
+            self._next_reads[site] = []
+        trips = self._reads if is_read else self._votes
         self._last_calls[number, site] = call
 
         def ended(reply: mesh_calls.Reply | None, now: float) -> None:
@@ -362,6 +379,9 @@ class Register:
             conversation = self._conversations.get(number)
             if conversation is not None and isinstance(conversation[0], Proposer):
                 conversation[0].timeout_s = self.timeout_s()
+            for waiting in self._next_reads.pop(site) if is_read else ():
+                if waiting in self._conversations:
+                    self._ask(waiting, site, call, now)
             if self._last_calls.get((number, site)) is call:
                 del self._last_calls[number, site]
             elif reply is None:
@@ -373,10 +393,16 @@ class Register:
     def ask_for_report(self, site: SiteId, now: float) -> None:
         """Ask ``site`` who holds the register and what it holds, since no majority answers."""
         self.hear(self._me, self._newest(), now)
-        self._outbox.ask(
-            site, mesh_calls.Read(self._job.id, wants_committed=True), self.timeout_s(),
-            lambda reply, now: self._take_report(site, reply, now, is_answer=True),
-        )  # fmt: skip
+        if site in self._reporting or len(self._reporting) >= REPORTS_AWAITED_MAX:
+            return
+        self._reporting.add(site)
+
+        def answered(reply: mesh_calls.Reply | None, at: float) -> None:
+            self._reporting.discard(site)
+            self._take_report(site, reply, at, is_answer=True)
+
+        message = mesh_calls.Read(self._job.id, wants_committed=True)
+        self._outbox.ask(site, message, self.timeout_s(), answered)
 
     def _take_report(
         self, site: SiteId, reply: mesh_calls.Reply | None, now: float, *, is_answer: bool = False
@@ -414,13 +440,17 @@ class Register:
             not report.is_sound or report.generation <= self._known.roster.generation
         ):
             return
-        last, answers = self._heard.pop(reporter, (report, 0))
-        answers = is_answer + (answers if last == report else 0)
-        self._heard[reporter] = report, answers
-        alike = sum(one == report for one, _ in self._heard.values())
+        last, answers, since = self._heard.pop(reporter, (report, 0, now))
+        if last != report:
+            answers, since = 0, now
+        answers += is_answer
+        self._heard[reporter] = report, answers, since
+        alike = sum(one == report for one, *_ in self._heard.values())
         is_holder = not isinstance(report, CommitteeRoster) and reporter in self.voters().everyone
         is_running = isinstance(report, JobValue) and report.state not in ENDED
-        answers_min = RUNNING_ANSWERS_MIN if is_running else ANSWERS_MIN
+        answers_min = (
+            RUNNING_ANSWERS_MIN if is_running or now - since >= REPEATED_S else ANSWERS_MIN
+        )
         if is_holder or alike >= REPORTERS_MIN or answers >= answers_min:
             self._heard.clear()
             if isinstance(report, CommitteeRoster):

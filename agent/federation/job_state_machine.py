@@ -464,7 +464,10 @@ class JobMachine:
             self._look(now, pause_s * self._rng.uniform(0.5, 1.0))
         elif not isinstance(outcome, Committed):
             self.read_at, self._vacant_since = began_at, min(self._vacant_since, began_at)
-            self._look(now, self._schedule.retry_s(self._role, is_paused=self.job.is_paused))
+            self._look(
+                now,
+                self._schedule.retry_s(self._role, now - began_at, is_paused=self.job.is_paused),
+            )
             if isinstance(self.participant, RegionDelegate):
                 self.participant.unreadable(now)
             self._ask_around(now)

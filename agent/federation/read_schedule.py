@@ -7,6 +7,7 @@ read in two seconds.
 
 from random import Random
 
+from agent.election.round_trips import TIMEOUT_MIN_S
 from agent.federation.effect_queue import JobContext
 from agent.federation.job_following import Role
 
@@ -56,8 +57,8 @@ class ReadSchedule:
             pause_s = QUIET_REFRESH_S
         return pause_s * self._rng.uniform(0.75, 1.25)
 
-    def retry_s(self, role: Role, *, is_paused: bool) -> float:
-        """After a read that no majority has answered; the more sites may retry, the longer the pause grows."""
+    def retry_s(self, role: Role, took_s: float, *, is_paused: bool) -> float:
+        """After a read that no majority has answered in ``took_s``; the more sites may retry, the longer the pause grows."""
         self.failures += 1
         longest_s = QUIET_S
         if role == "bystander" or is_paused:
@@ -65,6 +66,8 @@ class ReadSchedule:
         elif role == "follower":
             longest_s = min(max(QUIET_S, RETRY_S_PER_SITE * self._sites), RETRY_MAX_S)
         pause_s = min(QUIET_S * 2.0 ** min(self.failures - 1, 16), longest_s)
+        if role != "member":  # leave an overloaded committee time to elect
+            pause_s = max(pause_s, took_s - TIMEOUT_MIN_S)
         return pause_s * self._rng.uniform(1.0, 2.0)
 
     @property

@@ -24,7 +24,7 @@ def test_calls_that_time_out_get_longer_with_jitter_until_one_is_answered() -> N
             trips.unanswered(A, timeouts[-1])
         assert timeouts == sorted(timeouts)
         assert timeouts[-1] == TIMEOUT_MAX_S
-        assert trips.phase_timeout_s(MEMBERS) == TIMEOUT_MIN_S, "a cut link is not a slow one"
+        assert trips.phase_timeout_s(MEMBERS) == TIMEOUT_MIN_S, "the others are a majority"
         seen.add(timeouts[1])
         trips.answered(A, 0.01)
         assert trips.call_timeout_s(A, MEMBERS) == TIMEOUT_MIN_S
