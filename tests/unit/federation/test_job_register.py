@@ -275,3 +275,30 @@ def test_a_site_that_reaches_no_majority_hears_from_others_what_the_register_hol
             outbox.replied(question.call, told, float(number))
             assert bool(heard) == (number >= answers_needed)
         assert heard[0] == value(round=2)
+
+
+def test_a_member_gets_no_second_read_before_it_has_answered_the_first() -> None:
+    bench = Bench(ANNA)
+    bench.register.read(0.0, bench.then)
+    (first,) = asked(bench.outbox.take(), Read)
+    bench.register.woke(2.0)
+    bench.register.read(2.5, bench.then)
+    assert not bench.outbox.take()
+    bench.outbox.replied(first.call, ReadReply(None, None), 3.0)
+    assert [type(one) for one in bench.outcomes] == [NoMajority], (
+        "that reply is older than the read"
+    )
+    (second,) = asked(bench.outbox.take(), Read)
+    bench.outbox.replied(second.call, ReadReply(None, None), 4.0)
+    assert bench.outcomes[1] == Committed(None, is_ours=True)
+
+
+def test_a_single_reporter_of_the_end_is_believed_after_half_a_minute() -> None:
+    told: list[float] = []
+    register = Register(
+        job(committee=(ANNA,)), ME, 1, new_outbox(), Random(1), None,
+        reported=lambda _, at: told.append(at),
+    )  # fmt: skip
+    for now in (0.0, 10.0, 20.0, 29.0, 31.0):
+        register.hear(DORA, value(state="finished"), now, is_answer=True)
+    assert told == [31.0]
