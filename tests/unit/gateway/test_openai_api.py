@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 
@@ -128,3 +128,11 @@ async def test_an_idempotency_key_is_refused_by_name_wherever_the_model_is() -> 
     site.key = "once"
     with pytest.raises(UsageError, match="without Idempotency-Key"):
         await site.ask("/v1/completions", prompt="a")
+
+
+async def test_language_models_and_code_that_transcribes_are_listed() -> None:
+    with patch("agent.gateway.openai_api.is_transcriber", side_effect=[True, False]):
+        for expected in (["ears", "smol"], ["smol"]):
+            response = await Site().api.models(Mock(headers={}), Application("me"))
+            listed = json.loads(response.body)
+            assert (listed["object"], [one["id"] for one in listed["data"]]) == ("list", expected)
