@@ -374,8 +374,9 @@ class IdleShops:
         return {what: count - before[what] for what, count in self._counts().items()}
 
     def _change_catalog(self) -> None:
-        """A site that hears of another catalog starts a state sync."""
-        (file := self._hub.folder / "policy.toml").write_text("[policy.labels]\nneeds_label = true\n")  # fmt: skip
+        """A site fetches a document that is too long for a gossip packet with a state sync."""
+        models = [f"a-model-with-a-long-name-{number}" for number in range(48)]
+        (file := self._hub.folder / "policy.toml").write_text(f"[policy.labels]\nneeds_label = true\nmodels = {models}\n")  # fmt: skip
         self._hub.cli("apply", str(file))
         for shop in self._shops.values():
             wait_for(lambda: "needs_label" in shop.cli("get").stdout, 90, "it has synced", [shop])  # noqa: B023 - called at once

@@ -4,9 +4,8 @@ Each site probes one member per protocol period (``detector``). If it does not a
 makes a signed accusation, which spreads as a rumor (``rumors``). Each site counts accusations for
 itself (``roster``, ``suspicion``), and the accused refutes with a newer record (``own_record``).
 Changes of the catalog spread as themselves (``catalog_spreading``). State syncs repair what rumors
-missed (``sync_schedule``), lost members are tried for ever
-(``lost_member_retry``), and a site that gets no answer from anybody reports itself as isolated
-(``isolation``).
+missed (``sync_schedule``), lost members are tried for ever (``lost_member_retry``), and a site that
+gets no answer from anybody reports itself as isolated (``isolation``).
 
 Sources: Das, Gupta, Motivala 2002 (SWIM); Dadgar, Phillips, Currey 2018 (Lifeguard).
 """
