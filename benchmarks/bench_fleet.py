@@ -5,12 +5,12 @@ with 1 % loss, 30 % of the sites are behind NAT, and a commit takes 20 ms. Each 
 the CPU time that it takes at a real site. Eight sites forward requests with the gateway's own router all the time. Bytes
 are a site's mean, with all headers, without the content of blobs and without requests. Elections run with 300 ms on all
 links and 200 ms for a commit, from the submission on. The gateway's figures come from its real code and event loop, with
-made-up members (`fleet_gateway.py`).
+made-up members (`fleet_gateway.py`), and so do those of one site with 10,000 members.
 
 Real sites are whole agents on this machine, whose bytes the kernel counts (`fleet_real.py`). They are compared with as many
 simulated sites that have no NAT, no loss and round trips of 1 ms.
 
-Run: make bench-fleet (as root, about an hour), or some parts: bench_fleet.py simulated gateway compared real
+Run: make bench-fleet (as root, about an hour), or some parts: bench_fleet.py simulated gateway control compared real
 """
 
 import gc
@@ -18,6 +18,8 @@ import json
 import multiprocessing
 import os
 import sys
+import time
+import tracemalloc
 from collections.abc import Callable, Sequence
 from concurrent.futures import ProcessPoolExecutor
 
@@ -32,6 +34,9 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.simulation.fleet.phases import Figures, run_phase
 from agent.simulation.fleet.scenario import FleetScenario
 from agent.simulation.fleet.world import Fleet
+from agent.site.restored_state import StoredState
+from agent.site.site_events_and_effects import CallReceived
+from agent.wire.mesh_calls import Push
 
 SIZES, GATEWAY_SIZES, REAL_SIZES = (
     (10, 30, 100, 300, 1000),
@@ -139,6 +144,36 @@ def gateway(sizes: Sequence[int]) -> list[Row]:
     ]
 
 
+def _control_costs(sites: int) -> tuple[float, float, float]:
+    members = fleet_gateway.Fleet(sites, models=8, versions=0, blobs=0)
+    stored = StoredState(peers=members.records(range(sites - 1)))
+    push = Push(members.records(range(sites - 1)), ())
+    began = time.process_time()
+    site = members.world.add(stored=stored).site
+    started = time.process_time()
+    site.step(CallReceived(1, site.me, push), members.world.now)
+    changed = time.process_time()
+    tracemalloc.start()
+    members.world.add(stored=stored)
+    held, _ = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    return started - began, changed - started, held / 2**20
+
+
+def control(sizes: Sequence[int]) -> list[Row]:
+    """What grows with the fleet in one control process."""
+    runs = {sites: _control_costs(sites) for sites in sizes}
+    figures = (
+        ("CPU to read the members at a start", "s"),
+        ("CPU to take a new record of each", "s"),
+        ("memory for the members", "MiB"),
+    )
+    return [
+        _series(name, {sites: run[place] for sites, run in runs.items()}, unit, None)
+        for place, (name, unit) in enumerate(figures)
+    ]
+
+
 def compared(sizes: Sequence[int]) -> list[Row]:
     """Real sites beside as many simulated ones."""
     rows = []
@@ -187,6 +222,7 @@ def real(sizes: Sequence[int]) -> list[Row]:
 PARTS: dict[str, tuple[str, Callable[[Sequence[int]], list[Row]], Sequence[int]]] = {
     "simulated": ("1,000 simulated sites", simulated, SIZES),
     "gateway": ("A real gateway with 5,000 members", gateway, GATEWAY_SIZES),
+    "control": ("One site with 10,000 members", control, (10, 100, 1000, 10_000)),
     "compared": ("Real sites beside simulated ones", compared, REAL_SIZES),
     "real": ("Real sites on one machine", real, (48,)),
 }

@@ -53,10 +53,10 @@ class Fleet:
         # imported here, so that the gateway's process has only what a real one has
         from tests.unit.site.sites_of_one_cluster import World, model
 
-        self._world, self._rng, self._models = World(), Random(sites), models
-        node = self._world.add()
+        self.world, self._rng, self._models = World(), Random(sites), models
+        node = self.world.add()
         self.site = node.site
-        self._world.submit(node, *(model("1", f"m{number}") for number in range(versions)))
+        self.world.submit(node, *(model("1", f"m{number}") for number in range(versions)))
         self.site.labels.update((Digest(number.to_bytes(32)), ("DE",)) for number in range(blobs))
         self._members = [self._member(f"shop-{number}") for number in range(sites - 1)]
         self._sequence = 1 << 32
@@ -66,13 +66,13 @@ class Fleet:
         self.announce(range(sites - 1))
 
     def _member(self, name: str) -> Any:
-        keys = self._world.keys
+        keys = self.world.keys
         member = keys.site(name)
         claims = replace(member.claims, jurisdiction=self._rng.choice(PLACES))
         return replace(member, passport=keys.certified(member, claims))
 
-    def announce(self, numbers: range) -> list[SiteId | None]:
-        """Have members send a record with new run times; return what the gateway is to be told of."""
+    def records(self, numbers: range) -> tuple[Introduction, ...]:
+        """Have members sign a record with new run times."""
         self._sequence += 1
         keys = sorted(messages.model_key(f"m{number}", "1") for number in range(self._models))
         introductions = []
@@ -85,8 +85,12 @@ class Fleet:
             body = STATEMENTS.pack(record)
             signed = Signed(body, member.private.sign(body))
             introductions.append(Introduction(member.passport, signed))
-        push = CallReceived(1, self.site.me, Push(tuple(introductions), ()))
-        effects = self.site.step(push, self._world.now)
+        return tuple(introductions)
+
+    def announce(self, numbers: range) -> list[SiteId | None]:
+        """Give the site new records; return what the gateway is to be told of."""
+        push = CallReceived(1, self.site.me, Push(self.records(numbers), ()))
+        effects = self.site.step(push, self.world.now)
         return [effect.member for effect in effects if isinstance(effect, GatewayChanged)]
 
 
