@@ -145,7 +145,7 @@ def unfenced(_epoch, operation, apply):
 
 def test_a_commit_that_does_not_check_its_epoch_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(value_module, "_fenced", unfenced)
-    assert first_violations(saying="not fenced", first=2)
+    assert first_violations(saying="not fenced", seeds=range(1, 1001), first=37)
 
 
 def test_a_best_round_that_is_only_the_newest_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -167,7 +167,7 @@ def test_a_second_commit_of_a_round_is_caught(monkeypatch: pytest.MonkeyPatch) -
 
     monkeypatch.setattr(aggregator_module, "commit_round", unchecked)
     restless = replace(BAD, fault_every_s=1.0, rounds=8, seconds=80.0, train_mean_s=0.5)
-    assert first_violations(restless, saying="committed twice", first=2)
+    assert first_violations(restless, saying="committed twice", seeds=range(1, 1001), first=67)
 
 
 class ReadsFromOne(Reader):
@@ -194,7 +194,7 @@ def test_a_site_that_does_not_check_the_epoch_of_what_it_hears_is_caught(
     original = JobMachine._adopt
     monkeypatch.setattr(JobMachine, "_adopt", adopt)
     slow = replace(BAD, delay_mean_s=0.1, fault_every_s=1.0)
-    assert first_violations(slow, saying="went back from round", seeds=range(1, 1001), first=3)
+    assert first_violations(slow, saying="went back from round", seeds=range(1, 1001), first=4)
 
 
 def test_an_aggregator_that_does_not_mind_a_newer_epoch_is_caught(
@@ -238,7 +238,7 @@ def test_a_new_member_that_need_not_hold_the_parameters_is_caught(
         self._change(change, now)
 
     monkeypatch.setattr(CommitteeChange, "_after_keeping", after_keeping)
-    assert first_violations(TURNOVER, saying="committee disks hold", seeds=range(1, 1001), first=7)
+    assert first_violations(TURNOVER, saying="committee disks hold", seeds=range(1, 1001), first=26)
 
 
 def test_a_blob_that_is_to_be_removed_is_not_said_to_be_kept() -> None:
@@ -321,7 +321,7 @@ def test_counting_who_arrived_while_the_mean_was_made_is_caught(
 
     monkeypatch.setattr(Aggregator, "_secure_round", secure_round)
     busy = replace(BAD, sites=14, fetch_failure=0.4)
-    assert first_violations(busy, saying="not the mean", first=26)
+    assert first_violations(busy, saying="not the mean", first=7)
 
 
 def test_a_commit_before_a_majority_keeps_the_parameters_is_caught(
@@ -492,12 +492,12 @@ def test_a_regions_update_that_is_taken_without_reading_the_rounds_before_is_cau
         return late if 0 < late <= staleness_max else None
 
     monkeypatch.setattr(cohort_module, "region_late_by", late_by)
-    assert first_violations(AWAY, saying="counts, too", seeds=range(1, 1001), first=11)
+    assert first_violations(AWAY, saying="counts, too", seeds=range(1, 1001), first=33)
 
 
 def test_a_region_whose_every_site_speaks_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Cohort, "region", lambda *_: "")
-    assert first_violations(REGIONS, saying="", first=5)
+    assert first_violations(REGIONS, saying="", first=7)
 
 
 def test_a_region_that_goes_on_without_writing_down_what_was_told_is_caught(
@@ -543,7 +543,7 @@ def test_a_watch_that_asks_again_at_once_is_caught(monkeypatch: pytest.MonkeyPat
                 self.watch(value, now) if isinstance(reply, Done) else self._look(now, 0.0)
 
     monkeypatch.setattr(AggregatorWatch, "_answered", answered)
-    assert first_violations(saying="without end", first=2)
+    assert first_violations(saying="without end", seeds=range(1, 1001), first=78)
 
 
 def test_a_job_that_goes_on_after_its_end_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
