@@ -281,9 +281,19 @@ def test_a_recovery_that_leaves_the_parameters_behind_is_caught(
 
 def test_a_round_kept_by_the_committee_before_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     """A commit that is under way when the committee changes must not count for the new one."""
+    original = Aggregator._propose
+
+    def propose_late(self: Aggregator, now: float, *, is_retry: bool) -> None:
+        if is_retry:
+            original(self, now, is_retry=False)
+        else:
+            self._later("commit", now + 6.0)
+
+    monkeypatch.setattr(Aggregator, "_propose", propose_late)
+    calm = replace(CALM, sites=10, turnover=4, rounds=12, seconds=80.0)
+    assert not first_violations(calm, "committee disks held", seeds=(1, 2, 3))
     monkeypatch.setattr(aggregator_module, "under", lambda change, _generation: change)
-    # One job in some hundreds shows it.
-    assert first_violations(scenario_of(602), "committee disks held", range(1, 1001), first=603)
+    assert first_violations(calm, "committee disks held", seeds=(1, 2, 3))
 
 
 # --- mutants: updates ----------------------------------------------------------------------------
