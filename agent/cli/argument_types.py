@@ -29,7 +29,7 @@ def name(text: str) -> str:
     """A name of a site, region or job."""
     if not NAME.fullmatch(text):
         raise argparse.ArgumentTypeError(
-            f"{text!r} is not a name: lower-case letters, digits and . _ - (at most 64)"
+            f"{text[:80]!r} is not a name: lower-case letters, digits and . _ - (at most 64)"
         )
     return text
 
