@@ -31,7 +31,7 @@ class AdminMembers:
 
     def __init__(self, parts: AdminContext) -> None:
         self._parts = parts
-        self._briefs: dict[SiteId, tuple[Member, Json]] = {}
+        self._briefs: dict[SiteId, tuple[Member, Identity | None, Json]] = {}
         """The last brief row of each member, with what it was made of."""
 
     def briefs(self) -> list[Json]:
@@ -40,14 +40,15 @@ class AdminMembers:
         These are site, name, region, jurisdiction, status, endpoint, and unreachable as far as the site says so itself.
         """
         site, former = self._parts.site, self._briefs
+        identity_of = site.identities.known
         self._briefs = {
             key: known
-            if (known := former.get(key)) and known[0] is member
-            else (member, self._brief(member))
+            if (known := former.get(key)) and known[0] is member and known[1] is identity_of(key)
+            else (member, identity_of(key), self._brief(member))
             for key, member in site.swim.members().items()
         }
         away = [self._away(*one) for one in self._parts.renewing.away()]
-        rows = [self._own({}), *(row for _, row in self._briefs.values()), *away]
+        rows = [self._own({}), *(row for _, _, row in self._briefs.values()), *away]
         return sorted(rows, key=itemgetter("name"))
 
     def _brief(self, member: Member) -> Json:

@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from agent.foundation.ids import SiteId
+from agent.identity.certificates import Identity
+from agent.identity.known_identities import KnownIdentities
 from agent.membership.member import REACHABLE, Member
 from agent.membership.member_addresses import has_one_port, is_reachable
 from agent.membership.swim import Swim
@@ -42,9 +44,9 @@ class MemberNews:
 class MemberIndex:
     """Sums over the members; a change costs the same whatever their number."""
 
-    def __init__(self, swim: Swim) -> None:
+    def __init__(self, swim: Swim, identities: KnownIdentities) -> None:
         """``swim`` has no members yet."""
-        self._swim, self._members = swim, swim.members()
+        self._swim, self._members, self._identities = swim, swim.members(), identities
         self._own_fitness = _fitness(swim.record)
         self._entries: dict[SiteId, _Entry] = {}
         self._serving = Counter[bytes]()
@@ -77,9 +79,10 @@ class MemberIndex:
         return {stage for stage in Stage if (rollout, stage) in self._stages}
 
     def update(self, site: SiteId) -> None:
-        """A member's state, record or model list has changed."""
+        """A member's state, record, passport or model list has changed."""
         member = self._members.get(site)
-        before, after = self._entries.get(site, _NOBODY), _entry_of(member)
+        before = self._entries.get(site, _NOBODY)
+        after = _entry_of(member, self._identities.known(site))
         if member is None:
             self._entries.pop(site, None)
         else:
@@ -145,13 +148,14 @@ def _fitness(record: SiteRecord) -> tuple[object, ...]:
     return record.status, record.capacity, record.closed, is_reachable(record)
 
 
-def _entry_of(member: Member | None) -> _Entry:
+def _entry_of(member: Member | None, identity: Identity | None) -> _Entry:
     if member is None:
         return _NOBODY
     record, is_living = member.record, member.state in REACHABLE
     is_older = is_living and not has_one_port(record)
+    claims = None if identity is None else identity.claims
     return _Entry(
         member.ready if member.state == "alive" else _NO_KEYS, record.trials, is_older,
-        (member.state, record.status),
-        (is_living, is_older, _fitness(record), member.refused),
+        (member.state, record.status, claims),
+        (is_living, is_older, _fitness(record), member.refused, claims),
     )  # fmt: skip

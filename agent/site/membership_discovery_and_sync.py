@@ -104,7 +104,7 @@ class MembersHost(Protocol):
         """Announce the digest of catalog and trust log, and update the wanted models."""
 
     def member_changed(self, site: SiteId) -> None:
-        """A site's state or record changed; ``members_changed`` or ``records_changed`` follows, once for many."""
+        """A site's state, record or passport changed; ``members_changed`` or ``records_changed`` follows, once for many."""
 
     def members_changed(self, now: float) -> None:
         """A member joined, left, died or came back."""
@@ -386,6 +386,10 @@ class SiteMembership:
             member = members.get(site)
             if member is not None and member.signed is not None:
                 self._store_peer(site, member.signed.body, member.signed.signature)
+                self._host.member_changed(site)  # its claims may differ
+                self._emit(GatewayChanged(site))
+        if renewed:
+            self._host.records_changed(now)
         if any(site in members for site in self._identities.retired()):
             gone, effects = self.state_sync.remove_refused(())
             self._emit(*effects, GatewayChanged(), *map(GatewayChanged, gone))

@@ -106,7 +106,7 @@ class SiteBlobs:
             transfers,
         )
         self._place, self.overrides = claims.jurisdiction, overrides
-        self.index = MemberIndex(swim)
+        self.index = MemberIndex(swim, identities)
         self.rollouts = Rollouts(
             claims, catalog, self.site_models, swim, overrides, identities, rollouts, self.index
         )

@@ -1,13 +1,16 @@
 """The gateway gets only what has changed, in small messages, and ends up with the site's whole view."""
 
 from dataclasses import replace
-from unittest.mock import patch
+from datetime import timedelta
+from unittest.mock import MagicMock, patch
 
 import pytest
 from sites_of_one_cluster import Node, World, deployment, model
 
+from agent.daemon.admin_members import AdminMembers
 from agent.foundation.ids import Digest
 from agent.gateway.shared_state import GatewayLimits, SiteState
+from agent.identity.certificates import issue_site
 from agent.routing.site_eligibility import resolve
 from agent.routing.view import View
 from agent.site import gateway_view, gateway_view_changes
@@ -15,6 +18,7 @@ from agent.site.gateway_view import view_of
 from agent.site.gateway_view_changes import ViewChanges
 from agent.site.site_events_and_effects import (
     BlobStored,
+    CallReceived,
     DrainRequested,
     GatewayChanged,
     LeaveRequested,
@@ -22,7 +26,10 @@ from agent.site.site_events_and_effects import (
 )
 from agent.wire.catalog_documents import Policy
 from agent.wire.gateway_control_messages import TO_GATEWAY, ViewChange, model_key
+from agent.wire.membership_records import Passport
+from agent.wire.mesh_calls import Introduction, Push
 from agent.wire.model_inventory import paces_of, pack_inventory
+from tests.unit.identity.cluster_of_keys import NOW
 
 
 class Gateway:
@@ -177,3 +184,23 @@ def test_a_long_model_list_changes_in_steps_that_lose_no_model() -> None:
                 assert len({key for key, _ in before.items() ^ told.items()}) < 1500
                 assert keys[1000] not in before.keys() & paces or any(router.serving(keys[1000]))
         assert {key for key in keys if any(router.serving(key))} == paces.keys()
+
+
+def test_a_certificate_with_another_jurisdiction_counts_although_the_record_came_before() -> None:
+    world, (one, two), gateway = cluster(2)
+    world.feed(two, BlobStored(model().manifest))
+    world.submit(one, model(residency=("DE",)), replace(deployment(), replicas=2))
+    world.run(5)
+    gateway.check()
+    assert two.site.me in one.site.versions.placements()[0].holders
+    members = AdminMembers(MagicMock(site=one.site))
+    assert [row["jurisdiction"] for row in members.briefs()] == ["DE", "DE"]
+
+    issuer, claims = world.keys.issuer, replace(two.site.identity.claims, jurisdiction="US")
+    leaf = issue_site(issuer, two.private.public_key(), claims, NOW + timedelta(seconds=1))
+    moved = Introduction(Passport((leaf, issuer.certificate)), two.site.swim.signed)
+    world.feed(one, CallReceived(0, two.site.me, Push((moved,), ())))
+    gateway.follow()
+    assert gateway.state.view.sites[two.site.me].jurisdiction == "US"
+    assert one.site.versions.placements()[0].holders == (one.site.me,)
+    assert [row["jurisdiction"] for row in members.briefs()] == ["DE", "US"]
