@@ -265,7 +265,9 @@ class RoundHistory:
         self._settled(content)
         self._seek_gap()
         if not self._job.regions:  # a region that was cut off for long needs all rounds since
-            self._summarise_until(self._complete - self._job.staleness_max - ROUNDS_BACK)
+            self._summarised = min(self._summarised, content.round - 1)  # it may fill a gap
+            settled = max(self._complete, self._since - 1)
+            self._summarise_until(settled - self._job.staleness_max - ROUNDS_BACK)
 
     def summarise(self) -> None:
         """Keep only summaries of all rounds: the job is over, and its machine no longer needs the lists."""

@@ -207,3 +207,22 @@ def test_after_a_recovery_the_rounds_that_are_made_anew_are_known_whole() -> Non
     bench.history.record(again[0], again[2], 50.0)
     assert bench.history.content(6) == again[2]
     assert bench.history.sought() <= {digest for digest, _, _ in (*made[:5], again)}
+
+
+def test_a_site_that_skips_rounds_keeps_only_summaries_of_the_old_ones() -> None:
+    bench, made = Bench(), [FIRST]
+    for number in range(2, 101):
+        made.append(contributions(number, made[-1][0]))
+
+    def whole() -> list[int]:
+        return [n for n, one in bench.history.rounds.items() if isinstance(one, CommittedRound)]
+
+    for number in range(2, 101, 2):
+        name, _, content = made[number - 1]
+        bench.history.follow(value(round=number, contributions=name), since=number)
+        bench.history.record(name, content, 1.0)
+    assert min(whole()) >= 100 - ROUNDS_BACK
+    bench.history.follow(value(round=100, contributions=made[-1][0]))  # an operator asks for all
+    for name, _, content in reversed(made):
+        bench.history.record(name, content, 2.0)
+    assert min(whole()) >= 100 - ROUNDS_BACK
