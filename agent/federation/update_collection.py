@@ -248,6 +248,8 @@ class Cohort:
                 del self._declined[site], self.entries[site]
             elif entry.state == "training" and self._seats and now - entry.asked_at > REMIND_S:
                 self._ask_again(entry, now, notify)
+            elif entry.state == "offered" and site not in self._refetch:
+                self._fetch(site, entry, now)  # the round had gone on without it
 
     def volunteered(self, site: SiteId, now: float, notify: Callable[[SiteId], None]) -> bool:
         """Forget that ``site`` has declined; False if an earlier answer of it may still be on its way."""

@@ -1,12 +1,26 @@
 """The updates that a round accepts in a job with regions."""
 
 import pytest
-from federated_site import ANNA, BERT, CARL, JOB, ME, Around, digest, job, new_outbox, of, value
+from federated_site import (
+    ANNA,
+    BERT,
+    CARL,
+    JOB,
+    ME,
+    Around,
+    digest,
+    job,
+    new_outbox,
+    of,
+    site_id,
+    value,
+)
 
 from agent.federation.blob_pins import BlobPins
 from agent.federation.effect_queue import JobEnv
 from agent.federation.events import Doubt, FetchBlob
 from agent.federation.region import region_id
+from agent.federation.sharded_averaging import UPDATES_AT_ONE_SITE
 from agent.federation.update_collection import FETCHES_TRIED, Cohort
 from agent.foundation.ids import SiteId
 from agent.wire.catalog_documents import Job, Region
@@ -129,3 +143,15 @@ def test_sites_that_cannot_be_invited_or_fetched_from_are_out_of_reach_while_the
     assert set(bench.cohort.out_of_reach()) == {ANNA, CARL}
     del bench.around.living[ANNA]
     assert bench.cohort.out_of_reach() == (CARL,)
+
+
+def test_a_round_that_lacks_updates_again_tries_one_that_it_had_gone_on_without() -> None:
+    bench = Bench(job())
+    bench.around.living |= {site_id(f"site {n}"): 1.0 for n in range(UPDATES_AT_ONE_SITE)}
+    bench.cohort.invite(0.0, lambda _: None)
+    bench.offer(ANNA)
+    bench.cohort.unreachable({digest("u")}, 2.0)
+    bench.cohort.woke(bench.cohort.wake_at(), is_open=False)  # while the others are averaged
+    assert bench.cohort.status().fetched == ()
+    bench.cohort.remind(10.0, lambda _: None)
+    assert bench.cohort.status().fetched == (ANNA,)
