@@ -82,12 +82,12 @@ class AdminJobs:
         None).
         """
         site_jobs = self._site.site_jobs
-        running = [
+        outdated = [
             machine
             for job, machine in site_jobs.machines.items()
-            if not machine.is_over and site_jobs.is_whole(job)
+            if (not machine.is_over or _lacks_metrics(machine)) and site_jobs.is_whole(job)
         ]
-        await observe(self._parts.driver, running, Observed(age_s))
+        await observe(self._parts.driver, outdated, Observed(age_s))
         now = monotonic_s()
         return [
             {
@@ -412,6 +412,14 @@ class AdminJobs:
 def _without_waiting(update: Json) -> Json:
     """A job's update for watchers, without what the job is waiting for just now."""
     return {**update, "reason": "", "activity": ""}
+
+
+def _lacks_metrics(machine: JobMachine) -> bool:
+    """Whether a job that ended early has its newest metrics in a round that this site can still fetch."""
+    value, history = machine.value, machine.history
+    if value is None or value.final is not None or value.contributions is None:
+        return False
+    return value.round not in history.rounds and not history.has_given_up
 
 
 def _tombstone_row(job: Job, stone: Tombstone) -> Json:
