@@ -291,6 +291,9 @@ class SiteJobs:
             return
         if self.tombstone(job.id) is not None:
             return
+        committees = (job.committee, *(region.committee for region in job.regions))
+        if not all(0 < len(one) == len(set(one)) for one in committees):
+            return  # no Atoll writes such a job, but a submitter can sign one
         is_new = is_new and job.id not in self._missed
         own = region_of(job, self._context.region(self._me))
         place = RegionPlace("" if own is None else own.name)
