@@ -1,6 +1,6 @@
 """Remembers handled statements, so that a duplicate costs one look-up, no decoding and no signature check.
 
-It only holds statements that can never become news again: accepted ones, and those older than what
+It only holds statements that cannot become news again as rumors: accepted ones, and those older than what
 is known.
 """
 

@@ -104,7 +104,8 @@ class Accusations:
         self, signed: Signed, sender: SiteId | None, now: float, *, is_passed_on: bool = True
     ) -> None:
         """Handle one statement; ``sender`` is None if it did not come as a rumor."""
-        if signed.body in self.seen:
+        # A sync may bring back a member that was removed with its issuer, with the same record.
+        if sender is not None and signed.body in self.seen:
             return
         try:
             statement = self._read(signed.body)

@@ -191,11 +191,16 @@ class MemberSync:
             site = self._identities.resolve(short_id)
             mine = (site and self._head(site)) or Head(short_id)
             is_behind = _has_record_for(head, mine) or _has_evidence_for(head, mine)
-            is_refused = site is not None and self._identities.get(site) is None
+            is_refused = site is not None and self._is_refused(site, head)
             if is_behind and not (is_refused or self._me.startswith(short_id)):
                 wanted.append(mine)
         answer.wanted_heads = pack_heads(wanted)
         return answer
+
+    def _is_refused(self, site: SiteId, theirs: Head) -> bool:
+        """A later passport than the refused one may be of an issuer that was not removed."""
+        is_later = theirs.issued_at > _issued_at(self._identities.known(site))
+        return self._identities.get(site) is None and not is_later
 
     # --- both ------------------------------------------------------------------------------------
     def _head(self, site: SiteId) -> Head | None:
@@ -242,7 +247,8 @@ class MemberSync:
 
     def _has_expired(self, site: SiteId, wall_s: float) -> bool:
         """Whether a member's passport would be refused; many of those would fill every page."""
-        identity = self._identities.known(site)
+        # The identities may hold a former passport of this site, which renewals do not replace.
+        identity = None if site == self._me else self._identities.known(site)
         return identity is not None and identity.not_after.timestamp() < wall_s
 
     def _evidence_against(self, site: SiteId | None) -> list[Introduction]:

@@ -1,17 +1,22 @@
 """Two sites that know many members exchange only what differs."""
 
 from dataclasses import replace
+from datetime import timedelta
 from functools import cache
+from random import Random
 
 import pytest
-from sites_of_one_cluster import Node, World
+from sites_of_one_cluster import NOW, Node, World
 
 from agent.foundation.state_machine_interface import Woke
+from agent.identity.certificates import IssuerKey, issue_site, make_issuer, read_passport
+from agent.identity.trust_log_entries import RemoveIssuer
+from agent.identity.trust_log_signing import sign_entry
 from agent.membership.events import PERIODIC, Heard
 from agent.site import member_sync
-from agent.site.site_events_and_effects import CallReceived
+from agent.site.site_events_and_effects import CallReceived, Recertified
 from agent.wire.gossip import Gossip
-from agent.wire.membership_records import STATEMENTS, Accusation, Signed, SiteRecord
+from agent.wire.membership_records import STATEMENTS, Accusation, Passport, Signed, SiteRecord
 from agent.wire.mesh_calls import CALLS, REPLIES, Introduction, Push, Reply, SyncReply
 
 pytestmark = pytest.mark.slow
@@ -154,3 +159,37 @@ def test_a_record_without_a_passport_makes_no_stranger_a_member() -> None:
     (stranger,) = records(pair.absent[:1])
     pair.tell(pair.one, [replace(stranger, passport=member_sync.NO_PASSPORT)])
     assert len(pair.one.site.swim.members()) == 1
+
+
+def issued(node: Node, issuer: IssuerKey, hours: int) -> Passport:
+    at = NOW + timedelta(hours=hours)
+    leaf = issue_site(issuer, node.private.public_key(), node.site.identity.claims, at)
+    return Passport((leaf, issuer.certificate))
+
+
+@pytest.mark.parametrize("behind", ["one", "two"])
+def test_a_member_removed_with_its_issuer_returns_with_a_renewed_passport(behind: str) -> None:
+    pair = Pair()
+    keys, member = pair.keys, pair.absent[0]
+    late, ahead = (pair.one, pair.two) if behind == "one" else (pair.two, pair.one)
+    (current,) = records([member])
+    former = issued(member, make_issuer(keys.root, Random(99).randbytes, NOW), 0)
+    pair.tell(late, [replace(current, passport=former)])
+    assert member.site.me in late.alive()
+    pair.tell(ahead, [replace(current, passport=issued(member, keys.issuer, 1))])
+    removal = RemoveIssuer(read_passport(former, keys.root.certificate).issuer)
+    entry = sign_entry(late.site.trust, removal, keys.root.private_key, NOW)
+    pair.feed(late, CallReceived(0, ahead.site.me, Push((), (), (entry,))))
+    pair.sync()
+    assert member.site.me in late.alive()
+
+
+def test_a_site_that_was_sent_its_own_passport_still_tells_renewals_after_that_one_has_expired():
+    world = World()
+    one, two = world.fleet("DE", "DE")  # each is introduced to itself too
+    ended_s = one.site.identity.not_after.timestamp()
+    passport = issued(one, world.keys.issuer, 24)
+    world.feed(one, Recertified(read_passport(passport, world.keys.root.certificate), passport))
+    request = two.site.state_sync.request(one.site.me, PERIODIC)
+    reply = one.site.state_sync.answer(request, two.site.me, ended_s + 60)
+    assert passport in [member.passport for member in reply.members]
