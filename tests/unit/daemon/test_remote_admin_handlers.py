@@ -19,7 +19,7 @@ def site(tmp_path):
     answers, feed = {}, Mock()
     settings = parse(f'[site]\nstate_dir = "{tmp_path}"')
     operations = SimpleNamespace(
-        status=lambda: {"state": "ready"}, doctor=AsyncMock(return_value=[])
+        status=AsyncMock(return_value={"state": "ready"}), doctor=AsyncMock(return_value=[])
     )
     AdminQuestions(settings, SimpleNamespace(feed=feed), operations, operations).register(
         SimpleNamespace(register=answers.__setitem__)
