@@ -8,7 +8,8 @@ links and 200 ms for a commit, from the submission on. The gateway's figures com
 made-up members (`fleet_gateway.py`), and so do those of one site with 10,000 members.
 
 Real sites are whole agents on this machine, whose bytes the kernel counts (`fleet_real.py`). They are compared with as many
-simulated sites that have no NAT, no loss and round trips of 1 ms.
+simulated sites that have no NAT, no loss and round trips of 1 ms. Real ones also have their audit logs witnessed, and
+their control process also supervises children, which the simulator leaves out.
 
 Run: make bench-fleet (as root, about an hour), or some parts: bench_fleet.py simulated gateway control compared real
 """
@@ -22,6 +23,7 @@ import time
 import tracemalloc
 from collections.abc import Callable, Sequence
 from concurrent.futures import ProcessPoolExecutor
+from functools import cache
 
 import fleet_gateway
 import fleet_plots
@@ -43,7 +45,7 @@ SIZES, GATEWAY_SIZES, REAL_SIZES = (
     (10, 30, 100, 300, 1000, 5000),
     (6, 12, 24, 48),
 )
-SEEDS = 50
+SEEDS, REAL_IDLE_S = 50, 60.0
 CORES = len(os.sched_getaffinity(0))
 PLOTS = harness.ROOT / "docs/pictures/scaling.svg"
 
@@ -174,21 +176,29 @@ def control(sizes: Sequence[int]) -> list[Row]:
     ]
 
 
+@cache
+def _real_run(sites: int) -> dict[str, fleet_real.Figures]:
+    """Small fleets are only compared with the simulator."""
+    phases = fleet_real.PHASES if sites >= max(REAL_SIZES) else ("settle", "idle", "catalog")
+    run = fleet_real.measure(sites, phases, idle_s=REAL_IDLE_S)
+    print(fleet_real.table(run), file=sys.stderr, flush=True)
+    return run
+
+
 def compared(sizes: Sequence[int]) -> list[Row]:
     """Real sites beside as many simulated ones."""
     rows = []
     for sites in sizes:
-        real = fleet_real.measure(sites, ("settle", "idle", "catalog"), idle_s=45.0)
-        plan = FleetScenario(sites, hidden_share=0.0, rtt_s=(0.001, 0.001), loss=0.0)
-        fleet = Fleet(plan)
-        run_phase(fleet, "start")
-        idle, change = run_phase(fleet, "idle"), run_phase(fleet, "change")
+        real, catalog = (_real_run(sites)[name] for name in ("idle", "catalog"))
+        fleet = Fleet(FleetScenario(sites, hidden_share=0.0, rtt_s=(0.001, 0.001), loss=0.0))
+        _, idle, change = (run_phase(fleet, name) for name in ("start", "idle", "change"))
         rows += [
             row(f"{sites} sites: {name}", value, unit, others={"simulated": simulated_value})
             for name, value, unit, simulated_value in (
-                ("sent while idle", real["idle"]["bytes_per_s"] / 1e3, "kB/s", idle["sent kB/s"]),
-                ("CPU of an idle control process", 100 * real["idle"]["control_cpu_share"], "%", idle["CPU %"]),
-                ("sent for one catalog change", real["catalog"]["bytes_over_idle"] / 1e3, "kB", change["sent kB"]),
+                ("sent while idle", real["bytes_per_s"] / 1e3, "kB/s", idle["sent kB/s"]),
+                ("gossip of that", real["udp_bytes"] / real["seconds"] / 1e3, "kB/s", idle["gossip kB/s"]),
+                ("CPU of an idle control process", 100 * real["control_cpu_share"], "%", idle["CPU %"]),
+                ("a catalog change is at all sites", catalog["agreed_s"], "s", change["at all sites s"]),
             )
         ]  # fmt: skip
     return rows
@@ -198,8 +208,7 @@ def real(sizes: Sequence[int]) -> list[Row]:
     """Real sites through all phases."""
     rows = []
     for sites in sizes:
-        run = fleet_real.measure(sites)
-        print(fleet_real.table(run), file=sys.stderr)
+        run = _real_run(sites)
         for phase, key, name in (
             ("start", "ready_s", "all start at once, and are ready"),
             ("rollout", "ended_s", "a rollout under load ends"),

@@ -57,6 +57,7 @@ class _Meter:
         cpu_s = (sum(one.cpu_s for one in running) - self._cpu_s) / len(running)
         return {
             "sent kB/s": self.mean_kb() / seconds, "busiest site kB/s": most / seconds, "CPU %": 100 * cpu_s / seconds,
+            "gossip kB/s": fmean(self.kb(one.host, "gossip") for one in running) / seconds,
         }  # fmt: skip
 
 
