@@ -9,9 +9,9 @@ made-up members (`fleet_gateway.py`), and so do those of one site with 10,000 me
 
 Real sites are whole agents on this machine, whose bytes the kernel counts (`fleet_real.py`). They are compared with as many
 simulated sites that have no NAT, no loss and round trips of 1 ms. Real ones also have their audit logs witnessed, and
-their control process also supervises children, which the simulator leaves out.
+their control process also supervises children, which the simulator leaves out. Simulated times are read every 0.25 s.
 
-Run: make bench-fleet (as root, about an hour), or some parts: bench_fleet.py simulated gateway control compared real
+Run: make bench-fleet (as root, about two hours), or some parts: bench_fleet.py simulated gateway control compared real
 """
 
 import gc
