@@ -69,3 +69,9 @@ def test_a_site_that_runs_but_answers_nobody_counts_as_a_wrong_death_and_fails_r
 def test_the_command_prints_each_phase(capsys):
     assert main(["fleet", "--sites", "6", "--phases", "push", "--traffic"]) == 0
     assert "push (" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("options", [["--sites", "1"], ["--hidden", "1"], ["--hidden", "30"]])
+def test_the_command_refuses_a_fleet_with_too_few_public_sites(options, capsys):
+    assert main(["fleet", *options]) == 2
+    assert "raise --sites" in capsys.readouterr().err

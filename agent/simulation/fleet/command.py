@@ -1,11 +1,15 @@
 """``python -m agent.simulation fleet``: runs the phases, and prints their figures."""
 
+import sys
 from argparse import ArgumentParser, Namespace
 from collections import Counter
 
 from agent.simulation.fleet.phases import PHASES, has_failed, run_phase
 from agent.simulation.fleet.scenario import FleetScenario
 from agent.simulation.fleet.world import Fleet
+
+PUBLIC_SITES_MIN = 4
+"""A job's committee needs three, and one may have died."""
 
 
 def add_arguments(parser: ArgumentParser) -> None:
@@ -22,7 +26,14 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 
 def run(args: Namespace) -> int:
-    """Return 1 if a phase has failed."""
+    """Return 1 if a phase has failed, and 2 if no such fleet can be simulated."""
+    if not 0 <= args.hidden < 1 or args.sites * (1 - args.hidden) < PUBLIC_SITES_MIN:
+        print(
+            f"this fleet cannot be simulated: homes and committees need {PUBLIC_SITES_MIN} public sites;"
+            " raise --sites, or lower --hidden (a share from 0 to below 1)",
+            file=sys.stderr,
+        )
+        return 2
     fleet = Fleet(FleetScenario(args.sites, args.seed, args.link, hidden_share=args.hidden))
     is_failed = False
     for name in ("start", *args.phases):
