@@ -53,6 +53,8 @@ NO_PROXY_MAX = 256
 """Each is compared at every new connection; companies list some dozens."""
 PLACES_MAX = 1000
 """More towns than a map shows apart."""
+RUN_THREADS_MAX = 64
+"""Threads of one run of a model: its operators are too small to divide among more."""
 SMTPS_PORT = 465
 """For TLS from the start (RFC 8314, section 3.3)."""
 UPSTREAMS_MAX = 32
@@ -160,8 +162,8 @@ class ServingPart:
     request_bytes_max: Annotated[int, Between(64 << 10, 256 << 20)] = 16 << 20
     slots: Annotated[int, Between(1, 256)] = 16
     threads: Annotated[int, Between(0, 512)] = 0
-    threads_per_run: Annotated[int, Between(1, 64)] = 1
-    fuse_operators: bool = False
+    threads_per_run: Annotated[int, Between(0, RUN_THREADS_MAX)] = 0
+    fuse_operators: bool | None = None
     workers: Annotated[int, Between(0, WORKERS_MAX)] = 0
     server_name: Annotated[str, IS_SERVER_NAME] = "atoll"
     batch_rows_max: Annotated[int, Between(1, 64)] = 64

@@ -74,9 +74,9 @@ class InferencePart:
     )
     """In order of preference; a session tells which it really got."""
     intra_op_threads: Annotated[int, Between(0, 512)] = 0
-    """Checked, but not used: one run has one thread."""
+    """Checked, but not used."""
     threads: Annotated[int, Between(0, 512)] = 0
-    """Runs at once; 0 = one less than the usable cores, at least one."""
+    """Runs at once, and threads of one run at an idle site. 0: one run less than the usable cores, at least one."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -38,6 +38,8 @@ class Hardware:
     """Relative strength, in cores of a server CPU, > 0: the weight of this site's record."""
     inference_threads: int
     """Model runs at once."""
+    run_threads: int
+    """Threads of one run at an idle site. A second thread of the same physical core would gain nothing."""
     gpus: tuple[str, ...]
     """Those that a wanted execution provider may use, named as in ``CUDA_VISIBLE_DEVICES``; empty: models run on the
     CPU."""
@@ -108,6 +110,9 @@ def judge_hardware(
         ),
         capacity=profile.capacity or float(cores),
         inference_threads=profile.inference.threads or max(1, cores - 1),
+        run_threads=min(
+            cores, profile.inference.threads or int(facts.number("cpu.cores") or cores)
+        ),
         gpus=gpus,
         is_training_allowed=profile.training.allowed,
         training_threads=profile.training.threads or max(1, cores // 2),

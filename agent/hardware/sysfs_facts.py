@@ -119,12 +119,18 @@ def _jetson_linux(root: Path) -> Iterator[Fact]:
         yield Fact("firmware.jetson_linux", f"{found[1]}.{found[2]}")
 
 
-def _cgroup(root: Path) -> Iterator[Fact]:
-    """Limits of the own control group (version 2): a quota of 200 % is two usable cores."""
+def own_cgroup(root: Path) -> Path | None:
+    """Return the folder of this process's control group (version 2), if it is known."""
     own = re.search(r"^0::(/.*)$", text_of(root / "proc/self/cgroup") or "", re.MULTILINE)
     if own is None or ".." in own[1].split("/"):
+        return None
+    return root / "sys/fs/cgroup" / own[1].lstrip("/")
+
+
+def _cgroup(root: Path) -> Iterator[Fact]:
+    """Limits of the own control group: a quota of 200 % is two usable cores."""
+    if (group := own_cgroup(root)) is None:
         return
-    group = root / "sys/fs/cgroup" / own[1].lstrip("/")
     quota = re.fullmatch(r"(\d{1,12}) (\d{1,12})", text_of(group / "cpu.max") or "")
     if quota and int(quota[2]) > 0:
         yield Fact("cgroup.cores", int(quota[1]) / int(quota[2]))

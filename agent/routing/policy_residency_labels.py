@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from agent.foundation.errors import Refused
+from agent.foundation.read_only_dataclass import read_only
 from agent.wire.catalog_documents import Policy
 from agent.wire.residency_matching import Group, covers, is_within
 
@@ -25,7 +26,7 @@ class PolicyLabel:
     label: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class RequestOrigin:
     """Where and by whom a request entered the cluster, as far as known here."""
 

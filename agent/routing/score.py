@@ -6,8 +6,8 @@ heard some time ago. A suspect member comes last: it may be dead.
 """
 
 import math
-from dataclasses import dataclass
 
+from agent.foundation.read_only_dataclass import read_only
 from agent.routing.site_eligibility import Eligibility
 from agent.serving.admission import SERVICE_US_UNKNOWN
 from agent.wire.gateway_control_messages import LoadKnown
@@ -22,7 +22,7 @@ SUSPECT_PENALTY_MS = 1000.0
 """Longer than any round trip, so that a suspect member is chosen only if no other site is left."""
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class Prediction:
     """Parts of a site's predicted completion time, milliseconds."""
 

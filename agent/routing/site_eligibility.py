@@ -13,6 +13,7 @@ from typing import Literal, Self
 from agent.foundation.countries import folded, is_country, named
 from agent.foundation.errors import Busy, NotFound, Refused, UsageError
 from agent.foundation.ids import SiteId
+from agent.foundation.read_only_dataclass import read_only
 from agent.routing.policy_residency_labels import PolicyLabel, RequestOrigin
 from agent.routing.text_length import TextLength
 from agent.routing.view import View
@@ -32,7 +33,7 @@ THROTTLED_S = 10.0
 _NAME_CHARS = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-")
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class RoutingRequest:
     """The properties of a request that routing needs."""
 
@@ -45,7 +46,7 @@ class RoutingRequest:
     """Sites that were tried and failed."""
     bounds: tuple[PolicyLabel, ...] = ()
     """Further labels, from policies."""
-    origin: RequestOrigin = RequestOrigin("", None)  # noqa: RUF009 - frozen
+    origin: RequestOrigin = RequestOrigin("", None)
     text: TextLength | None = None
     """How much a language model has to read and write; None for other models."""
 
@@ -70,7 +71,7 @@ class Removal:
 ALLOWED = Removal()
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class Eligibility:
     """Whether one site may answer, or why not, and its typical run time."""
 
@@ -270,6 +271,8 @@ def is_allowed_in(view: View, jurisdiction: str, request: RoutingRequest) -> boo
 
 
 def _check_residency(view: View, jurisdiction: str, request: RoutingRequest) -> Removal:
+    if not (request.model.residency or request.residency or request.bounds):
+        return ALLOWED
     place = jurisdiction or "an unknown place"
     for subject, label in (
         ("model may run", request.model.residency),

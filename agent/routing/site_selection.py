@@ -265,6 +265,10 @@ class SiteLatency:
                 return LoadKnown(site, queue, found[0], now_s - found[1])
         return None
 
+    def stays_home(self, key: bytes, home_ms: float) -> bool:
+        """Whether ``is_better_away`` is false however fast other sites are, so that they need not be compared."""
+        return home_ms <= AWAY_MS and key not in self._away
+
     def is_better_away(self, key: bytes, home_ms: float, best_ms: float | None) -> bool:
         """Decide whether to forward a request that this site could answer.
 

@@ -12,9 +12,10 @@ import struct
 from dataclasses import dataclass
 
 from agent.foundation.errors import Malformed
+from agent.foundation.read_only_dataclass import read_only
 from agent.serving.fair_queue import Priority, QueueTurn
 
-_INFER = struct.Struct("<BBHII q Q 8s d d HHI?")
+_INFER = struct.Struct("<BBHII q Q 8s d d HHI??")
 _PRIORITIES = {int(one): one for one in Priority}
 _ANSWER = struct.Struct("<BBHHH q Q Q I I I I I I I I I")
 _MORE = struct.Struct("<BxxxxxxxQd")
@@ -27,7 +28,7 @@ _INFER_TAG, _ANSWER_TAG, _MORE_TAG, _CALL_TAG = 1, 3, 4, 5
 _IS_FIRST, _IS_PART = 1, 2
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class InferRing:
     """Gateway to worker: a request lies in a slot."""
 
@@ -48,6 +49,8 @@ class InferRing:
     takes_several: bool = False
     """The gateway takes several answers. Of a model that gives one, those before it have no content, and say that the model is
     at work."""
+    is_quiet: bool = False
+    """The site has so few runs that this one may use the idle cores."""
 
     def pack(self) -> bytes:
         """The ring as bytes."""
@@ -68,10 +71,11 @@ class InferRing:
             turn.weight,
             min(turn.cost_us, _US_MAX),
             self.takes_several,
+            self.is_quiet,
         )
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class RunStats:
     """Timing of one request in the worker, and the batch in which it ran."""
 
@@ -102,7 +106,7 @@ NOT_RUN = RunStats()
 """Timing of a request that did not reach the model."""
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class AnswerRing:
     """Worker to gateway: the answer is at the start of the request's slot."""
 
@@ -191,12 +195,12 @@ def unpack_ring(data: bytes) -> Ring:
     if tag == _INFER_TAG and len(data) == _INFER.size and data[1] in _PRIORITIES:
         (
             _, priority, slot, offset, body_bytes, header, number, key, deadline, received_at,
-            application, weight, cost_us, takes_several,
+            application, weight, cost_us, takes_several, is_quiet,
         ) = _INFER.unpack(data)  # fmt: skip
         turn = QueueTurn(application, weight, _PRIORITIES[priority], cost_us)
         return InferRing(
             number, slot, offset, body_bytes, None if header < 0 else header, key, deadline,
-            received_at, turn, takes_several,
+            received_at, turn, takes_several, is_quiet,
         )  # fmt: skip
     if tag == _ANSWER_TAG and len(data) == _ANSWER.size:
         _, marks, slot, status, together, header, *rest = _ANSWER.unpack(data)

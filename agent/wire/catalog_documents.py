@@ -75,6 +75,8 @@ class ModelVersion:
     ``ModelKind.mark``."""
     origin: OptionalDigest = omitted(b"")
     """The site where it was pushed last, which has its files (``site/models/blob_search.py``); empty: signed by an older command."""
+    may_fuse: bool = omitted(False)
+    """Whether its push has shown that fused operators change its answers only by rounding. Older sites run it as it is."""
 
     @property
     def kind(self) -> ModelKind:

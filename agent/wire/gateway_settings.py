@@ -23,6 +23,8 @@ class GatewayLimits:
     """Whether requests of applications need a token."""
     server_name: str = live(default="atoll")
     """The server's name in its metadata."""
+    quiet_runs: int = 0
+    """With up to so many runs at once, they go to the first model worker and may use the idle cores."""
 
 
 @dataclass(frozen=True, slots=True)

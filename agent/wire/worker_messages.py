@@ -68,6 +68,8 @@ class LoadModel:
     """Hash of the file with the weights; if set, it is the second descriptor."""
     packages: Annotated[str, AtMost(4096)] = ""
     """Folder with packages that the model's code brings; empty: none."""
+    may_fuse: bool = False
+    """See ``catalog_documents.ModelVersion``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +104,8 @@ class ModelLoaded:
     """Why requests cannot be batched; empty if they can."""
     requests: Counter = 1
     """Requests that the process of a language model answers at once."""
+    may_fuse: bool = False
+    """See ``catalog_documents.ModelVersion``; only a trial finds it out."""
 
 
 @dataclass(frozen=True, slots=True)

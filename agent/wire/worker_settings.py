@@ -21,6 +21,8 @@ class OnnxSettings:
     threads: int = 1
     """Runs at once."""
     threads_per_run: int = 1
+    quiet_threads: int = 1
+    """Threads of a long run while the site is quiet; above 1, such models get a second session."""
     workers: int = 1
     """Number of workers that share ``sessions_bytes``."""
     sessions_bytes: int = live(default=0)
@@ -29,7 +31,10 @@ class OnnxSettings:
     """Of the process; 0: unbounded."""
     gpu_memory_bytes: int = 0
     """Of one model; 0: unbounded."""
-    fuse_operators: bool = False
+    fuse_operators: bool | None = None
+    """None: as each model's ``may_fuse`` says."""
+    compares_fusion: bool = False
+    """Whether it finds out ``may_fuse`` of the models that it loads."""
     batch_rows_max: int = 64
     batch_delay_s: float = 0.0
     batch_preferred: tuple[int, ...] = ()

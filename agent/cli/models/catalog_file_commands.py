@@ -281,13 +281,16 @@ def _check_contents(client: AdminClient, wanted: dict[Key, Body]) -> None:
 def _with_publish_times(
     client: AdminClient, wanted: dict[Key, Body], present: dict[Key, Body]
 ) -> dict[Key, Body]:
-    """Add the time and the site of publication to model versions; files do not have them."""
+    """Add the time and the site of publication to model versions, and what their push has found; files do not have them."""
     found, now_ms, here = dict(wanted), 0, b""
     for key, body in wanted.items():
         if isinstance(body, ModelVersion):
             former = present.get(key)
             if isinstance(former, ModelVersion):
-                found[key] = replace(body, published_ms=former.published_ms, origin=former.origin)
+                found[key] = replace(
+                    body, published_ms=former.published_ms, origin=former.origin,
+                    may_fuse=former.may_fuse,
+                )  # fmt: skip
             else:
                 now_ms = now_ms or int(client.get("/1/stamp")["wall_ms"])
                 here = here or bytes.fromhex(client.get("/1/status")["site"])

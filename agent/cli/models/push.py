@@ -180,29 +180,31 @@ def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
     """
     version = plan.version
 
-    def check(golden: str) -> None:
+    def check(golden: str) -> ModelVersion:
         given = {
             "digest": version.manifest.hex(), "weights": version.weights.hex(),
             "name": version.name, "version": version.version, "golden": golden,
             "residency": version.residency, "is_code": version.is_code, "is_language": version.is_language,
             "upstream": version.upstream,
         }  # fmt: skip
-        client.post("/1/publishing/check", given, timeout_s=CHECK_TIMEOUT_S)
+        found = client.post("/1/publishing/check", given, timeout_s=CHECK_TIMEOUT_S)
+        # A version that is published already keeps its answers.
+        may_fuse = version.may_fuse if plan.is_known else found.get("may_fuse") is True
+        return replace(version, golden=golden, may_fuse=may_fuse)
 
     try:
-        check(version.golden)
+        return check(version.golden)
     except UsageError as error:
         if not plan.is_golden_inherited or GOLDEN not in error.why:
             raise
-        check(plan.default_golden)
+        checked = check(plan.default_golden)
         print(
             f"atoll: {version.name}:{version.version} gives a different answer to the golden"
             " question of the previous version, so it is published without it; add its own"
             " with --golden FILE",
             file=sys.stderr,
         )
-        return replace(version, golden=plan.default_golden)
-    return version
+        return checked
 
 
 def _print_published(plan: PushPlan, length: int) -> None:
@@ -217,6 +219,8 @@ def _print_published(plan: PushPlan, length: int) -> None:
         print(f"{named} is published already, with the same bytes, for {where}")
         return
     print(f"published {named} ({size(length)}) for {where}")
+    if version.may_fuse:
+        print("on CPUs its operators are fused, which changes its answers only by rounding")
     if plan.is_known:
         print("the file is the one that was published before")
     if plan.former_version not in ("", version.version) and not is_rollout(deployment):

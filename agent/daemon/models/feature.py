@@ -42,9 +42,13 @@ async def wire_models(
     """No process starts before ``inference.start``."""
     site = core.site
     tokens = await AdminApplications.open(core.store, core.settings.listen, site)
+    plan, addresses = (
+        worker_plan(core.settings, core.hardware, site.identity.claims.name),
+        core.addresses,
+    )
     inference = GatewayProcess(
-        settings=gateway_settings(core.settings, core.addresses.mesh_host, core.addresses.kept),
-        plan=worker_plan(core.settings, core.hardware, site.identity.claims.name),
+        settings=gateway_settings(core.settings, addresses.mesh_host, addresses.kept, plan.quiet_runs),
+        plan=plan,
         blobs=core.blobs, audit=audit, once_keys=await IdempotencyKeys.open(core.store),
         connections=connections, changes=ViewChanges(site), applications=tokens.valid,
         feed=core.driver.feed, spawn=core.driver.spawn,

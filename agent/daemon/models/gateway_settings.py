@@ -11,9 +11,11 @@ from agent.wire.gateway_settings import GatewayLimits, GatewaySettings
 
 
 def gateway_settings(
-    settings: SiteSettings, data_host: str, kept: Mapping[str, socket.socket]
+    settings: SiteSettings, data_host: str, kept: Mapping[str, socket.socket], quiet_runs: int = 0
 ) -> GatewaySettings:
     """``data_host``: where other sites call; empty: nowhere. ``kept``: open sockets for applications (``kept_listener``).
+
+    ``quiet_runs``: of the ``WorkerPlan``.
 
     Raises:
         ConfigError: the certificate for applications cannot be used. The gateway could only fail and be restarted.
@@ -30,6 +32,7 @@ def gateway_settings(
         weights=tuple(map(read_share, serving.shares)),
         is_token_required=listen.is_token_required,
         server_name=serving.server_name,
+        quiet_runs=quiet_runs,
     )
     descriptors = {name: one.fileno() for name, one in kept.items()}
     return GatewaySettings(

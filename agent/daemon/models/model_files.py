@@ -56,6 +56,7 @@ class ModelFiles:
         return LoadModel(
             model_key(version.name, version.version), version.name, version.version, self._site_name,
             hashes[0], providers, version.golden, accuracy_min, b"".join(hashes[1:]), packages,
+            may_fuse=version.may_fuse,
         )  # fmt: skip
 
     async def damaged(self, version: ModelVersion) -> Digest | None:

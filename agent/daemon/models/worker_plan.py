@@ -5,13 +5,14 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from agent.config.settings import SiteSettings, UpstreamPart
+from agent.config.settings import RUN_THREADS_MAX, SiteSettings, UpstreamPart
 from agent.daemon.models.delayed_unloads import UNLOAD_AFTER_S
 from agent.drivers.processes.shared_memory import slot_bytes
 from agent.drivers.training.holdout_files import Holdout
 from agent.foundation.errors import NotFound
 from agent.hardware.runtime_settings import Hardware
 from agent.serving.model_worker_assignment import worker_count
+from agent.serving.onnx.parallel_run_choice import quiet_runs
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.live_settings import live
 from agent.wire.model_kinds import ONNX
@@ -72,6 +73,14 @@ class WorkerPlan:
     holdouts: dict[str, Holdout] = field(default_factory=dict)
     """This site's data sets with which new versions can be evaluated."""
 
+    @property
+    def quiet_runs(self) -> int:
+        """With up to so many runs at once, they may use the idle cores; 0: never."""
+        if self.onnx.quiet_threads == 1:
+            return 0
+        # The runs of a quiet site go to one worker, which would leave the GPUs of the others idle.
+        return 1 if self.gpus else quiet_runs(self.onnx.threads * self.onnx.workers)
+
     def shared(self, index: int) -> Launch:
         """Return how a worker for all ONNX models is started."""
         device = self.devices[index]
@@ -103,7 +112,10 @@ class WorkerPlan:
         """Return how the worker is started that tries a model before it is published; raises as ``dedicated``."""
         if not version.kind.is_shared:
             return self.dedicated(version)
-        alone = replace(self.onnx, workers=1, threads=1, batch_rows_max=1, has_extensions=True)
+        alone = replace(
+            self.onnx, workers=1, threads=1, quiet_threads=1, batch_rows_max=1,
+            has_extensions=True, fuse_operators=False, compares_fusion=True,
+        )  # fmt: skip
         return replace(self.shared(-1), settings=alone)
 
 
@@ -117,10 +129,13 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
     count = worker_count(serving.workers, accelerators=len(hardware.gpus), runs=runs)
     has_engines = "TensorrtExecutionProvider" in hardware.providers
     machine_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    # Second sessions would take threads or memory that the operator has limited.
+    is_automatic = not (serving.threads or serving.threads_per_run or serving.worker_memory_bytes)
     return WorkerPlan(
         onnx=OnnxSettings(
             threads=max(1, runs // count),
-            threads_per_run=serving.threads_per_run,
+            threads_per_run=serving.threads_per_run or 1,
+            quiet_threads=min(hardware.run_threads, RUN_THREADS_MAX) if is_automatic else 1,
             workers=count,
             sessions_bytes=serving.sessions_bytes,
             memory_bytes=serving.worker_memory_bytes,

@@ -7,7 +7,7 @@ few processes, because each idle one wastes a large part of the site's computing
 
 import asyncio
 import contextlib
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Generic, TypeVar
 
@@ -17,6 +17,13 @@ from agent.serving.error_responses import deadline_exceeded
 from agent.serving.fair_queue import FairQueue, Priority, QueueTurn
 
 Place = TypeVar("Place")
+Key = TypeVar("Key")
+
+
+def add_count(counts: dict[Key, int], key: Key, more: int) -> None:
+    """Change a count, and remove it at 0. A ``Counter`` takes several times as long for keys that come and go."""
+    if count := counts.pop(key, 0) + more:
+        counts[key] = count
 
 
 class FairPlaces(Generic[Place]):
@@ -31,7 +38,7 @@ class FairPlaces(Generic[Place]):
         self._free = deque(places)
         self._total, self._flow_max = len(self._free), flow_max
         self._held_max = flow_max(self._total)
-        self._held: Counter[int] = Counter()
+        self._held: dict[int, int] = {}
         """Places by flow."""
         self._waiting: FairQueue[asyncio.Future[Place]] = FairQueue()
 
@@ -58,7 +65,7 @@ class FairPlaces(Generic[Place]):
         if self._free and self._may_hold(turn.application, turn.priority):
             # no waiting request is allowed to take this place
             self._waiting.charge_unqueued(turn)
-            self._held[_flow(turn.application, turn.priority)] += 1
+            add_count(self._held, _flow(turn.application, turn.priority), 1)
             return self._free.popleft()
         waiter: asyncio.Future[Place] = asyncio.get_running_loop().create_future()
         self._waiting.push(turn, waiter)
@@ -89,10 +96,7 @@ class FairPlaces(Generic[Place]):
         """
         if used_us is not None:
             self._waiting.settle(turn, used_us)
-        flow = _flow(turn.application, turn.priority)
-        self._held[flow] -= 1
-        if not self._held[flow]:
-            del self._held[flow]
+        add_count(self._held, _flow(turn.application, turn.priority), -1)
         if not is_removed:
             self._free.appendleft(place)  # the next request takes it, as its memory is still there
         self._assign()
@@ -128,7 +132,7 @@ class FairPlaces(Generic[Place]):
         self._held_max = max(self._held_max, self._flow_max(self._total))
 
     def _may_hold(self, application: int, priority: Priority) -> bool:
-        return self._held[_flow(application, priority)] < self._held_max
+        return self._held.get(_flow(application, priority), 0) < self._held_max
 
     def _assign(self) -> None:
         while self._free and self._waiting:
@@ -137,7 +141,7 @@ class FairPlaces(Generic[Place]):
                 return
             turn, waiter = found
             if not waiter.done():
-                self._held[_flow(turn.application, turn.priority)] += 1
+                add_count(self._held, _flow(turn.application, turn.priority), 1)
                 waiter.set_result(self._free.popleft())
 
 

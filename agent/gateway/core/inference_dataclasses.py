@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 from typing import Final
 
+from agent.foundation.read_only_dataclass import read_only
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.fair_queue import Priority
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
@@ -14,9 +15,9 @@ PAUSE_S: Final = 60.0
 """Longest time between two pieces of a text: to generate the next one, and for the client to read the last."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class InferenceRequest:
-    """An inference request whose headers have been read."""
+    """An inference request whose headers have been read. Only the handler that reads its body changes it."""
 
     id: str
     routing: RoutingRequest
@@ -59,7 +60,7 @@ class InferenceRequest:
         return self.routing.model
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class InferenceResponse:
     """The response to an inference request."""
 

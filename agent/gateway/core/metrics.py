@@ -151,7 +151,9 @@ class ModelMetrics:
         self.last_ms = round(now_s * 1000)
 
     def _batch(self, rows: int) -> _Batches:
-        if rows not in self.batches and len(self.batches) >= BATCH_SIZES_MAX:
+        if (found := self.batches.get(rows)) is not None:
+            return found
+        if len(self.batches) >= BATCH_SIZES_MAX:
             rows = max((size for size in self.batches if size < rows), default=min(self.batches))
         return self.batches.setdefault(rows, _Batches())
 
@@ -249,7 +251,9 @@ class GatewayMetrics:
 
     def of_application(self, name: str) -> ApplicationMetrics:
         """Return the counters of one application."""
-        if name not in self._applications and len(self._applications) >= APPLICATIONS_MAX:
+        if (found := self._applications.get(name)) is not None:
+            return found
+        if len(self._applications) >= APPLICATIONS_MAX:
             name = OTHERS
         return self._applications.setdefault(name, ApplicationMetrics())
 

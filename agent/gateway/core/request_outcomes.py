@@ -3,7 +3,7 @@
 import asyncio
 import os
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 from agent.drivers.system.clock import monotonic_s, wall_s
@@ -59,7 +59,6 @@ class RequestOutcome:
             self.error = error_message(response.body)
 
 
-Measurement = AbstractContextManager[RequestOutcome]
 Audited = Callable[[SiteId | None], "asyncio.Future[None]"]
 """Takes the relay of a forward, and returns a future that is done when an audit entry that names it is on disk, or fails
 with ``Busy``."""
@@ -73,26 +72,33 @@ class Forward:
     outcome: RequestOutcome
 
 
-@contextmanager
-def _measured(record: Callable[[RequestOutcome], None]) -> Iterator[RequestOutcome]:
-    """Run the block and ``record`` its outcome, which the block completes if it does not raise."""
-    outcome = RequestOutcome(begun_s=monotonic_s())
-    try:
-        yield outcome
-    except (asyncio.CancelledError, GeneratorExit):  # the latter ends a stream of answers
-        outcome.status, outcome.error = CANCELLED, "given up"
-        raise
-    except AtollError as error:
-        if outcome.status < CLIENT_ERROR:
-            outcome.status = status_of(error)
-        outcome.error, outcome.is_lost = str(error), isinstance(error, RequestLost)
-        raise
-    except BaseException:
-        outcome.status, outcome.error = 0, "a defect"
-        raise
-    finally:
+class Measurement:
+    """Passes the outcome of a ``with`` block to ``record``; the block completes it if it does not raise."""
+
+    __slots__ = ("_outcome", "_record")
+
+    def __init__(self, record: Callable[[RequestOutcome], None]) -> None:
+        self._record, self._outcome = record, RequestOutcome(begun_s=monotonic_s())
+
+    def __enter__(self) -> RequestOutcome:
+        """Return the outcome."""
+        return self._outcome
+
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        """Record it."""
+        outcome = self._outcome
+        if error is None:
+            pass
+        elif isinstance(error, AtollError):
+            if outcome.status < CLIENT_ERROR:
+                outcome.status = status_of(error)
+            outcome.error, outcome.is_lost = str(error), isinstance(error, RequestLost)
+        elif isinstance(error, asyncio.CancelledError | GeneratorExit):  # the latter ends a stream
+            outcome.status, outcome.error = CANCELLED, "given up"
+        else:
+            outcome.status, outcome.error = 0, "a defect"
         outcome.took_s = monotonic_s() - outcome.begun_s
-        record(outcome)
+        self._record(outcome)
 
 
 class RequestRecorder:
@@ -127,10 +133,11 @@ class RequestRecorder:
                 self._state.refusals.note(subject, application, why or what)
             if outcome.model is not None:
                 self._record(request_id, outcome.model, outcome)
-                attributes = {"atoll.application": application}
-                self._span("server", "infer", request_id, outcome.model, outcome, attributes)
+                if outcome.trace is not None:
+                    attributes = {"atoll.application": application}
+                    self._span("server", "infer", request_id, outcome.model, outcome, attributes)
 
-        return _measured(record)
+        return Measurement(record)
 
     def call(self, request_id: str, model: KnownModel) -> Measurement:
         """Count a call by the code of another model, for ``model`` only: the application's request counts already."""
@@ -139,7 +146,7 @@ class RequestRecorder:
             self._record(request_id, model, outcome)
             self._span("internal", "call", request_id, model, outcome, {})
 
-        return _measured(record)
+        return Measurement(record)
 
     def _span(
         self,
@@ -181,7 +188,7 @@ class RequestRecorder:
             if (counts := self._state.version_counts.get(model.key)) is not None:
                 counts.note(outcome.status, outcome.took_s, is_lost=outcome.is_lost)
 
-        return _measured(record)
+        return Measurement(record)
 
     @contextmanager
     def forward(
@@ -218,7 +225,7 @@ class RequestRecorder:
             if entries:
                 [*entries.values()][-1].add_done_callback(note)
 
-        with _measured(record) as outcome:
+        with Measurement(record) as outcome:
             if request.trace is not None:
                 outcome.trace = request.trace.passed_on(os.urandom(SPAN_BYTES))
             yield Forward(written, outcome)

@@ -216,34 +216,54 @@ class SiteState:
     @property
     def is_worker_up(self) -> bool:
         """Whether any model worker can take requests."""
-        return any(link.is_up for link in self.workers.values())
+        for link in self.workers.values():  # noqa: SIM110 - for every request, and quicker than a generator
+            if link.is_up:
+                return True
+        return False
 
     @property
     def runners(self) -> int:
         """How many requests all workers together run at once; at least 1."""
-        return max(1, sum(link.runners for link in self.workers.values() if link.is_up))
+        count = 0
+        for link in self.workers.values():
+            if link.is_up:
+                count += link.runners
+        return count or 1
 
     @property
     def slots(self) -> int:
         """How many requests all workers together hold at once."""
         return sum(link.slots for link in self.workers.values() if link.is_up)
 
-    def worker_for(self, key: bytes, tried: Collection[int] = ()) -> WorkerLink:
-        """Return the least busy worker that has the model loaded; ``tried``: indices of workers to leave out.
+    def worker_for(self, key: bytes, tried: Collection[int] = ()) -> tuple[WorkerLink, bool]:
+        """Return the worker for an admitted request, and whether its run may use the idle cores.
+
+        At a quiet site that is the first worker, so that no other needs second sessions. Otherwise it is the least busy
+        one that has the model loaded. ``tried``: indices of workers to leave out.
 
         Raises:
             Unreachable: there is no such worker.
         """
+        best = None
+        for link in self.workers.values():
+            if link.is_up and key in link.models and link.index not in tried:
+                if link.index == 0 and self._is_quiet(link):
+                    return link, True
+                if best is None or link.busy < best.busy:
+                    best = link
+        if best is not None:
+            return best, False
         if not self.is_worker_up:
             raise Unreachable("the model worker has stopped", why="it is being restarted")
-        links = [
-            link
-            for link in self.workers.values()
-            if link.is_up and key in link.models and link.index not in tried
-        ]
-        if not links:
-            raise Unreachable("no model worker has the model now", why="it is being loaded again")
-        return min(links, key=lambda link: link.busy)
+        raise Unreachable("no model worker has the model now", why="it is being loaded again")
+
+    def _is_quiet(self, first: WorkerLink) -> bool:
+        """Whether few runs would be under way with one more in this worker."""
+        if not (most := self.limits.quiet_runs):
+            return False
+        if self.admission.in_flight <= most:
+            return first.busy < first.runners
+        return self.runners <= most  # those that wait use no core
 
     def render_workers(self) -> str:
         """Return the gauges of each worker in the Prometheus text format."""

@@ -10,8 +10,9 @@ Both HTTP and gRPC requests are counted here.
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, field
 
 from aiohttp import web
 from aiohttp.hdrs import CONNECTION
@@ -65,8 +66,7 @@ class Shutdown:
                 leave()
         self._begun.set()
 
-    @contextmanager
-    def request(self, *, has_begun: bool = False) -> Iterator[None]:
+    def request(self, *, has_begun: bool = False) -> AbstractContextManager[None]:
         """Count the current task as answering a request while it runs this block.
 
         ``has_begun``: the request arrived before the site was told to stop, and has waited since.
@@ -74,6 +74,10 @@ class Shutdown:
         Raises:
             Busy: the site is stopping, and the request came too late or was not answered in time.
         """
+        return _Request(self, has_begun)
+
+    def enter(self, *, has_begun: bool) -> asyncio.Task[object]:
+        """Begin the block of ``request``; return the task for ``leave``."""
         if self._time_is_up.is_set() or (
             self.refusing.is_set() and not has_begun and not self._is_followed
         ):
@@ -81,19 +85,21 @@ class Shutdown:
         task = asyncio.current_task()
         assert task is not None, "called in a coroutine"
         self._under_way[task] = self._under_way.get(task, 0) + 1
-        try:
-            yield
-        except asyncio.CancelledError:
-            if self._time_is_up.is_set() and task.cancelling():
-                task.uncancel()
-                raise self.refusal("the request was not answered in the time left") from None
-            raise
-        finally:
-            self._under_way[task] -= 1
-            if not self._under_way[task]:
-                del self._under_way[task]
-            if not self._under_way:
-                self._none_left.set()
+        return task
+
+    def leave(self, task: asyncio.Task[object], error: BaseException | None) -> None:
+        """End the block of ``request``, which has raised ``error``."""
+        if blocks := self._under_way.pop(task) - 1:
+            self._under_way[task] = blocks
+        elif not self._under_way:
+            self._none_left.set()
+        if (
+            isinstance(error, asyncio.CancelledError)
+            and self._time_is_up.is_set()
+            and task.cancelling()
+        ):
+            task.uncancel()
+            raise self.refusal("the request was not answered in the time left") from None
 
     async def run(self) -> None:
         """Return when the site stops and every request in progress is answered or cut off."""
@@ -151,3 +157,18 @@ class Shutdown:
             mend="ask another site, or this one again when it is back",
             retry_after_s=RETRY_AFTER_S,
         )
+
+
+@dataclass(slots=True)
+class _Request:
+    """The block of ``Shutdown.request``. A generator would take longer than all that it does."""
+
+    shutdown: Shutdown
+    has_begun: bool
+    task: asyncio.Task[object] = field(init=False)
+
+    def __enter__(self) -> None:
+        self.task = self.shutdown.enter(has_begun=self.has_begun)
+
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        self.shutdown.leave(self.task, error)

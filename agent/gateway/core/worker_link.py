@@ -10,6 +10,7 @@ the slot.
 import asyncio
 import contextlib
 import logging
+import math
 import socket
 from collections.abc import AsyncGenerator, Callable
 from dataclasses import dataclass
@@ -17,6 +18,7 @@ from dataclasses import dataclass
 from agent.drivers.processes.shared_memory import ALIGNMENT, SharedSlots
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Malformed, Unreachable
+from agent.foundation.read_only_dataclass import read_only
 from agent.gateway.core.fair_places import FairPlaces
 from agent.gateway.core.idle_slot_memory import IdleSlotMemory
 from agent.gateway.core.inference_dataclasses import extended_deadline
@@ -51,7 +53,7 @@ class WorkerGone(Unreachable):
         self.was_running = was_running
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class Reply:
     """A worker's response, copied out of its slot."""
 
@@ -71,7 +73,8 @@ class _Call:
     slot: int
     used_bytes: int
     turn: QueueTurn
-    limit: asyncio.TimerHandle | None = None
+    late_at: float
+    """When ``_deadline_passed`` is due, monotonic seconds."""
     is_late: bool = False
     """The worker has not answered in time."""
     answer_to: memoryview | None = None
@@ -105,6 +108,9 @@ class WorkerLink:
         self._places = FairPlaces(range(slots.slots))
         self._calls: dict[int, _Call] = {}
         self._number = 0
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = math.inf
+        """One timer serves all calls: nearly all end long before it, and timers are slow to make."""
         self._is_closed = False
         self._is_blameless: asyncio.Future[bool] = self._loop.create_future()
         self._loop.add_reader(doorbell.fileno(), self._read_doorbell)
@@ -148,6 +154,8 @@ class WorkerLink:
         turn: QueueTurn,
         received_at: float | None = None,
         answer_to: memoryview | None = None,
+        *,
+        is_quiet: bool = False,
     ) -> Reply:
         """Run a request and return the worker's reply, the first one if there are several.
 
@@ -161,13 +169,16 @@ class WorkerLink:
             turn: the request's place in the queue.
             received_at: start of the reported queue time, if the request has waited before.
             answer_to: memory for the body of a successful reply that fits, instead of new memory.
+            is_quiet: the run may use the idle cores.
 
         Raises:
             WorkerGone: the worker ended, before it got the request or while it had it.
             DeadlineExceeded: there was no free slot or no reply in time.
             TooLarge: the body does not fit into a slot.
         """
-        call = await self._begin(body, header_bytes, key, deadline, turn, received_at)
+        call = await self._begin(
+            body, header_bytes, key, deadline, turn, received_at, is_quiet=is_quiet
+        )
         call.answer_to = answer_to
         try:
             return await call.answered
@@ -215,9 +226,9 @@ class WorkerLink:
         self._is_closed = True
         self._loop.remove_reader(self._doorbell.fileno())
         self._doorbell.close()
+        if self._timer is not None:
+            self._timer.cancel()
         for call in self._calls.values():
-            if call.limit is not None:
-                call.limit.cancel()
             if not call.answered.done():
                 was_running = self._slots.is_running(call.slot)
                 call.answered.set_exception(WorkerGone(was_running=was_running))
@@ -254,6 +265,7 @@ class WorkerLink:
         received_at: float | None = None,
         *,
         takes_several: bool = False,
+        is_quiet: bool = False,
     ) -> _Call:
         """Write the request into a slot and announce it; arguments and errors as for ``infer``."""
         offset = -(header_bytes or 0) % ALIGNMENT  # so that the first binary tensor is aligned
@@ -270,16 +282,30 @@ class WorkerLink:
             raise WorkerGone
         self._slots.slot(slot)[offset : offset + len(body)] = body
         self._number += 1
-        call = _Call(self._number, self._loop.create_future(), slot, len(body), turn)
+        late_at = max(deadline, monotonic_s()) + self._grace_s
+        call = _Call(self._number, self._loop.create_future(), slot, len(body), turn, late_at)
         ring = InferRing(
             call.number, slot, offset, len(body), header_bytes, key, deadline, received_at, turn,
-            takes_several,
+            takes_several, is_quiet,
         )  # fmt: skip
         self._send(ring.pack())
         self._calls[call.number] = call
-        left_s = max(deadline - monotonic_s(), 0.0) + self._grace_s
-        call.limit = self._loop.call_later(left_s, self._deadline_passed, call)
+        self._check_by(late_at)
         return call
+
+    def _check_by(self, due_at: float) -> None:
+        if due_at < self._timer_at:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer_at = due_at
+            self._timer = self._loop.call_later(due_at - monotonic_s(), self._check_calls)
+
+    def _check_calls(self) -> None:
+        now, self._timer_at = monotonic_s(), math.inf
+        for call in tuple(self._calls.values()):
+            if call.late_at <= now and not self._is_closed:
+                self._deadline_passed(call, now)
+        self._check_by(min((call.late_at for call in self._calls.values()), default=math.inf))
 
     def _is_used(self, slot: int) -> bool:
         return any(call.slot == slot for call in self._calls.values())
@@ -297,17 +323,17 @@ class WorkerLink:
         with contextlib.suppress(WorkerGone):  # the closed doorbell fails the request
             self._send(MoreRing(call.number, call.extended).pack())
 
-    def _deadline_passed(self, call: _Call) -> None:
-        left_s = call.extended + self._grace_s - monotonic_s()
-        if left_s > 0:
-            call.limit = self._loop.call_later(left_s, self._deadline_passed, call)
+    def _deadline_passed(self, call: _Call, now: float) -> None:
+        call.late_at = call.extended + self._grace_s
+        if call.late_at > now:
             return
         call.is_late = True
         if call.is_paused:
             # The worker waits for a caller that does not read, and only has to be told to stop.
             self._abandon(call)
-            call.limit = self._loop.call_later(self._grace_s, self._deadline_passed, call)
+            call.late_at = now + self._grace_s
             return
+        call.late_at = math.inf
         if not call.answered.done():
             call.answered.set_exception(deadline_exceeded())
         self.on_change()
@@ -358,8 +384,6 @@ class WorkerLink:
                 self._continue(call)
             return
         del self._calls[call.number]
-        if call.limit is not None:
-            call.limit.cancel()
         self._memory.left(call.slot, call.used_bytes)
         self._places.give_back(call.turn, call.slot)
         self.on_change()

@@ -154,6 +154,8 @@ class Forwarding:
             local = replace(local, service_us=admission.service_us(key))
         home = predict(local, local_wait_ms=wait_ms, in_flight=0)
         is_text, best = routing.text is not None, None
+        if not is_text and self._site_latency.stays_home(key, home.total_ms):
+            return False
         # Generating a text may take long, so forwarding can pay even if this site is idle.
         if (wait_ms or is_text) and (found := self.candidates(routing)):
             candidate, _ = found[0]

@@ -1,9 +1,8 @@
 """Reads request bodies, with limits on their size, duration and total memory."""
 
 import asyncio
-import contextlib
-from collections import Counter
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from itertools import takewhile
 
@@ -12,6 +11,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Busy, UsageError
+from agent.gateway.core.fair_places import add_count
 from agent.serving.error_responses import TooLarge, TooSlow, UnknownEncoding
 
 BODY_TIMEOUT_S = 10.0
@@ -34,14 +34,27 @@ READ_BYTES = 256 << 10
 
 @dataclass(slots=True, eq=False)
 class _Reading:
-    """A body that is not complete yet."""
+    """One body, and the block of ``BodyReader.body``. An asynchronous generator would take longer than to read a small one."""
 
+    reader: "BodyReader"
+    request: web.Request
     application: str
     bytes_max: int
+    deadline: float | None
     chunks: list[bytes] = field(default_factory=list)
     size: int = 0
     room: asyncio.Future[None] | None = None
     """Done when there is memory for more; None if reading is not paused."""
+
+    async def __aenter__(self) -> bytes:
+        try:
+            return await self.reader.read(self)
+        except BaseException:
+            self.reader.release(self)
+            raise
+
+    async def __aexit__(self, *_: object) -> None:
+        self.reader.release(self)
 
 
 class BodyReader:
@@ -55,23 +68,22 @@ class BodyReader:
         """``bytes_max`` limits a single body, after decompression."""
         self.bytes_max = bytes_max
         self._held = 0
-        self._held_by: Counter[str] = Counter()
+        self._held_by: dict[str, int] = {}
         """By application."""
-        self._complete: Counter[str] = Counter()
+        self._complete: dict[str, int] = {}
         """Complete bodies in memory, by application. Their requests will end and free the memory."""
         self._reading: dict[_Reading, None] = {}
         """Incomplete bodies, in the order in which they began."""
         self._paused = 0
         """How many of them are paused."""
 
-    @contextlib.asynccontextmanager
-    async def body(
+    def body(
         self,
         request: web.Request,
         application: str,
         bytes_max: int | None = None,
         deadline: float | None = None,
-    ) -> AsyncIterator[bytes]:
+    ) -> AbstractAsyncContextManager[bytes]:
         """Read the whole body, decompressed; its memory counts until the block ends.
 
         Args:
@@ -96,33 +108,33 @@ class BodyReader:
             )
         if (request.content_length or 0) > bytes_max:
             raise self._too_large(bytes_max)
-        reading = _Reading(application, bytes_max)
+        return _Reading(self, request, application, bytes_max, deadline)
+
+    async def read(self, reading: _Reading) -> bytes:
+        """Begin the block of ``body``; ``release`` must follow, also after an error."""
+        request, deadline = reading.request, reading.deadline
         self._reading[reading] = None
-        try:
-            if request.content.is_eof():  # it has arrived completely
-                self._take(reading, request.content.read_nowait())
-            else:
-                until = monotonic_s() + BODY_TIMEOUT_S if deadline is None else deadline
-                await self._read(request, reading, until)
+        if request.content.is_eof():  # it has arrived completely
+            self._take(reading, request.content.read_nowait())
+        else:
+            until = monotonic_s() + BODY_TIMEOUT_S if deadline is None else deadline
+            await self._read(request, reading, until)
+        del self._reading[reading]
+        add_count(self._complete, reading.application, 1)
+        self._make_room()
+        # Else the body would be in memory twice while the request waits.
+        chunks, reading.chunks = reading.chunks, []
+        return chunks[0] if len(chunks) == 1 else b"".join(chunks)
+
+    def release(self, reading: _Reading) -> None:
+        """End the block of ``body``."""
+        self._held -= reading.size
+        add_count(self._held_by, reading.application, -reading.size)
+        if reading in self._reading:
             del self._reading[reading]
-            self._complete[application] += 1
-            self._make_room()
-            chunks, reading.chunks = reading.chunks, []
-            body = chunks[0] if len(chunks) == 1 else b"".join(chunks)
-            del chunks  # else the body would be in memory twice while the request waits
-            yield body
-        finally:
-            self._held -= reading.size
-            self._held_by[application] -= reading.size
-            if not self._held_by[application]:
-                del self._held_by[application]
-            if reading in self._reading:
-                del self._reading[reading]
-            else:
-                self._complete[application] -= 1
-                if not self._complete[application]:
-                    del self._complete[application]
-            self._make_room()
+        else:
+            add_count(self._complete, reading.application, -1)
+        self._make_room()
 
     async def _read(self, request: web.Request, reading: _Reading, deadline: float) -> None:
         content, begun = request.content, monotonic_s()
@@ -155,7 +167,7 @@ class BodyReader:
         reading.chunks.append(chunk)
         reading.size += len(chunk)
         self._held += len(chunk)
-        self._held_by[reading.application] += len(chunk)
+        add_count(self._held_by, reading.application, len(chunk))
         if reading.size > reading.bytes_max:
             raise self._too_large(reading.bytes_max)
 
@@ -168,11 +180,11 @@ class BodyReader:
     def _has_room(self, reading: _Reading) -> bool:
         application = reading.application
         if self._held >= BODIES_AT_ONCE * self.bytes_max and (
-            self._complete.total() or reading is not next(iter(self._reading))
+            self._complete or reading is not next(iter(self._reading))
         ):
             return False
-        return self._held_by[application] < BODIES_OF_ONE * self.bytes_max or not (
-            self._complete[application]
+        return self._held_by.get(application, 0) < BODIES_OF_ONE * self.bytes_max or not (
+            application in self._complete
             or any(one.application == application for one in self._before(reading))
         )
 

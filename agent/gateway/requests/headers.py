@@ -27,6 +27,7 @@ from agent.gateway.core.peer_calls import (
 )
 from agent.gateway.core.shared_state import SiteState
 from agent.routing.policy_residency_labels import (
+    PolicyLabel,
     RequestOrigin,
     applicable_policies,
     policy_labels,
@@ -89,17 +90,14 @@ def read_routing(
         hops = _number(headers, HOPS_HEADER, 1)
         remote = state.remote(caller) if hops == 1 else None
         origin = RequestOrigin("" if remote is None else remote.jurisdiction, None)
-    policies = applicable_policies(view.policies, view.groups, name, origin)
-    if is_data:
-        require_label(policies, residency)
-    routing = RoutingRequest(
-        model,
-        residency,
-        hops,
-        frozenset(() if caller is None else (caller,)),
-        policy_labels(policies),
-        origin,
-    )
+    bounds: tuple[PolicyLabel, ...] = ()
+    if view.policies:
+        policies = applicable_policies(view.policies, view.groups, name, origin)
+        if is_data:
+            require_label(policies, residency)
+        bounds = policy_labels(policies)
+    excluded = frozenset(() if caller is None else (caller,))
+    routing = RoutingRequest(model, residency, hops, excluded, bounds, origin)
     if caller is not None:
         check_received(view, routing, caller)
     return routing
@@ -183,7 +181,8 @@ def priority_of(headers: Mapping[str, str], header: str | None, body: bytes) -> 
     """
     if (given := headers.get(PRIORITY_HEADER)) is not None:
         return read_priority(given)
-    return read_priority(_parameter("priority", header, body) or 0)
+    parameter = _parameter("priority", header, body)
+    return read_priority(parameter) if parameter else Priority.NORMAL
 
 
 def limited_deadline(deadline: float, now_s: float, timeout_us: object) -> float:

@@ -289,12 +289,12 @@ class InferenceHandler:
             return await pool.infer(request, header_bytes, turn)
         lost: list[int] = []
         while True:
-            link = state.worker_for(key, lost)
+            link, is_quiet = state.worker_for(key, lost)
             state.metrics.rerun += bool(lost)
             try:
                 return await link.infer(
                     request.body, header_bytes, key, request.deadline, turn,
-                    answer_to=request.answer_to,
+                    answer_to=request.answer_to, is_quiet=is_quiet,
                 )  # fmt: skip
             except WorkerGone as error:
                 lost.append(link.index)

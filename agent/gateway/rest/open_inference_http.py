@@ -10,7 +10,6 @@ Source: kserve/open-inference-protocol ``inference_rest.md``; triton-inference-s
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing
-from dataclasses import replace
 from itertools import chain
 from math import ceil
 from typing import Any
@@ -288,7 +287,7 @@ class Endpoints:
         models = self._server_metadata.statistics(found.get("model"), found.get("version"))
         return await json_list(models, b'{"model_stats":', b"}")
 
-    def _routing(self, request: web.Request, *, is_data: bool = False) -> RoutingRequest:
+    def _routing(self, request: web.Request) -> RoutingRequest:
         return read_routing(
             self._state,
             request.match_info["model"],
@@ -296,7 +295,6 @@ class Endpoints:
             request.headers,
             request.get(CALLER),
             request[APPLICATION],
-            is_data=is_data,
         )
 
     async def _signature(
@@ -318,13 +316,14 @@ class Endpoints:
     async def recorded(self, request: web.Request, answer: Responder) -> web.StreamResponse:
         """Return what ``answer`` makes of a request to a model, or its error, and count both."""
         request_id = read_request_id(request.headers)
-        recorder, is_received = self._inference.recorder, CALLER in request
-        outcome = RequestOutcome()
+        caller, application = request.get(CALLER), request[APPLICATION]
+        measurement = self._inference.recorder.request(
+            request_id, application, is_received=caller is not None
+        )
         try:
-            with recorder.request(
-                request_id, request[APPLICATION], is_received=is_received
-            ) as outcome:
-                response = await answer(request, self._begin(request, request_id, outcome), outcome)
+            with measurement as outcome:
+                asked = self._begin(request, request_id, caller, application, outcome)
+                response = await answer(request, asked, outcome)
         except AtollError as error:
             response = _error(status_of(error), str(error), error)
             if isinstance(error, Busy | Unreachable) and self._state.has_own_queue(outcome.model):
@@ -333,12 +332,20 @@ class Endpoints:
         return response
 
     def _begin(
-        self, request: web.Request, request_id: str, outcome: RequestOutcome
+        self,
+        request: web.Request,
+        request_id: str,
+        caller: SiteId | None,
+        application: str,
+        outcome: RequestOutcome,
     ) -> InferenceRequest:
         """Return the request as its headers have it, without the body."""
-        headers = request.headers
-        routing = self._routing(request, is_data=True)
-        until, is_received = 0.0, CALLER in request
+        headers, path = request.headers, request.match_info
+        version = path.get("version")
+        routing = read_routing(
+            self._state, path["model"], version, headers, caller, application, is_data=True
+        )
+        until, is_received = 0.0, caller is not None
         trace = trace_of(headers, self._state.spans, is_forwarded=is_received)
         outcome.model, outcome.trace = routing.model, trace
         if routing.model.kind.takes_text or is_received:
@@ -351,8 +358,8 @@ class Endpoints:
             deadline=read_deadline(self._state, headers),
             text_until=until,
             trace=outcome.trace,
-            application=application_of(request[APPLICATION], headers),
-            is_default="version" not in request.match_info,
+            application=application_of(application, headers),
+            is_default=version is None,
             is_patient=not is_received or IMPATIENT_HEADER not in headers,
             idempotency_key=None if is_received else read_idempotency_key(headers),
             depth=read_depth(headers) if is_received else 0,
@@ -366,19 +373,14 @@ class Endpoints:
             raise UsageError(f"{HEADER_NAME} is given more than once")
         header = headers.get(HEADER_NAME)
         async with self._bodies.body(request, asked.application, deadline=asked.deadline) as body:
-            timeout = timeout_of(header, body)
-            asked = replace(
-                asked,
-                header=header,
-                body=body,
-                deadline=limited_deadline(asked.deadline, begun, timeout),
-                text_until=limited_deadline(asked.text_until, begun, timeout),
-                priority=priority_of(headers, header, body),
-            )
-            if CALLER in request and headers.get(ACCEPT) == FRAMES.content_type:
+            if (timeout := timeout_of(header, body)) is not None:
+                asked.deadline = limited_deadline(asked.deadline, begun, timeout)
+                asked.text_until = limited_deadline(asked.text_until, begun, timeout)
+            asked.header, asked.body = header, body
+            asked.priority = priority_of(headers, header, body)
+            if headers.get(ACCEPT) == FRAMES.content_type and CALLER in request:
                 pool = self._state.code.pools.get(asked.model.key)
-                wants_last_only = pool is not None and not pool.is_stream
-                asked = replace(asked, wants_last_only=wants_last_only)
+                asked.wants_last_only = pool is not None and not pool.is_stream
                 return await self._stream(request, asked, FRAMES, outcome)
             answered = await self._inference.answer(asked)
         outcome.answered(answered)
@@ -412,12 +414,8 @@ class Endpoints:
         signature = await self._server_metadata.tensors(asked.routing, asked.id)
         async with self._bodies.body(request, asked.application, deadline=asked.deadline) as body:
             converted, json_bytes = infer_request(body, headers.get(CONTENT_TYPE, ""), signature)
-            asked = replace(
-                asked,
-                header=str(json_bytes),
-                body=converted,
-                priority=priority_of(headers, None, b""),
-            )
+            asked.header, asked.body = str(json_bytes), converted
+            asked.priority = priority_of(headers, None, b"")
             if kinds_of(signature).is_stream:
                 return await self._stream(request, asked, events(signature), outcome)
             answered = await self._inference.answer(asked)

@@ -34,6 +34,7 @@ from agent.wire.worker_settings import OnnxSettings
 from agent.workers.onnx.holdout_accuracy_check import check_accuracy
 from agent.workers.onnx.models import MemoryReader, ModelLoader
 from agent.workers.onnx.scheduler import Runner, end_process
+from agent.workers.onnx.session_opening import SessionOpener
 from agent.workers.runtime.control_channel import (
     TEXT_CHARS_MAX,
     ControlChannel,
@@ -51,6 +52,9 @@ from agent.workers.sandbox.sandbox import confine
 METADATA_CHARS_MAX = 65_536
 SESSIONS_PART = 0.4
 """Default share of the machine's memory for all sessions together."""
+PARALLEL_PART = 0.125
+"""The same for second sessions, which only save time."""
+MACHINE_BYTES = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 
 class ModelWorker:
@@ -116,13 +120,13 @@ class ModelWorker:
             passed_over=tuple(reason[:TEXT_CHARS_MAX] for reason in opened.skipped),
             alone=opened.alone
             and f"{session.name}:{session.version}: {opened.alone}"[:TEXT_CHARS_MAX],
+            may_fuse=opened.may_fuse,
         )
 
 
 def _budget_bytes(settings: OnnxSettings) -> int:
     """Return the memory for the sessions of this worker."""
-    machine_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    return (settings.sessions_bytes or round(SESSIONS_PART * machine_bytes)) // settings.workers
+    return (settings.sessions_bytes or round(SESSIONS_PART * MACHINE_BYTES)) // settings.workers
 
 
 def main() -> None:
@@ -144,11 +148,15 @@ def main() -> None:
     )
     batching = BatchSettings(given.batch_delay_s, tuple(sorted(given.batch_preferred)))
     runner = Runner(given.threads, batching=batching)
+    opener = SessionOpener(
+        gpu_memory_bytes=given.gpu_memory_bytes, threads_per_run=given.threads_per_run,
+        quiet_threads=given.quiet_threads, has_fusion=given.fuse_operators, engines=engines,
+        has_extensions=given.has_extensions,
+    )  # fmt: skip
     models = ModelLoader(
         runner, memory, _budget_bytes(given), rows_max=given.batch_rows_max,
-        trusted=given.batch_models, gpu_memory_bytes=given.gpu_memory_bytes,
-        threads_per_run=given.threads_per_run, has_fusion=given.fuse_operators,
-        engines=engines, has_extensions=given.has_extensions,
+        trusted=given.batch_models, opener=opener, parallel_bytes=round(PARALLEL_PART * MACHINE_BYTES),
+        compares_fusion=given.compares_fusion,
     )  # fmt: skip
 
     def configure(settings: OnnxSettings) -> None:

@@ -3,8 +3,13 @@
 The worker keeps each model's file descriptor and digest, so it can recreate a session that was evicted.
 Requests for that model wait meanwhile; others do not. Sessions are evicted, least recently used first, when all
 together exceed their memory budget. When the machine runs short of memory, idle ones are evicted too.
+
+ONNX Runtime fixes the threads of a session when it creates it. So a model that has had long runs at a quiet site gets a
+second session with several threads. Those only use memory that is to spare, and are evicted first.
 """
 
+import contextlib
+import math
 import os
 import queue
 import threading
@@ -15,20 +20,13 @@ from functools import partial
 from pathlib import Path
 
 from agent.foundation.errors import AtollError, Busy, Malformed
+from agent.hardware.sysfs_facts import own_cgroup
 from agent.serving.batch_selection import ROWS_MAX, BatchSizes
 from agent.serving.onnx.map_and_sequence_rewriting import with_tensors_only
-from agent.serving.onnx.operator_fusion import with_fused_operators
 from agent.workers.onnx.batch_safety import why_not_batched
-from agent.workers.onnx.providers import open_session
 from agent.workers.onnx.scheduler import Runner, ScheduledModel
-from agent.workers.runtime.engine_cache import engine_options
-from agent.workers.runtime.golden import check_golden
+from agent.workers.onnx.session_opening import SessionOpener
 from agent.workers.runtime.model_files import Source
-from agent.workers.runtime.onnx_extensions import (
-    NeedsOwnProcess,
-    extensions_library,
-    uses_extensions,
-)
 from agent.workers.runtime.request_state import Work
 from agent.workers.runtime.session import CPU_PROVIDER, ModelSession
 
@@ -41,6 +39,10 @@ LOW_MEMORY_SHARE = 0.05
 """Share of the machine's memory; with less available it is short of memory."""
 MEMORY_CHECK_EVERY_S = 30.0
 """Interval of checking the machine's memory."""
+PARALLEL_MAX = 16
+"""Most second sessions: each has up to 64 threads, and a site may have 4,096."""
+LOADING_FACTOR = 4
+"""Free memory that a second session needs, as a multiple of its size: the file is copied and parsed while it loads."""
 
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
@@ -55,6 +57,9 @@ class Opened:
     cost_bytes: int
     alone: str = ""
     """Why its requests are not batched; empty if they are."""
+    is_fused: bool = False
+    may_fuse: bool = False
+    """Whether it was found to give the same answers with fused operators, up to rounding."""
 
 
 @dataclass(slots=True)
@@ -62,15 +67,23 @@ class _KnownModel:
     source: Source
     may_batch: bool
     cost_bytes: int = 0
+    """Of one session."""
+    is_fused: bool = False
     waiting: list[Work] = field(default_factory=list)
 
 
 class MemoryReader:
     """Reads the memory use of process and machine, from files opened before the sandbox closes."""
 
-    def __init__(self) -> None:
+    def __init__(self, root: Path = Path("/")) -> None:
         self._own = os.open("/proc/self/statm", os.O_RDONLY | os.O_CLOEXEC)
         self._machine = os.open("/proc/meminfo", os.O_RDONLY | os.O_CLOEXEC)
+        self._group: list[int] = []
+        """Limit and use of the control group; empty if it has none."""
+        if (group := own_cgroup(root)) is not None:
+            with contextlib.suppress(OSError):
+                names = ("memory.max", "memory.stat")
+                self._group = [os.open(group / one, os.O_RDONLY | os.O_CLOEXEC) for one in names]
 
     def held_bytes(self) -> int:
         """Resident memory of this process."""
@@ -78,11 +91,23 @@ class MemoryReader:
 
     def available_share(self) -> float:
         """Return the share of the machine's memory that is available."""
-        lines = os.pread(self._machine, 4096, 0).decode("ascii", "replace").splitlines()
-        found = {
-            line.split(":")[0]: int(line.split()[1]) for line in lines if len(line.split()) > 1
-        }
+        found = _numbers(self._machine)
         return found["MemAvailable"] / found["MemTotal"]
+
+    def spare_bytes(self) -> int:
+        """Return how much more the site can take before the machine is short of memory, or its control group is full."""
+        machine = _numbers(self._machine)
+        spare = round(machine["MemAvailable"] - 2 * LOW_MEMORY_SHARE * machine["MemTotal"]) << 10
+        if self._group and (limit := os.pread(self._group[0], 32, 0).strip()).isdigit():
+            used = _numbers(self._group[1])  # without cached files, which the kernel drops
+            spare = min(spare, int(limit) - used.get("anon", 0) - used.get("shmem", 0))
+        return spare
+
+
+def _numbers(descriptor: int) -> dict[str, int]:
+    """Read lines that begin with a name and a number."""
+    lines = map(str.split, os.pread(descriptor, 4096, 0).decode("ascii", "replace").splitlines())
+    return {words[0].rstrip(":"): int(words[1]) for words in lines if len(words) > 1}
 
 
 class ModelLoader:
@@ -96,11 +121,9 @@ class ModelLoader:
         *,
         rows_max: int = ROWS_MAX,
         trusted: Collection[str] = (),
-        gpu_memory_bytes: int = 0,
-        threads_per_run: int = 1,
-        has_fusion: bool = False,
-        engines: Path | None = None,
-        has_extensions: bool = False,
+        opener: SessionOpener = SessionOpener(),  # noqa: B008 - frozen
+        parallel_bytes: int = 0,
+        compares_fusion: bool = False,
     ) -> None:
         """Start the loader thread.
 
@@ -110,17 +133,12 @@ class ModelLoader:
             budget_bytes: limit for all sessions together; one may always stay.
             rows_max: largest batch; 1: no batches.
             trusted: names of models that the operator wants batched.
-            gpu_memory_bytes: GPU memory limit of each session; 0 = none.
-            threads_per_run: CPU threads that compute one run together.
-            has_fusion: whether to join operators for the CPU (``serving.onnx.operator_fusion``).
-            engines: folder that keeps TensorRT's engines (``engine_cache``).
-            has_extensions: whether models may use ``onnx_extensions``, which can end the process.
+            opener: makes the sessions.
+            parallel_bytes: limit for all second sessions together.
+            compares_fusion: whether to find out ``Opened.may_fuse``.
         """
-        self._engines, self._has_extensions = engines, has_extensions
-        self._has_fusion = has_fusion
-        self._build = partial(
-            ModelSession, gpu_memory_bytes=gpu_memory_bytes, threads_per_run=threads_per_run
-        )
+        self._opener, self._compares_fusion = opener, compares_fusion
+        self._parallel_bytes = parallel_bytes
         self._runner, self._memory, self.budget_bytes = runner, memory, budget_bytes
         self._rows_max, self._trusted = rows_max, trusted
         self._known: dict[bytes, _KnownModel] = {}
@@ -129,6 +147,7 @@ class ModelLoader:
         self.on_unreadable: Callable[[bytes], object] = lambda _: None
         """Called with the key of a model whose file no longer matches its digest."""
         runner.on_evicted = self.reload
+        runner.on_slow = lambda key: self.call_soon(partial(self._add_parallel, key))
         threading.Thread(target=self._work_forever, name="loader", daemon=True).start()
 
     def call_soon(self, task: Callable[[], None]) -> None:
@@ -155,12 +174,12 @@ class ModelLoader:
             raise
         with self._lock:
             former = self._known.get(key)
-            self._known[key] = known = _KnownModel(source, not opened.alone, opened.cost_bytes)
+            self._known[key] = known = _KnownModel(source, not opened.alone)
             if former is not None:
                 known.waiting = former.waiting
                 former.source.close()
-        self._start_serving(key, known, opened.session)
-        self._make_room(key)
+        self._start_serving(key, known, opened)
+        self._follow_other_version(key)
         return opened
 
     def remove(self, key: bytes) -> None:
@@ -212,10 +231,7 @@ class ModelLoader:
         for work in waiting_now:  # so that they are blamed if the process crashes
             work.mark_running(True)
         try:
-            opened = self._open(known.source)
-            known.cost_bytes = opened.cost_bytes
-            self._start_serving(key, known, opened.session)
-            self._make_room(key)
+            self._start_serving(key, known, self._open(known.source))
         except AtollError as refused:
             error = Busy("the model cannot be loaded again now", why=str(refused))
             if isinstance(refused, Malformed):
@@ -235,20 +251,8 @@ class ModelLoader:
     def _open(self, source: Source, *, is_new: bool = False) -> Opened:
         before = self._memory.held_bytes()
         content = with_tensors_only(source.read())
-        providers, library = source.providers, ""
-        if uses_extensions(content):
-            if not self._has_extensions:
-                raise NeedsOwnProcess("the model's operators may end the process")
-            providers, library = (), extensions_library()
-        if self._has_fusion and {CPU_PROVIDER}.issuperset(providers):
-            content = with_fused_operators(content)
-        cached = engine_options(self._engines, source.id) if self._engines else {}
-        with source.mapped_weights() as weights:
-            session, passed = open_session(
-                content, source.name, source.version, providers,
-                build=partial(self._build, weights=weights, engine_cache=cached, extensions=library),
-            )  # fmt: skip
-        check_golden(session, source.golden)
+        session, passed, is_fused = self._opener.first(source, content)
+        may_fuse = self._compares_fusion and self._opener.may_fuse(source, content, session)
         size = len(content)
         alone = (
             why_not_batched(session, content, self._trusted)
@@ -257,20 +261,77 @@ class ModelLoader:
         )
         del content
         cost_bytes = max(size, self._memory.held_bytes() - before - size)
-        return Opened(session, passed, cost_bytes, alone)
+        return Opened(session, passed, cost_bytes, alone, is_fused, may_fuse)
 
-    def _start_serving(self, key: bytes, known: _KnownModel, session: ModelSession) -> None:
+    def _start_serving(self, key: bytes, known: _KnownModel, opened: Opened) -> None:
+        known.cost_bytes, known.is_fused = opened.cost_bytes, opened.is_fused
         sizes = BatchSizes(self._rows_max if known.may_batch else 1)
-        loaded = ScheduledModel(session, known.source.site, sizes, time.monotonic())
+        loaded = ScheduledModel(opened.session, known.source.site, sizes, time.monotonic())
+        if self._opener.quiet_threads > 1 and opened.session.providers[0] == CPU_PROVIDER:
+            loaded.asks_at = 0.0
         with self._lock:
             if self._known.get(key) is known:
                 self._runner.models[key] = loaded
+        self._make_room(key)
+
+    def _follow_other_version(self, key: bytes) -> None:
+        """Give a new version a second session at once if another one has it: a rollout compares their slowest requests."""
+        models = self._runner.models
+        if (loaded := models.get(key)) is None or loaded.asks_at == math.inf:
+            return
+        for other in tuple(models.values()):
+            if other.parallel is not None and other.session.name == loaded.session.name:
+                loaded.choice = other.choice.copy()
+                if not self._make_room_for_parallel(self._cost(key)):
+                    other.drop_parallel()
+                self._add_parallel(key)
+                return
+
+    def _add_parallel(self, key: bytes) -> None:
+        """Give a model its second session, if there is room for it and its answers are the same."""
+        known, loaded = self._known.get(key), self._runner.models.get(key)
+        if known is None or loaded is None or loaded.parallel is not None:
+            return
+        if not self._make_room_for_parallel(known.cost_bytes):
+            loaded.asks_at = time.monotonic() + IDLE_AFTER_S
+            return
+        loaded.asks_at = math.inf
+        with contextlib.suppress(AtollError, MemoryError, OSError):  # the first session serves on
+            content = with_tensors_only(known.source.read())
+            loaded.parallel = self._opener.second(
+                known.source, content, loaded.session, is_fused=known.is_fused
+            )
+
+    def _make_room_for_parallel(self, cost_bytes: int) -> bool:
+        """Evict idle second sessions until another one fits; False if it does not."""
+        if cost_bytes > min(self._parallel_bytes, self._memory.spare_bytes() // LOADING_FACTOR):
+            return False
+        with self._lock:
+            models = self._runner.models
+            spare = min(self._parallel_bytes, self.budget_bytes - sum(map(self._cost, models)))
+            kept = self._with_parallel()
+            while len(kept) >= PARALLEL_MAX or sum(map(self._cost, kept)) + cost_bytes > spare:
+                if not kept or models[kept[0]].used_at > time.monotonic() - IDLE_AFTER_S:
+                    return False
+                models[kept.pop(0)].drop_parallel()
+        return True
+
+    def _with_parallel(self) -> list[bytes]:
+        """Return the models that have a second session, the least recently used first."""
+        models = self._runner.models
+        found = (key for key, one in models.items() if one.parallel is not None)
+        return sorted(found, key=lambda key: models[key].used_at)
 
     def _make_room(self, kept: bytes) -> None:
         """Evict sessions until the budget is met, least recently used first, never ``kept``."""
         with self._lock:
             by_use = sorted(self._runner.models.items(), key=lambda pair: pair[1].used_at)
-            held = sum(self._cost(key) for key, _ in by_use)
+            parallel = self._with_parallel()
+            held = sum(map(self._cost, (*self._runner.models, *parallel)))
+            for key in parallel:
+                if held > self.budget_bytes:
+                    self._runner.models[key].drop_parallel()
+                    held -= self._cost(key)
             for key, _ in by_use:
                 if held <= self.budget_bytes:
                     break
@@ -286,13 +347,15 @@ class ModelLoader:
         return 0 if known is None else known.cost_bytes
 
     def _evict_idle(self) -> None:
-        """Evict idle sessions if the machine is short of memory."""
+        """Evict idle sessions, and all second ones, if the machine is short of memory."""
         if self._memory.available_share() > LOW_MEMORY_SHARE:
             return
         idle_since = time.monotonic() - IDLE_AFTER_S
         with self._lock:
             idle = [k for k, one in self._runner.models.items() if one.used_at < idle_since]
+            for key in (parallel := self._with_parallel()):
+                self._runner.models[key].drop_parallel()
             for key in idle:
                 del self._runner.models[key]
-        if idle:
+        if idle or parallel:
             self._runner.trim_soon()

@@ -5,6 +5,9 @@ batch those for one model where that pays (``serving.batch_selection``). A watch
 their deadline or cancelled. The worker owns a slot from request to answer, and every request is answered
 exactly once, also if it was cancelled or failed.
 
+A run has one thread. If the gateway says that the site is quiet, a long one uses the model's second session, which has
+a thread for each core (``serving.onnx.parallel_run_choice``).
+
 A request in a batch that passes its deadline is answered at once, and the run continues for the others. (The
 batch holds a copy of its inputs, so its slot is free.) If a run does not stop soon after it was told to
 (``STUCK_AFTER_S``, ``BLOCKED_AFTER_S``), the process exits, because native code cannot be interrupted. The control
@@ -13,6 +16,7 @@ process starts a new worker.
 
 import math
 import os
+import queue
 import socket
 import sys
 import threading
@@ -28,6 +32,7 @@ from agent.drivers.processes.shared_memory import SharedSlots
 from agent.drivers.system.memory_tuning import trim_heap
 from agent.foundation.errors import AtollError, Busy, UsageError
 from agent.serving.batch_selection import BatchSettings, BatchSizes, form_of, groups, rows_of
+from agent.serving.onnx.parallel_run_choice import ParallelChoice
 from agent.serving.request import InferRequest, RequestParser
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
 from agent.workers.onnx.batch_safety import run_together
@@ -52,6 +57,9 @@ LARGE_BYTES = 2 << 20
 IDLE_S = 2.0
 TRIM_EVERY_S = 1.0
 
+_Compute = Callable[[ModelSession, Any], Any]
+"""Runs requests in a session, with these ``RunOptions``."""
+
 
 @dataclass(slots=True)
 class ScheduledModel:
@@ -63,10 +71,19 @@ class ScheduledModel:
     used_at: float = 0.0
     """Monotonic seconds."""
     parser: RequestParser = field(init=False)
+    parallel: ModelSession | None = None
+    """The second session, with several threads for each run."""
+    asks_at: float = math.inf
+    """From when on a long run asks for a second session; infinite if it has asked, or gets none."""
+    choice: ParallelChoice = field(default_factory=ParallelChoice)
 
     def __post_init__(self) -> None:
         """Create the parser for the model's signature."""
         self.parser = RequestParser(self.session.signature)
+
+    def drop_parallel(self) -> None:
+        """Free the second session, until a long run asks for it again."""
+        self.parallel, self.asks_at = None, 0.0
 
 
 @dataclass(slots=True)
@@ -76,10 +93,6 @@ class _Prepared:
     work: Work
     request: InferRequest
     inputs: list[Array]
-
-    @property
-    def input_bytes(self) -> int:
-        return sum(array.nbytes for array in self.inputs)
 
 
 class Runner:
@@ -98,10 +111,20 @@ class Runner:
         self.models: dict[bytes, ScheduledModel] = {}
         self.on_evicted: Callable[[list[Work]], bool] = lambda _: False
         """Called with requests for a model without a session; True if it will be reloaded."""
+        self.on_slow: Callable[[bytes], None] = lambda _: None
+        """Called with the key of a model that could use a second session."""
+        self._parallel: list[ModelSession] = []
+        """The second sessions that run now, one entry for each run."""
         self._exit = exit_process
-        self._permits = threading.Semaphore(threads)
+        self._permits: queue.SimpleQueue[None] = queue.SimpleQueue()
+        """A semaphore: that of ``threading`` is written in Python, and slow."""
+        for _ in range(threads):
+            self._permits.put(None)
+        self._unused_options: list[Any] = []
+        """``RunOptions`` of runs that have ended by themselves, at most one for each thread."""
         self._runs: set[Run] = set()
-        self._changed = threading.Condition()
+        self._lock = threading.RLock()
+        self._changed = threading.Condition(self._lock)
         self._next_check = math.inf
         self._lingers_until = 0.0
         self._trim_at = math.inf
@@ -114,9 +137,9 @@ class Runner:
         doorbell.setblocking(True)
         slots.runners = self.threads
         link = GatewayConnection(doorbell, slots, listeners=self.threads)
-        queue = WorkQueue(link, self.threads, self._rows_max, self._batching)
+        waiting = WorkQueue(link, self.threads, self._rows_max, self._batching)
         for number in range(self.threads):
-            self._start(partial(self._serve, link, queue), f"runner-{number}")
+            self._start(partial(self._serve, link, waiting), f"runner-{number}")
 
     def put(self, works: list[Work]) -> None:
         """Run requests that waited while their model was reloaded, in a new thread."""
@@ -137,15 +160,18 @@ class Runner:
         return 1 if loaded is None else loaded.sizes.most
 
     # --- running ---------------------------------------------------------------------------------
-    def _serve(self, link: GatewayConnection, queue: WorkQueue) -> None:
+    def _serve(self, link: GatewayConnection, waiting: WorkQueue) -> None:
         works: list[Work] = []
-        while works := queue.take(works):
+        while works := waiting.take(works):
             self._run_works(works)
         link.leave()
 
     def _run_works(self, works: list[Work]) -> None:
-        with self._permits:
+        self._permits.get()
+        try:
             self._run_batches(works)
+        finally:
+            self._permits.put(None)
 
     def _run_batches(self, works: list[Work]) -> None:
         loaded = self.models.get(works[0].ring.key)
@@ -191,17 +217,17 @@ class Runner:
 
     def _run_alone(self, loaded: ScheduledModel, one: _Prepared) -> None:
         try:
-            found, run_us = self._run(
-                loaded.session,
+            found, run_us, cost_us = self._run(
+                loaded,
                 [one],
-                lambda options: loaded.session.run(one.request, one.inputs, options),
+                lambda session, options: session.run(one.request, one.inputs, options),
             )
         except (AtollError, MemoryError) as error:
             self.fail(one.work, error)
             return
         self._answer(loaded, one, found, RunStats(run_us=run_us, rows_together=one.work.rows))
         if loaded.sizes.may_join:
-            loaded.sizes.record(form_of(one.request), rows_of(one.request), run_us)
+            loaded.sizes.record(form_of(one.request), rows_of(one.request), cost_us)
 
     def _run_together(self, loaded: ScheduledModel, members: Sequence[_Prepared]) -> bool:
         """Run requests as a batch; False if they have to run one by one.
@@ -210,10 +236,10 @@ class Runner:
         """
         requests, inputs = [one.request for one in members], [one.inputs for one in members]
         try:
-            found, run_us = self._run(
-                loaded.session,
+            found, run_us, cost_us = self._run(
+                loaded,
                 members,
-                lambda options: run_together(loaded.session, requests, inputs, options),
+                lambda session, options: run_together(session, requests, inputs, options),
             )
         except (UsageError, RunFailed, MemoryError):
             return False
@@ -225,7 +251,7 @@ class Runner:
         if found is None:  # its rows are not independent after all
             loaded.sizes = BatchSizes(1)
             return False
-        loaded.sizes.record(form_of(requests[0]), sum(map(rows_of, requests)), run_us)
+        loaded.sizes.record(form_of(requests[0]), sum(map(rows_of, requests)), cost_us)
         rows = sum(one.work.rows for one in members)
         shared = RunStats(run_us=run_us, together=len(members), rows_together=rows)
         for one, outputs in zip(members, found, strict=True):
@@ -235,12 +261,54 @@ class Runner:
         return True
 
     def _run(
-        self, session: ModelSession, members: Sequence[_Prepared], run: Callable[[Any], Any]
+        self, loaded: ScheduledModel, members: Sequence[_Prepared], run: _Compute
+    ) -> tuple[Any, int, int]:
+        """Call ``run`` with one of the model's sessions.
+
+        Returns:
+            Its result, its duration, and its duration on one thread, in microseconds.
+        """
+        works, size = [], 0
+        for one in members:
+            works.append(one.work)
+            for array in one.inputs:
+                size += array.nbytes
+        if not works[-1].ring.is_quiet:
+            found, run_us = self._run_watched(loaded.session, works, size, run)
+            return found, run_us, run_us
+        if (session := self._parallel_session(loaded, size)) is not None:
+            self._parallel.append(session)
+            try:
+                found, run_us = self._run_watched(session, works, size, run)
+            finally:
+                self._parallel.remove(session)
+            return found, run_us, loaded.choice.record_parallel(size, run_us, works[0].ended_at)
+        cpu_s = time.thread_time()
+        found, run_us = self._run_watched(loaded.session, works, size, run)
+        loaded.choice.record_single(size, (time.thread_time() - cpu_s) * 1e6)
+        now = works[0].ended_at
+        if now >= loaded.asks_at and loaded.choice.is_worthwhile(size, now):
+            loaded.asks_at = math.inf
+            self.on_slow(works[0].ring.key)
+        return found, run_us, run_us
+
+    def _parallel_session(self, loaded: ScheduledModel, size: int) -> ModelSession | None:
+        """Return the second session if a run should use it.
+
+        Runs of one session share its threads, but those of two sessions would compete for the cores.
+        """
+        session = loaded.parallel
+        if session is None or any(other is not session for other in self._parallel):
+            return None
+        return session if loaded.choice.is_worthwhile(size, time.monotonic()) else None
+
+    def _run_watched(
+        self, session: ModelSession, works: list[Work], size: int, run: _Compute
     ) -> tuple[Any, int]:
-        """Call ``run`` under the watchdog; return its result and duration in microseconds."""
-        is_large = sum(one.input_bytes for one in members) > LARGE_BYTES
-        works = [one.work for one in members]
-        current = Run(works, run_options(is_shrinking=is_large and not session.keeps_memory))
+        """Call ``run`` under the watchdog; return its result and duration. ``size``: bytes of the inputs."""
+        is_large = size > LARGE_BYTES
+        is_shrinking = is_large and not session.keeps_memory
+        current = Run(works, run_options(is_shrinking=True) if is_shrinking else self._options())
         for work in works:
             work.mark_running(True)
         self._watch(current)
@@ -250,13 +318,15 @@ class Runner:
                 raise Terminated("too late to begin")
             for work in works:
                 work.run_at = begun
-            found = run(current.options)
+            found = run(session, current.options)
             ended = time.monotonic()
             for work in works:
                 work.ended_at = ended
             return found, max(1, round((ended - begun) * 1e6))
         finally:
             self._unwatch(current)
+            if not is_shrinking and current.stopped_at == math.inf:
+                self._unused_options.append(current.options)
             for work in works:
                 if not work.is_answered:  # else another request may run in its slot
                     work.mark_running(False)
@@ -264,6 +334,12 @@ class Runner:
                 with self._changed:
                     self._grown[session] = time.monotonic()
                 self.trim_soon()
+
+    def _options(self) -> Any:
+        try:
+            return self._unused_options.pop()
+        except IndexError:
+            return run_options()
 
     # --- answers ---------------------------------------------------------------------------------
     def _answer(
@@ -291,14 +367,14 @@ class Runner:
 
     # --- deadlines -------------------------------------------------------------------------------
     def _watch(self, run: Run) -> None:
-        with self._changed:
+        with self._lock:
             self._runs.add(run)
-            is_asleep = self._next_check == math.inf
-            if is_asleep or min(work.deadline for work in run.works) < self._next_check:
-                self._changed.notify()
+            for work in run.works:
+                if work.deadline < self._next_check:  # always if the watchdog sleeps
+                    self._changed.notify()
 
     def _unwatch(self, run: Run) -> None:
-        with self._changed:
+        with self._lock:
             self._runs.discard(run)
 
     def _check_run(self, run: Run, now: float) -> None:
@@ -334,9 +410,10 @@ class Runner:
         trim_heap()
 
     def _shrink(self, sessions: Sequence[ModelSession]) -> None:
-        with self._permits:
-            for session in sessions:
-                session.shrink()
+        self._permits.get()
+        for session in sessions:
+            session.shrink()  # raises nothing
+        self._permits.put(None)
         trim_heap()
 
     def _check_runs(self, now: float) -> float:

@@ -37,6 +37,8 @@ class Source:
     """See ``agent.workers.runtime.golden``; empty if it has none."""
     weights: Weights | None = None
     """None: the weights are in the model's own file."""
+    may_fuse: bool = False
+    """See ``catalog_documents.ModelVersion``."""
 
     @classmethod
     def from_message(cls, message: LoadModel, descriptors: Sequence[int]) -> Self:
@@ -45,6 +47,7 @@ class Source:
         return cls(
             descriptors[0], message.sha256, message.name, message.version, message.site,
             message.providers, message.golden, Weights(descriptors[1], digest) if digest else None,
+            may_fuse=message.may_fuse,
         )  # fmt: skip
 
     @property

@@ -1,6 +1,5 @@
 """Data of one gateway connection, one request and one run in a worker that runs models."""
 
-import contextlib
 import math
 import os
 import select
@@ -8,7 +7,7 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any, Self
 
 from agent.drivers.processes.shared_memory import SharedSlots
@@ -133,8 +132,10 @@ class GatewayConnection:
 
     def answer(self, ring: AnswerRing) -> None:
         """Send the answer; errors are ignored, since the gateway may have closed."""
-        with contextlib.suppress(OSError):
+        try:  # noqa: SIM105 - for every request, and quicker than ``suppress``
             self.doorbell.send(ring.pack())
+        except OSError:
+            pass
 
     def leave(self) -> None:
         """Record that a serving thread has ended."""
@@ -247,13 +248,12 @@ class Work:
         ring, link = self.ring, self.link
         self.run_us = ran.run_us // ran.together
         now = time.monotonic()
-        ran = replace(
-            ran,
-            queue_us=max(0, round(((self.run_at or now) - ring.received_at) * 1e6) - self.input_us),
-            input_us=self.input_us,
-            output_us=round((now - self.ended_at) * 1e6) if self.ended_at else 0,
-            rows=self.rows,
-        )
+        queue_us = max(0, round(((self.run_at or now) - ring.received_at) * 1e6) - self.input_us)
+        output_us = round((now - self.ended_at) * 1e6) if self.ended_at else 0
+        ran = RunStats(
+            queue_us, ran.run_us, ran.together, ran.is_first, self.input_us, output_us, self.rows,
+            ran.rows_together, ran.prompt_tokens, ran.prompt_us, ran.answer_tokens,
+        )  # fmt: skip
         if is_last:
             self.is_answered = True
             link.pending.pop(ring.number, None)

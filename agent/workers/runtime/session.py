@@ -130,7 +130,8 @@ class ModelSession:
         self._smallest: dict[str, Array] | None = None
         """The smallest inputs that the model takes; None if no size is free, or none worked."""
         self.service_us = 0 if extensions else self._warm_up()
-        self._has_run = self.service_us > 0
+        self.has_run = self.service_us > 0
+        """Whether any input has worked."""
 
     def run(self, request: InferRequest, inputs: Sequence[Array], options: Any) -> list[Array]:
         """Run a request and return the requested outputs; ``options``: an ``ort.RunOptions``.
@@ -180,7 +181,7 @@ class ModelSession:
             raise RunFailed(
                 f"model {self.name!r} failed on this input", why=_first_line(error)
             ) from None
-        self._has_run = True
+        self.has_run = True
         return found
 
     def _is_caused_by_input(self, error: Exception, feeds: dict[str, Array]) -> bool:
@@ -194,7 +195,7 @@ class ModelSession:
         if kind == "InvalidArgument" or any(array.size == 0 for array in feeds.values()):
             return True
         return (
-            self._has_run
+            self.has_run
             and kind in ("Fail", "RuntimeException")
             and _IN_A_NODE in text
             and not any(word in text for word in _MACHINE_FAULTS)

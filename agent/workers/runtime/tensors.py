@@ -5,7 +5,6 @@ Binary inputs are views of the request's slot, not copies; binary outputs are co
 
 import struct
 from collections.abc import Sequence
-from dataclasses import dataclass
 from itertools import chain
 from typing import Any
 
@@ -14,6 +13,7 @@ import numpy.typing as npt
 import orjson
 
 from agent.foundation.errors import AtollError, UsageError
+from agent.foundation.read_only_dataclass import read_only
 from agent.serving.datatypes import Datatype
 from agent.serving.json_tensor_validation import flat_values
 from agent.serving.json_with_nan import read_exactly
@@ -39,12 +39,14 @@ _NUMPY: dict[str, str] = {
     "FP32": "<f4",
     "FP64": "<f8",
 }
+_DTYPES = {name: np.dtype(code) for name, code in _NUMPY.items()}
+_OBJECT = np.dtype("O")
 _LENGTH = struct.Struct("<I")
 _NAMES = {"nan": b"NaN", "inf": b"Infinity", "-inf": b"-Infinity"}
 """JSON names of numbers that are not finite; see ``serving.json_with_nan``."""
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class ResponseLength:
     """Size of an answer in its slot."""
 
@@ -59,7 +61,7 @@ class AnswerTooLarge(AtollError):
 
 def numpy_type(datatype: Datatype) -> np.dtype[Any]:
     """Return the numpy type of a datatype; object (str) for BYTES."""
-    return np.dtype(_NUMPY.get(datatype.name, "O"))
+    return _DTYPES.get(datatype.name, _OBJECT)
 
 
 def array_of(tensor: InputTensor, body: memoryview) -> Array:

@@ -154,6 +154,15 @@ def test_home_is_left_only_for_a_clear_gain_and_not_returned_to_in_haste(
     assert not site_latency.is_better_away(KEY, 100.0, 95.0)
 
 
+@pytest.mark.parametrize("home_ms", [0.5, 10.0, 10.1, 100.0])
+def test_other_sites_are_not_compared_only_if_none_could_be_better(
+    site_latency: SiteLatency, home_ms: float
+) -> None:
+    assert site_latency.stays_home(KEY, home_ms) != site_latency.is_better_away(KEY, home_ms, 0.0)
+    assert site_latency.is_better_away(KEY, 100.0, 0.0)
+    assert site_latency.stays_home(KEY, home_ms) != site_latency.is_better_away(KEY, home_ms, 0.0)
+
+
 def test_lateness_stands_in_the_place_of_the_gossiped_queue_and_fades_into_it(
     site_latency: SiteLatency,
 ) -> None:

@@ -31,7 +31,7 @@ class FakeGateway:
         (self.doorbell, theirs), self.slots = doorbell_pair(), SharedSlots.create(slots, slot_bytes)
         self.doorbell.settimeout(30)
         self.link = GatewayConnection(theirs, SharedSlots(os.dup(self.slots.fileno())), listeners=1)
-        self.number = 0
+        self.number, self.is_quiet = 0, False
 
     def __enter__(self):
         return self
@@ -46,8 +46,9 @@ class FakeGateway:
         self.number += 1
         now = time.monotonic()
         ring = InferRing(
-            self.number, slot, 0, len(body), None, key, now + left_s, now, TURN, takes_several
-        )
+            self.number, slot, 0, len(body), None, key, now + left_s, now, TURN, takes_several,
+            self.is_quiet,
+        )  # fmt: skip
         self.doorbell.send(ring.pack())
         return self.number
 

@@ -21,7 +21,9 @@ BIG = UpstreamPart("http://127.0.0.1:1/v1", Path("/key"), "BIG_KEY", requests=7,
 def plan(
     threads: int = 1, gpus: Sequence[str] = (), providers: Sequence[str] = ("CPU",), **serving: Any
 ) -> WorkerPlan:
-    hardware: Any = SimpleNamespace(inference_threads=threads, gpus=gpus, providers=providers)
+    hardware: Any = SimpleNamespace(
+        inference_threads=threads, run_threads=threads + 1, gpus=gpus, providers=providers
+    )
     settings = SiteSettings(serving=ServingPart(**serving), upstreams={"big": BIG})
     return worker_plan(settings, hardware, "berlin")
 
@@ -29,7 +31,25 @@ def plan(
 def test_threads_and_slots_are_shared_among_the_workers() -> None:
     found = plan(7, workers=3, slots=16)
     assert (len(found.devices), found.slots) == (3, 6)
-    assert found.onnx == OnnxSettings(threads=2, workers=3)
+    assert found.onnx == OnnxSettings(threads=2, workers=3, quiet_threads=8)
+
+
+def test_few_runs_at_once_may_use_all_cores() -> None:
+    found = [plan(cores - 1) for cores in (2, 4, 8, 32, 256)]
+    assert [one.onnx.quiet_threads for one in found] == [2, 4, 8, 32, 64]
+    assert [one.quiet_runs for one in found] == [1, 1, 2, 7, 62]
+    assert plan(31, ("0", "1")).quiet_runs == 1
+    assert plan(7, worker_memory_bytes=1 << 30).quiet_runs == 0
+
+
+@pytest.mark.parametrize(
+    ("serving", "each"),
+    [({"threads": 8}, 1), ({"threads_per_run": 1}, 1), ({"threads_per_run": 4}, 4)],
+)
+def test_a_run_has_no_more_threads_than_the_operator_has_set(serving: Any, each: int) -> None:
+    hardware: Any = SimpleNamespace(inference_threads=31, run_threads=32, gpus=(), providers=())
+    found = worker_plan(SiteSettings(serving=ServingPart(**serving)), hardware, "berlin")
+    assert (found.onnx.threads_per_run, found.onnx.quiet_threads, found.quiet_runs) == (each, 1, 0)
 
 
 def test_the_operators_wishes_reach_the_shared_workers() -> None:
@@ -70,7 +90,10 @@ def test_the_operators_limits_reach_the_dedicated_workers() -> None:
 
 def test_a_trial_has_the_limits_of_the_shared_workers_and_one_thread() -> None:
     found = plan(16, worker_memory_bytes=6).trial(VERSION).settings
-    assert found == OnnxSettings(memory_bytes=6, batch_rows_max=1, has_extensions=True)
+    assert found == OnnxSettings(
+        memory_bytes=6, batch_rows_max=1, has_extensions=True, fuse_operators=False,
+        compares_fusion=True,
+    )  # fmt: skip
 
 
 @pytest.mark.parametrize("kind", KINDS.values(), ids=KINDS)

@@ -117,6 +117,18 @@ async def test_waiting_for_a_slot_ends_at_the_deadline() -> None:
         await third
 
 
+async def test_each_call_to_a_silent_worker_ends_at_its_own_deadline() -> None:
+    async with Script(slots=8, grace_s=0.0) as script:
+        begun = time.monotonic()
+        patient, *hasty = (script.infer(b"x", left_s=left_s) for left_s in (600, 0.05, 0.15, 0.1))
+        for call, left_s in zip(hasty, (0.05, 0.15, 0.1), strict=True):
+            with pytest.raises(DeadlineExceeded):
+                await asyncio.wait_for(call, 30)
+            assert time.monotonic() >= begun + left_s
+        script.answer(await script.heard(), b"")
+        await patient
+
+
 async def test_a_cancelled_call_tells_the_worker_and_keeps_its_slot_until_answered() -> None:
     async with Script(slots=1) as script:
         first = script.infer(b"1")

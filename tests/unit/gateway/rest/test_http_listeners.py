@@ -11,6 +11,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
+from agent.gateway.core.fair_places import add_count
 from agent.gateway.requests import bodies as bodies_module
 from agent.gateway.requests import connection_limits
 from agent.gateway.requests.bodies import BodyReader
@@ -86,12 +87,12 @@ async def test_a_body_within_the_limit_is_read_whole(door: Listener, bodies: Bod
 def held(bodies: BodyReader, size: int, application: str = "flood") -> Iterator[None]:
     """Whole bodies of so many bytes are held."""
     bodies._held += size
-    bodies._held_by[application] += size
-    bodies._complete[application] += 1
+    add_count(bodies._held_by, application, size)
+    add_count(bodies._complete, application, 1)
     yield
     bodies._held -= size
-    bodies._held_by[application] -= size
-    bodies._complete[application] -= 1
+    add_count(bodies._held_by, application, -size)
+    add_count(bodies._complete, application, -1)
     bodies._make_room()
 
 

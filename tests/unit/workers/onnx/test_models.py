@@ -17,9 +17,10 @@ from onnx import TensorProto, parser
 from agent.foundation.errors import AtollError, Busy, Malformed
 from agent.serving.shared_memory_doorbell import InferRing
 from agent.workers.onnx import models as inference_models
-from agent.workers.onnx import providers
+from agent.workers.onnx import providers, session_opening
 from agent.workers.onnx.models import MemoryReader, ModelLoader
 from agent.workers.onnx.scheduler import Runner
+from agent.workers.onnx.session_opening import SessionOpener
 from agent.workers.runtime.model_files import Source, Weights
 from agent.workers.runtime.request_state import GatewayConnection, Work
 from agent.workers.runtime.session import LoadRefused
@@ -71,6 +72,9 @@ class Gauge(MemoryReader):
 
     def available_share(self) -> float:
         return self.left
+
+    def spare_bytes(self) -> int:
+        return round((self.left - 0.1) * 1e9)
 
 
 def model(body: str) -> bytes:
@@ -154,7 +158,7 @@ def test_a_model_that_kills_the_process_when_it_comes_back_can_be_blamed(
         noted.append(dict(notes.running))
         return inner(*given, **named)
 
-    monkeypatch.setattr(inference_models, "open_session", open_session)
+    monkeypatch.setattr(session_opening, "open_session", open_session)
     assert tape.on_evicted([work(b"a")])
     until(lambda: len(tape.given) == 1)
     assert noted == [{0: b"a"}]
@@ -309,15 +313,152 @@ def test_a_model_that_answers_its_golden_question_wrongly_is_refused_and_the_for
     assert tape.models[b"a"].session is good
 
 
-def test_operators_are_joined_only_on_request(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+# --- fused operators -----------------------------------------------------------------------------
+NEGATES = (
+    '{"inputs": [{"name": "x", "datatype": "FP32", "shape": [1], "data": [1]}],'
+    '"outputs": [{"name": "y", "datatype": "FP32", "shape": [1], "data": [-1]}], "tolerance": 0}'
+)
+ROUNDS = "k = Constant<value_float = -1.000001>() y = Mul(x, k)"
+
+
+def fuse_into(monkeypatch: pytest.MonkeyPatch, body: str) -> None:
+    monkeypatch.setattr(session_opening, "with_fused_operators", lambda _: model(body))
+
+
+def answer_of(session: Any) -> float:
+    return session.run_plain({"x": np.ones(1, np.float32)})[0].item()
+
+
+@pytest.mark.parametrize(
+    ("has_fusion", "may_fuse", "expected"),
+    [(None, False, -1), (None, True, 1), (False, True, -1), (True, False, 1)],
+)
+def test_operators_are_fused_as_the_operator_says_or_else_as_the_push_has_shown(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_fusion: Any, may_fuse: Any, expected: int
 ) -> None:
-    """The answers are those of ONNX Runtime, bit by bit, unless the site's operator gives that up."""
-    joined = []
-    monkeypatch.setattr(
-        inference_models, "with_fused_operators", lambda content: joined.append(1) or content
+    fuse_into(monkeypatch, "y = Abs(x)")
+    tape = Tape()
+    models = with_cores(tape, has_fusion=has_fusion)
+    models.add(b"a", replace(source(tmp_path, "m"), may_fuse=may_fuse))
+    ask_for_parallel(models, tape, b"a")
+    loaded = tape.models[b"a"]
+    assert answer_of(loaded.session) == answer_of(loaded.parallel) == expected
+
+
+def test_a_model_that_misses_its_golden_question_when_fused_is_served_as_it_is(
+    models: ModelLoader, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fuse_into(monkeypatch, ROUNDS)
+    opened = models.add(b"a", replace(source(tmp_path, "m"), may_fuse=True, golden=NEGATES))
+    assert answer_of(opened.session) == -1
+
+
+@pytest.mark.parametrize(
+    ("body", "golden", "expected"),
+    [(ROUNDS, "", True), (ROUNDS, NEGATES, False), ("y = Abs(x)", "", False), ("", "", False)],
+)
+def test_a_trial_allows_fusion_that_changes_answers_only_by_rounding(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, body: str, golden: str, expected: Any
+) -> None:
+    if body:
+        fuse_into(monkeypatch, body)
+    models = ModelLoader(cast("Runner", Tape()), Gauge(), 1 << 20, compares_fusion=True)
+    assert models.add(b"a", replace(source(tmp_path, "m"), golden=golden)).may_fuse == expected
+
+
+# --- second sessions -----------------------------------------------------------------------------
+SIZE = len(model("y = Neg(x)"))
+
+
+def with_cores(tape: Any, sessions: int = 100, parallel: int = 100, **more: Any) -> ModelLoader:
+    """With room for so many sessions in all, and so many second ones."""
+    opener = SessionOpener(quiet_threads=3, **more)
+    return ModelLoader(
+        tape, Gauge(), sessions * SIZE, opener=opener, parallel_bytes=parallel * SIZE
     )
-    for has_fusion in (False, True):
-        models = ModelLoader(cast("Runner", Tape()), Gauge(), 1 << 20, has_fusion=has_fusion)
-        models.add(b"k" * 8, source(tmp_path, "m"))
-        assert len(joined) == has_fusion
+
+
+def ask_for_parallel(models: ModelLoader, tape: Any, *keys: bytes) -> list[bytes]:
+    """Return the models that have a second session afterwards."""
+    for key in keys:
+        tape.on_slow(key)
+    done = threading.Event()
+    models.call_soon(done.set)
+    assert done.wait(60)
+    return [key for key, loaded in tape.models.items() if loaded.parallel is not None]
+
+
+def add_all(models: ModelLoader, folder: Path, names: str) -> None:
+    for name in names:
+        models.add(name.encode(), source(folder, name))
+
+
+def test_a_second_session_is_made_when_it_is_asked_for_and_for_the_next_version_at_once(
+    tape: Tape, tmp_path: Path
+) -> None:
+    models = with_cores(tape)
+    add_all(models, tmp_path, "ab")
+    assert ask_for_parallel(models, tape, b"a") == [b"a"]
+    loaded = tape.models[b"a"]
+    options = [one._session.get_session_options() for one in (loaded.session, loaded.parallel)]
+    assert [one.intra_op_num_threads for one in options] == [1, 3]
+    loaded.choice.record_single(4, 1e6)
+    models.add(b"a2", replace(source(tmp_path, "a"), version="2"))
+    assert ask_for_parallel(models, tape) == [b"a", b"a2"]
+    assert tape.models[b"a2"].choice.is_worthwhile(4, 0.0)
+
+
+def test_the_next_version_takes_the_place_of_a_second_session_if_there_is_only_one(
+    tape: Tape, tmp_path: Path
+) -> None:
+    models = with_cores(tape, parallel=1)
+    add_all(models, tmp_path, "a")
+    assert ask_for_parallel(models, tape, b"a") == [b"a"]
+    models.add(b"a2", replace(source(tmp_path, "a"), version="2"))
+    assert ask_for_parallel(models, tape, b"a") == [b"a2"]
+
+
+def test_a_second_session_with_other_answers_is_not_used_or_tried_again(
+    tape: Tape, tmp_path: Path
+) -> None:
+    models = with_cores(tape)
+    session = models.add(b"a", source(tmp_path, "a", "y = RandomNormalLike(x)")).session
+    for _ in range(10):  # both sessions begin with the same numbers
+        answer_of(session)
+    assert ask_for_parallel(models, tape, b"a") == []
+    assert tape.models[b"a"].asks_at == float("inf")
+
+
+def test_the_limit_of_the_control_group_counts_for_spare_memory(tmp_path: Path) -> None:
+    for folder in (group := tmp_path / "sys/fs/cgroup/atoll", own := tmp_path / "proc/self"):
+        folder.mkdir(parents=True)
+    (own / "cgroup").write_text("0::/atoll\n")
+    (group / "memory.stat").write_text("anon 500\nfile 400\nshmem 200\n")
+    (group / "memory.max").write_text("1000\n")
+    memory = MemoryReader(tmp_path)
+    assert memory.spare_bytes() == 300
+    (group / "memory.max").write_text("max\n")
+    assert memory.spare_bytes() > 1000
+
+
+def test_a_second_session_replaces_only_one_that_is_idle(tape: Tape, tmp_path: Path) -> None:
+    models = with_cores(tape, parallel=2)
+    add_all(models, tmp_path, "abc")
+    assert ask_for_parallel(models, tape, b"a", b"b", b"c") == [b"a", b"b"]
+    assert time.monotonic() < tape.models[b"c"].asks_at < float("inf")
+    tape.models[b"b"].used_at -= 2 * inference_models.IDLE_AFTER_S
+    assert ask_for_parallel(models, tape, b"c") == [b"a", b"c"]
+
+
+def test_second_sessions_give_way_to_other_models_and_when_memory_is_short(
+    tape: Tape, tmp_path: Path
+) -> None:
+    models = with_cores(tape, sessions=4)
+    add_all(models, tmp_path, "ab")
+    assert ask_for_parallel(models, tape, b"a", b"b") == [b"a", b"b"]
+    add_all(models, tmp_path, "c")
+    assert ask_for_parallel(models, tape, b"c") == [b"b"]
+    cast("Gauge", models._memory).left = 0.01
+    models._evict_idle()
+    assert ask_for_parallel(models, tape, b"a") == []
+    assert [*tape.models] == [b"a", b"b", b"c"]

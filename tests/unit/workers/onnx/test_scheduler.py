@@ -11,6 +11,7 @@ from onnx import parser
 
 from agent.foundation.errors import UsageError
 from agent.serving.batch_selection import BatchSizes
+from agent.serving.onnx import parallel_run_choice
 from agent.serving.shared_memory_doorbell import InferRing
 from agent.workers.onnx import scheduler
 from agent.workers.onnx.scheduler import EXIT_STUCK, Runner, ScheduledModel
@@ -63,6 +64,28 @@ def test_a_request_is_answered_in_its_slot(gateway: Gateway) -> None:
     assert content["parameters"] == {"served_by": "berlin"}
     assert gateway.slots.runners == 1
     assert gateway.slots.running() == []
+
+
+def test_a_long_run_at_a_quiet_site_asks_for_a_second_session_once_and_then_uses_it(
+    gateway: Gateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def total(*, is_quiet: bool) -> float:
+        gateway.is_quiet = is_quiet
+        gateway.ring(3)
+        return gateway.answer()[1]["outputs"][0]["data"][0]
+
+    asked: list[bytes] = []
+    gateway.runner.on_slow = asked.append
+    loaded = gateway.runner.models[KEY]
+    loaded.asks_at = 0.0
+    monkeypatch.setattr(parallel_run_choice, "SLOW_US", 10**9)
+    assert (total(is_quiet=True), asked) == (8, [])
+    monkeypatch.setattr(parallel_run_choice, "SLOW_US", 0)
+    assert (total(is_quiet=False), asked) == (8, [])
+    assert (total(is_quiet=True), total(is_quiet=True), asked) == (8, 8, [KEY])
+    told_apart = parser.parse_model(MODEL.replace("= 1.0", "= 10.0")).SerializeToString()
+    loaded.parallel = ModelSession(told_apart, "endless", "1", ())
+    assert (total(is_quiet=False), total(is_quiet=True)) == (8, 80)
 
 
 def test_a_refusal_is_answered_too(gateway: Gateway) -> None:

@@ -1,11 +1,12 @@
 """Messages of a gateway to a worker, and the release of its memory."""
 
 from collections.abc import Iterator
+from dataclasses import fields, replace
 
 import pytest
 
 from agent.foundation.errors import Malformed
-from agent.serving.shared_memory_doorbell import AnswerRing, InferRing, MoreRing
+from agent.serving.shared_memory_doorbell import AnswerRing, InferRing, MoreRing, RunStats
 from tests.unit.workers.fake_gateway import TURN, FakeGateway
 
 
@@ -34,6 +35,17 @@ def test_requests_are_heard_in_order_and_silence_is_no_end(ends: Ends) -> None:
     works = [ends.link.receive(), ends.link.receive()]
     assert [work.ring.number for work in works if work is not None] == [1, 2]
     assert ends.link.pending.keys() == {1, 2}
+
+
+def test_an_answer_has_all_that_the_run_has_measured(ends: Ends) -> None:
+    ends.ring(1)
+    work = ends.link.receive()
+    assert work is not None
+    ran = replace(RunStats(*range(2, 2 + len(fields(RunStats)))), is_first=False)
+    work.input_us, work.rows = 70, 80
+    work.answer(200, None, 0, ran)
+    found = ends.answer()[0].ran
+    assert found == replace(ran, queue_us=found.queue_us, input_us=70, output_us=0, rows=80)
 
 
 def test_a_request_is_cancelled_by_its_number_in_its_slot(ends: Ends) -> None:
