@@ -15,6 +15,7 @@ from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.residency_matching import Group, is_within
 
+NO_LLAMA_SERVER = "it has no llama-server, and forwards requests"
 SEARCHED_MAX = 32
 """A shorter list is searched as quickly as a set."""
 SETS_MAX = 128
@@ -47,6 +48,7 @@ class Abilities:
     """Unused power of its supply, smoothed (``hardware/power_meters.py``); None = unknown."""
     upstreams: frozenset[str] = frozenset()
     """Names of the model servers that the operator has set."""
+    has_llama_server: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,6 +197,12 @@ def _lacking(deployment: Deployment, model: ModelVersion, abilities: Abilities) 
     """Return which required resource this machine lacks; empty if none."""
     if model.kind.needs_upstream and model.upstream_name not in abilities.upstreams:
         return f"this site has no [upstreams.{model.upstream_name}]"
+    if model.kind.needs_llama_server and not abilities.has_llama_server:
+        return NO_LLAMA_SERVER
+    return _lacking_hardware(deployment, abilities)
+
+
+def _lacking_hardware(deployment: Deployment, abilities: Abilities) -> str:
     if deployment.accelerator and not abilities.accelerators:
         return f"it asks for a {deployment.accelerator}, and this site has none"
     if deployment.memory_bytes_min > abilities.memory_bytes:

@@ -50,6 +50,7 @@ from agent.wire.limits import (
     DOCUMENTS_MAX,
     GOLDEN_CHARS_MAX,
     MEMBERS_MAX,
+    MODEL_FILES_MAX,
     UPSTREAM_CHARS_MAX,
 )
 
@@ -113,7 +114,7 @@ class ModelTable:
     """``[model."NAME:VERSION"]``."""
 
     digest: Annotated[str, _IS_DIGEST]
-    bytes: Annotated[int, Between(1, BLOB_BYTES_MAX)]
+    bytes: Annotated[int, Between(1, MODEL_FILES_MAX * BLOB_BYTES_MAX)]
     format: Literal["onnx"] = "onnx"
     residency: Places = ()
     source: str = ""
@@ -123,6 +124,7 @@ class ModelTable:
     is_code: bool = False
     is_language: bool = False
     upstream: Annotated[str, LengthLimit(UPSTREAM_CHARS_MAX)] = ""
+    more_files: Annotated[tuple[str, ...], LengthLimit(MODEL_FILES_MAX - 2), Each(_IS_DIGEST)] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -234,6 +236,7 @@ def read(text: str, source: str) -> dict[Key, Body]:
         name, _, version = named.partition(":")
         digest = Digest(bytes.fromhex(model.digest))
         values = _values(model, ModelTable) | {"weights": bytes.fromhex(model.weights)}
+        values["more_files"] = tuple(map(bytes.fromhex, model.more_files))
         del values["digest"]
         bodies.append(ModelVersion(name, version, digest, **values))
     for name, one in file.deployment.items():
@@ -275,7 +278,10 @@ def table_of(body: Body) -> dict[str, object]:
     """Return the keys of a document's table that differ from their default; none of a release or an unknown kind."""
     match body:
         case ModelVersion():
-            return _table(body, ModelTable, digest=body.manifest.hex(), weights=body.weights.hex())
+            return _table(
+                body, ModelTable, digest=body.manifest.hex(), weights=body.weights.hex(),
+                more_files=tuple(one.hex() for one in body.more_files),
+            )  # fmt: skip
         case Deployment():
             rollout = None if body.rollout is None else _table(body.rollout, RolloutTable)
             return _table(body, DeploymentTable, rollout=rollout)

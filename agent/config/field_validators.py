@@ -233,6 +233,13 @@ def absolute_path(value: object) -> str | None:
     return None
 
 
+def program_name(value: object) -> str | None:
+    """Checks that a program does not depend on the working folder."""
+    if "/" in str(value) and not str(value).startswith("/"):
+        return f"is {value!r}; it must be a name on PATH or an absolute path"
+    return None
+
+
 def is_host(text: str) -> bool:
     """Whether ``text`` is an IP address (IPv6 without brackets) or a host name."""
     if not text or len(text) > HOST_CHARS_MAX:

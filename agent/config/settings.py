@@ -5,6 +5,7 @@ means is in ``example.toml``. Sizes are in bytes, times in seconds; ``0`` means 
 unlimited where it says so there.
 """
 
+import shutil
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -30,6 +31,7 @@ from agent.config.field_validators import (
     mail_address,
     map_place,
     network_interface,
+    program_name,
     proxy_exception,
     proxy_url,
     read_place,
@@ -156,6 +158,20 @@ class ModelCodePart:
 
 
 @dataclass(frozen=True, slots=True)
+class LlamaServerPart:
+    """``[serving.llama_server]``: llama.cpp's server, which runs GGUF files as they are."""
+
+    program: Annotated[str, program_name] = "llama-server"
+    requests: Annotated[int, Between(1, UPSTREAM_REQUESTS_MAX)] = 4
+    options: Annotated[tuple[str, ...], LengthLimit(64)] = ()
+
+    def find_program(self) -> str:
+        """Return the program's own path, without links; empty if it is not installed."""
+        found = self.program and shutil.which(self.program)
+        return str(Path(found).resolve()) if found else ""
+
+
+@dataclass(frozen=True, slots=True)
 class ServingPart:
     """``[serving]``: inference at this site."""
 
@@ -179,6 +195,7 @@ class ServingPart:
     gpu_memory_bytes: Annotated[int, Between(0, 1 << 50)] = 0
     worker_memory_bytes: Annotated[int, Between(0, 1 << 50)] = 0
     code: ModelCodePart = field(default_factory=ModelCodePart)
+    llama_server: LlamaServerPart = field(default_factory=LlamaServerPart)
 
 
 @dataclass(frozen=True, slots=True)

@@ -162,7 +162,8 @@ class Site:
             digest8(self.catalog, trust), stored.coordinate, mark,
             is_metered=swim_settings.is_metered, sends_alerts=settings.sends_alerts,
             closed=0 if settings.listens else int(NOT_LISTENING), addresses=addresses, relay_in=settings.relay_in,
-            features=int(Feature.ONE_PORT | Feature.DIGESTS | Feature.JOBS | Feature.LONG_LISTS | (Feature.RELAY if may_relay else 0)),
+            features=int(Feature.ONE_PORT | Feature.DIGESTS | Feature.JOBS | Feature.LONG_LISTS | (Feature.RELAY if may_relay else 0)
+                         | (Feature.LLAMA_SERVER if settings.abilities.has_llama_server else 0)),
         )  # fmt: skip
         self._outbox: list[SiteEffect] = []
         self._members = members = SiteMembership(

@@ -18,6 +18,7 @@ from agent.wire.limits import (
     DOCUMENT_BYTES_MAX,
     GOLDEN_CHARS_MAX,
     MEMBERS_MAX,
+    MODEL_FILES_MAX,
     OLDER_DOCUMENT_BYTES_MAX,
     OLDER_SITES_MAX,
     UPSTREAM_CHARS_MAX,
@@ -77,6 +78,8 @@ class ModelVersion:
     """The site where it was pushed last, which has its files (``site/models/blob_search.py``); empty: signed by an older command."""
     may_fuse: bool = omitted(False)
     """Whether its push has shown that fused operators change its answers only by rounding. Older sites run it as it is."""
+    more_files: Annotated[tuple[BlobDigest, ...], AtMost(MODEL_FILES_MAX - 2)] = omitted(())
+    """Manifest digests of its third and further files, for a GGUF model in parts. Older sites do not serve that kind."""
 
     @property
     def kind(self) -> ModelKind:
@@ -105,7 +108,9 @@ class ModelVersion:
     @property
     def blobs(self) -> tuple[Digest, ...]:
         """Digests of its files, the graph first."""
-        return (self.manifest, Digest(self.weights)) if self.weights else (self.manifest,)
+        if not self.weights:
+            return (self.manifest,)
+        return (self.manifest, Digest(self.weights), *self.more_files)
 
 
 WAIT_S_MAX = 604_800.0

@@ -85,6 +85,9 @@ CHUNK_BYTES = 256 << 10
 BLOB_BYTES_MAX = 16 << 30
 """65,536 chunks; their manifest has 2 MiB, half of MESH_BODY_BYTES_MAX."""
 
+MODEL_FILES_MAX = 64
+"""Files of one model version: enough for a terabyte, and as many as a site fetches at once."""
+
 NAME_CHARS_MAX = 64
 """Names of sites, models and jobs: ``[a-z0-9]([a-z0-9._-]*)``; never a path."""
 

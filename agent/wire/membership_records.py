@@ -169,6 +169,8 @@ class Feature(IntFlag):
     """It knows ``Job.sites_per_round``."""
     LONG_LISTS = 16
     """It reads documents that name as many sites as a cluster may have."""
+    LLAMA_SERVER = 32
+    """It has llama.cpp's ``llama-server``, with which it serves GGUF files as they are."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,7 +23,7 @@ class ModelKind:
     # --- its worker ---
     worker: str
     """Module that runs it."""
-    settings: Literal["onnx", "code", "language", "upstream"]
+    settings: Literal["onnx", "code", "language", "upstream", "llama_server"]
     """The message of ``wire/worker_settings.py`` that the worker starts with."""
     is_shared: bool = False
     """All its models run in the same workers; otherwise each has processes of its own."""
@@ -33,7 +33,7 @@ class ModelKind:
     tries_gpu: bool = False
     """A process of its own is given a GPU, until it crashes while it loads the model there."""
     keeps_trying: bool = False
-    """A process that refuses the model goes on, and reports when it can serve it."""
+    """A process that refuses the model for now goes on, and reports when it can serve it."""
     tunables: str = ""
     """Settings of the C library."""
 
@@ -42,6 +42,8 @@ class ModelKind:
     """Its files are a code bundle and the wheels for it. They run only with the operator's approval, in a complete sandbox."""
     needs_upstream: bool = False
     """Only sites that have its server among their ``[upstreams]`` serve it."""
+    needs_llama_server: bool = False
+    """Only sites that have llama.cpp's ``llama-server`` serve it."""
     takes_golden: bool = True
     """It can be held to a golden question."""
 
@@ -70,8 +72,13 @@ UPSTREAM: Final = ModelKind(
     is_concurrent=True, keeps_trying=True, needs_upstream=True, takes_golden=False,
     streams=True, takes_text=True,
 )  # fmt: skip
+GGUF: Final = ModelKind(
+    name="gguf", mark="@gguf", worker="agent.workers.upstream.llama_server_worker", settings="llama_server",
+    is_concurrent=True, keeps_trying=True, needs_llama_server=True, takes_golden=False,
+    streams=True, takes_text=True,
+)  # fmt: skip
 
-KINDS: Final = {kind.name: kind for kind in (ONNX, CODE, LANGUAGE, UPSTREAM)}
+KINDS: Final = {kind.name: kind for kind in (ONNX, CODE, LANGUAGE, UPSTREAM, GGUF)}
 
 
 def stored_kind(*, is_code: bool, is_language: bool, upstream: str) -> ModelKind:

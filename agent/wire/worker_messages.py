@@ -13,6 +13,7 @@ from agent.wire.messagepack_codec import AtMost, Length, Tagged
 from agent.wire.worker_settings import (
     CodeSettings,
     LanguageSettings,
+    LlamaServerSettings,
     OnnxSettings,
     UpstreamSettings,
 )
@@ -65,7 +66,7 @@ class LoadModel:
     accuracy_min: float = 0.0
     """Required accuracy; if set, the last two descriptors hold images and labels to measure it."""
     weights_sha256: Annotated[bytes, AtMost(32)] = b""
-    """Hash of the file with the weights; if set, it is the second descriptor."""
+    """Hash of the file with the weights; if set, it is the second descriptor. Further files follow it."""
     packages: Annotated[str, AtMost(4096)] = ""
     """Folder with packages that the model's code brings; empty: none."""
     may_fuse: bool = False
@@ -137,6 +138,7 @@ TO_WORKER = Tagged(
         6: CodeSettings,
         7: LanguageSettings,
         8: UpstreamSettings,
+        9: LlamaServerSettings,
     }
 )
 FROM_WORKER = Tagged({1: WorkerReady, 2: ModelLoaded, 3: ModelRefused, 4: Pong, 5: ModelUnreadable})

@@ -88,4 +88,23 @@ class UpstreamSettings:
     """Passed on at once."""
 
 
-WorkerSettings = OnnxSettings | CodeSettings | LanguageSettings | UpstreamSettings
+@dataclass(frozen=True, slots=True)
+class LlamaServerSettings:
+    """For the worker of a GGUF model."""
+
+    program: str = ""
+    """Path of ``llama-server``; empty: this site has none."""
+    cache_bytes: int = 0
+    """Memory for all texts."""
+    threads: int = 1
+    requests: int = 1
+    """Answered at once."""
+    options: tuple[str, ...] = ()
+    """The operator's arguments for the program."""
+    memory_bytes: int = 0
+    """Private memory of the server; 0: unbounded."""
+
+
+WorkerSettings = (
+    OnnxSettings | CodeSettings | LanguageSettings | UpstreamSettings | LlamaServerSettings
+)

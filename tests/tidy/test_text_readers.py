@@ -92,6 +92,7 @@ MACHINES = {
     "workers/convert/decoder_weights.py": {"read_folder"},
     "cli/models/code_bundling.py": {"is_code"},
     "cli/bundles/source_files.py": {"_read"},  # Python decodes its source itself
+    "cli/models/gguf_files.py": {"_open", "is_gguf"},
     "cli/models/infer.py": {"_read"},  # for a model: a file of any kind
     "cli/models/model_files.py": {"_opened"},  # models and data sets: no text
     "cli/jobs/base_model_checks.py": {"find_base"},

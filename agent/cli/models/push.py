@@ -15,6 +15,8 @@ from agent.catalog.rollout import is_rollout
 from agent.cli.bundles.wheel_locking import locked_wheels
 from agent.cli.models.code_bundling import bundled, is_code
 from agent.cli.models.encoder_conversion import converted_encoder, encoder_task, golden_of
+from agent.cli.models.gguf_files import is_gguf
+from agent.cli.models.gguf_push import check_no_gguf_options, gguf_model
 from agent.cli.models.language_conversion import GOLDEN as GENERATES
 from agent.cli.models.language_conversion import converted, is_language_model
 from agent.cli.models.model_files import ModelFile, opened
@@ -84,6 +86,9 @@ class Readiness:
 
 def push(args: argparse.Namespace) -> int:
     """Publish FILE as ``name:version`` and have it served."""
+    if args.upstream is None and is_gguf(args.file):
+        return _push_gguf(args)
+    check_no_gguf_options(args)
     if args.upstream is not None:
         upstream = f"{args.upstream}/{args.file}"
         content = upstream.encode()
@@ -103,6 +108,13 @@ def push(args: argparse.Namespace) -> int:
         return _push_code(args)
     with opened(args.file) as files:
         return _push(args, ONNX, files)
+
+
+def _push_gguf(args: argparse.Namespace) -> int:
+    _check_no_wheels(args)
+    report = None if args.no_check else partial(print, file=sys.stderr if args.json else sys.stdout)
+    with gguf_model(args, lambda path: converted(path, report)) as (kind, files):
+        return _push(args, kind, files, golden=GENERATES)
 
 
 def _check_no_wheels(args: argparse.Namespace) -> None:
@@ -150,7 +162,8 @@ def _push(
         upstream=upstream,
     )
     version, deployment = plan.version, plan.deployment
-    expected = confirm_losses(client, args, (version, deployment))[args.name]["expected"]
+    selected = confirm_losses(client, args, (version, deployment))[args.name]
+    expected = selected["expected"]
     for file in files:
         file.content.seek(0)
         client.upload("/1/blobs", file.content, file.bytes)
@@ -163,7 +176,7 @@ def _push(
     results = submit_bodies(client, signer, changed) if changed else []
     if not args.json:
         _print_published(plan, length)
-    _warn_of_absent_sites(client, plan, expected)
+    _warn_of_absent_sites(client, plan, [*expected, *selected.get("lacking", ())])
     if args.no_wait or not expected or is_rollout(deployment):
         if args.json:
             print_json({"digest": digest, "results": results})
@@ -185,7 +198,7 @@ def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
             "digest": version.manifest.hex(), "weights": version.weights.hex(),
             "name": version.name, "version": version.version, "golden": golden,
             "residency": version.residency, "is_code": version.is_code, "is_language": version.is_language,
-            "upstream": version.upstream,
+            "upstream": version.upstream, "more_files": [one.hex() for one in version.more_files],
         }  # fmt: skip
         found = client.post("/1/publishing/check", given, timeout_s=CHECK_TIMEOUT_S)
         # A version that is published already keeps its answers.
@@ -214,6 +227,8 @@ def _print_published(plan: PushPlan, length: int) -> None:
         where = f"{deployment.replicas} of the allowed sites"
     if version.kind.needs_upstream:
         where += f" with [upstreams.{version.upstream_name}]"
+    if version.kind.needs_llama_server:
+        where += ", where llama-server runs it as it is"
     named = f"{version.name}:{version.version}"
     if plan.is_repeated:
         print(f"{named} is published already, with the same bytes, for {where}")

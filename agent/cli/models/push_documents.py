@@ -69,7 +69,9 @@ class PushPlan:
         self._old_version = find_body(client, ModelVersion, "model", f"{args.name}:{args.version}")
         self._old_deployment = find_body(client, Deployment, "deployment", args.name)
         self.version = self._version(blobs, length, known)
-        self.deployment = self._in_waves(self._deployment())
+        self.deployment = self._in_waves(
+            wanted_deployment(args, self._placed, self._here["name"], kind, args.version)
+        )
 
     @property
     def is_golden_inherited(self) -> bool:
@@ -105,7 +107,8 @@ class PushPlan:
             published_ms = int(self._client.get("/1/stamp")["wall_ms"]) if known is None else 0
             former = ModelVersion(
                 args.name, args.version, blobs[0], length, "onnx", tuple(like["residency"]), source,
-                like["golden"], published_ms=published_ms, weights=b"".join(blobs[1:]),
+                like["golden"], published_ms=published_ms, weights=b"".join(blobs[1:2]),
+                more_files=tuple(blobs[2:]),
             ).as_kind(self._kind, self._upstream)  # fmt: skip
         if not former.kind.takes_golden:
             former = replace(former, golden="")  # no site knows what another server answers
@@ -119,27 +122,6 @@ class PushPlan:
             former = replace(former, golden=_golden(args.golden))
         return replace(former, is_retired=False, origin=bytes.fromhex(self._here["site"]))
 
-    def _deployment(self) -> Deployment:
-        args, placed = self._args, self._placed["deployment"]
-        if not (args.sites or _is_selective(args)):
-            former = unpack_body(placed) if placed else None
-            if isinstance(former, Deployment):
-                return replace(former, version=args.version, is_active=True)
-            here = () if self._kind.needs_upstream else (self._here["name"],)
-            return Deployment(args.name, args.version, here)
-        return Deployment(
-            model=args.name,
-            version=args.version,
-            sites=args.sites,
-            tiers=args.tiers,
-            regions=args.regions,
-            replicas=args.replicas,
-            jurisdictions=args.jurisdictions,
-            accelerator="gpu" if args.gpu else "",
-            memory_bytes_min=args.memory_min,
-            power_free_w_min=args.power_min,
-        )
-
     def _in_waves(self, wanted: Deployment) -> Deployment:
         """With the waves of the deployment that it replaces, if that has any."""
         former = self._old_deployment
@@ -152,9 +134,37 @@ class PushPlan:
         return settled
 
 
+def present_deployment(placed: Mapping[str, Any]) -> Deployment | None:
+    """The deployment in an answer of ``/1/publishing``."""
+    found = unpack_body(placed["deployment"]) if placed["deployment"] else None
+    return found if isinstance(found, Deployment) else None
+
+
+def wanted_deployment(
+    args: argparse.Namespace, placed: Mapping[str, Any], here: str, kind: ModelKind, version: str
+) -> Deployment:
+    """Where the version is to be served; ``placed``: the answer of ``/1/publishing``, ``here``: this site's name."""
+    if not (args.sites or _is_selective(args)):
+        if (former := present_deployment(placed)) is not None:
+            return replace(former, version=version, is_active=True)
+        return Deployment(args.name, version, () if kind.needs_upstream else (here,))
+    return Deployment(
+        model=args.name,
+        version=version,
+        sites=args.sites,
+        tiers=args.tiers,
+        regions=args.regions,
+        replicas=args.replicas,
+        jurisdictions=args.jurisdictions,
+        accelerator="gpu" if args.gpu else "",
+        memory_bytes_min=args.memory_min,
+        power_free_w_min=args.power_min,
+    )
+
+
 def blobs_in(row: Mapping[str, Any]) -> tuple[Digest, ...]:
     """``ModelVersion.blobs`` of a row of ``/1/models``; older agents do not send ``weights``."""
-    given = row["digest"], row.get("weights", "")
+    given = row["digest"], row.get("weights", ""), *row.get("more_files", ())
     return tuple(Digest(bytes.fromhex(one)) for one in given if one)
 
 

@@ -45,5 +45,6 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
         abilities=Abilities(
             len(hardware.gpus), os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
             upstreams=frozenset(settings.upstreams),
+            has_llama_server=bool(settings.serving.llama_server.find_program()),
         ),
     )  # fmt: skip

@@ -111,7 +111,11 @@ class AdminDoctor:
             for text in inference.workers.fallbacks()
         ]
         found += [
-            ("model servers", text, "start that server, or correct its address in [upstreams]")
+            (
+                "model servers",
+                text,
+                "start that server, or correct its address in [upstreams]; for llama-server see atoll model logs",
+            )
             for text in inference.workers.waiting()
         ]
         found += [

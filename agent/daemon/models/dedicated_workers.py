@@ -171,7 +171,7 @@ class DedicatedWorkers:
 
     def _refused(self, worker: WorkerProcess, message: ModelRefused) -> None:
         failed = ModelFailed(self.source.key, message.reason, is_temporary=True)
-        if self._kind.keeps_trying:
+        if self._kind.keeps_trying and message.is_temporary:
             _log.warning("model %s is not served here: %s", self.label, message.reason)
             self.waits_because, self._ready = message.reason, None
             self._site.feed(failed)

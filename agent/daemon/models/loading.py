@@ -7,10 +7,12 @@ from operator import itemgetter
 
 from aiohttp import web
 
+from agent.catalog.deployment_site_matching import NO_LLAMA_SERVER
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.reachability import Check, obstacles
 from agent.daemon.core.state_machine_driver import Driver
+from agent.daemon.models.llama_server_sites import passed_over
 from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Busy, NotFound, UsageError
@@ -86,11 +88,12 @@ class AdminModels:
             {
                 "name": version.name, "version": version.version,
                 "digest": version.manifest.hex(), "weights": version.weights.hex(),
+                **({"more_files": [one.hex() for one in version.more_files]} if version.more_files else {}),
                 "bytes": version.bytes,
                 "residency": list(version.residency), "source": version.source,
                 "deployed": default.get(model_key(*known), False),
                 "is_retired": version.is_retired, "is_code": version.is_code,
-                "sites": sorted([*self._own_place(version), *others[model_key(*known)]], key=itemgetter("name")),
+                "sites": self._places(version, others[model_key(*known)]),
             }
             for known, version in every
         ]  # fmt: skip
@@ -129,6 +132,15 @@ class AdminModels:
             texts=traffic.texts if traffic is not None else (), application=application,
         )  # fmt: skip
         return found.as_dict()
+
+    def _places(self, version: ModelVersion, others: list[Json]) -> list[Json]:
+        lacking = passed_over(self._driver.site, version)
+        found = [one for one in (*self._own_place(version), *others) if one["name"] not in lacking]
+        found += [
+            {"name": name, "state": "refused", "reason": NO_LLAMA_SERVER, "service_us": 0}
+            for name in lacking
+        ]
+        return sorted(found, key=itemgetter("name"))
 
     def _own_place(self, version: ModelVersion) -> list[Json]:
         site, key = self._driver.site, model_key(version.name, version.version)

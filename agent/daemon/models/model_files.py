@@ -55,7 +55,7 @@ class ModelFiles:
             accuracy_min = judged.accuracy_min
         return LoadModel(
             model_key(version.name, version.version), version.name, version.version, self._site_name,
-            hashes[0], providers, version.golden, accuracy_min, b"".join(hashes[1:]), packages,
+            hashes[0], providers, version.golden, accuracy_min, b"".join(hashes[1:2]), packages,
             may_fuse=version.may_fuse,
         )  # fmt: skip
 

@@ -11,6 +11,7 @@ from aiohttp import web
 from agent.catalog.deployment_impact import Holder, lose
 from agent.catalog.deployment_site_matching import place_of, selects
 from agent.daemon.api.json_bodies import Json, answer, read_digest, read_object
+from agent.daemon.models.llama_server_sites import without_llama_server
 from agent.daemon.models.trial import UNCHECKED
 from agent.daemon.models.workers import Workers
 from agent.drivers.blobs.blob_store import BlobStore
@@ -21,7 +22,7 @@ from agent.site.models.trained_versions import newest
 from agent.site.site import Site
 from agent.wire.catalog_documents import BODIES, Body, Deployment, Key, ModelVersion
 from agent.wire.gateway_control_messages import model_key
-from agent.wire.limits import GOLDEN_CHARS_MAX, UPSTREAM_CHARS_MAX
+from agent.wire.limits import GOLDEN_CHARS_MAX, MODEL_FILES_MAX, UPSTREAM_CHARS_MAX
 from agent.wire.mesh_calls import Declined, ModelReasonWanted
 
 BODIES_MAX = 64
@@ -45,14 +46,13 @@ class AdminPublishing:
         """How the model is deployed now.
 
         Keys: deployment (base64 of its body; None: nothing places the model), golden and residency of the
-        version that it names.
+        version that it names, has_llama_server (this site).
         """
         present = self._present(model)
-        if present is None:
-            return {"deployment": None, "golden": "", "residency": []}
-        deployment, version = present
+        deployment, version = present or (None, None)
         return {
-            "deployment": base64.b64encode(BODIES.pack(deployment)).decode(),
+            "has_llama_server": self._site.versions.abilities.has_llama_server,
+            "deployment": deployment and base64.b64encode(BODIES.pack(deployment)).decode(),
             "golden": "" if version is None else version.golden,
             "residency": [] if version is None else list(version.residency),
         }
@@ -61,7 +61,8 @@ class AdminPublishing:
         """What each deployment among ``bodies`` would change if it were signed.
 
         Keys: model, expected (names of the living sites that it selects) and losing (names of sites that have
-        the model now and would not).
+        the model now and would not). For a model that needs llama-server also lacking: the selected sites without it, which
+        are not among the expected ones.
         """
         published = self._site.versions.all_versions()
         given = {(b.name, b.version): b for b in bodies if isinstance(b, ModelVersion)}
@@ -85,6 +86,10 @@ class AdminPublishing:
             ]
             losing = lose(before, (body, version), holders, groups)
             rows.append({"model": body.model, "expected": sorted(expected), "losing": losing})
+            if version.kind.needs_llama_server:
+                lacking = {one.name for one in without_llama_server(self._site)}
+                rows[-1]["expected"] = sorted({*expected} - lacking)
+                rows[-1]["lacking"] = sorted({*expected} & lacking)
         return rows
 
     def _named_by_others(self, bodies: Sequence[Body]) -> list[Deployment]:
@@ -242,9 +247,12 @@ def _read_version(body: Mapping[str, object]) -> ModelVersion:
     weights, upstream = body.get("weights"), body.get("upstream", "")
     if not isinstance(upstream, str) or len(upstream) > UPSTREAM_CHARS_MAX:
         raise UsageError("upstream: expected a shorter text")
+    more = body.get("more_files", [])
+    if not isinstance(more, list) or len(more) > MODEL_FILES_MAX - 2:
+        raise UsageError("more_files: expected a shorter list")
     return ModelVersion(
         str(name), str(version), read_digest(body.get("digest")), 0, "onnx", tuple(places),
         golden=golden, weights=read_digest(weights) if weights else b"",
         is_code=body.get("is_code") is True, is_language=body.get("is_language") is True,
-        upstream=upstream,
+        upstream=upstream, more_files=tuple(map(read_digest, more)),
     )  # fmt: skip

@@ -19,6 +19,7 @@ from agent.wire.model_kinds import ONNX
 from agent.wire.worker_settings import (
     CodeSettings,
     LanguageSettings,
+    LlamaServerSettings,
     OnnxSettings,
     UpstreamSettings,
     WorkerSettings,
@@ -53,6 +54,7 @@ class WorkerPlan:
     code: CodeSettings
     language: LanguageSettings
     upstreams: dict[str, UpstreamSettings] = field(default_factory=dict)
+    llama_server: LlamaServerSettings = field(default_factory=LlamaServerSettings)
     devices: tuple[str, ...]
     """The accelerators of each shared worker (``CUDA_VISIBLE_DEVICES``), one entry per worker; empty = any."""
     slots: int
@@ -90,10 +92,17 @@ class WorkerPlan:
         """Return how a worker for this model alone is started.
 
         Raises:
-            NotFound: it is a model of an upstream that this site does not have.
+            NotFound: it is a model of an upstream that this site does not have, or needs llama-server and there is none.
         """
         kind = version.kind
         environment = {"GLIBC_TUNABLES": kind.tunables} if kind.tunables else {}
+        if kind.settings == "llama_server":
+            if not self.llama_server.program:
+                raise NotFound(
+                    "this site has no llama-server",
+                    mend="push the model at a site that has it, or with --no-check",
+                )
+            return Launch(kind.worker, self.llama_server, environment, self.llama_server.requests)
         if kind.settings != "upstream":
             settings: dict[str, WorkerSettings] = {
                 "onnx": ISOLATED, "code": self.code, "language": self.language,
@@ -131,6 +140,8 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
     machine_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     # Second sessions would take threads or memory that the operator has limited.
     is_automatic = not (serving.threads or serving.threads_per_run or serving.worker_memory_bytes)
+    text_bytes = serving.text_memory_bytes or machine_bytes // TEXT_PART
+    llama = serving.llama_server
     return WorkerPlan(
         onnx=OnnxSettings(
             threads=max(1, runs // count),
@@ -149,11 +160,19 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
         ),
         code=CodeSettings(code.memory_mib << 20, code.log_mib << 20, str(settings.packages_dir)),
         language=LanguageSettings(
-            cache_bytes=serving.text_memory_bytes or machine_bytes // TEXT_PART,
+            cache_bytes=text_bytes,
             threads=serving.threads,
             gpu_memory_bytes=serving.gpu_memory_bytes,
         ),
         upstreams={name: _upstream(part) for name, part in settings.upstreams.items()},
+        llama_server=LlamaServerSettings(
+            llama.find_program(),
+            text_bytes,
+            serving.threads or hardware.run_threads,
+            llama.requests,
+            llama.options,
+            serving.worker_memory_bytes,
+        ),
         devices=_devices(count, hardware.gpus),
         slots=-(-serving.slots // count),
         processes=code.processes or min(PROCESSES_MAX, len(os.sched_getaffinity(0)) + 1),

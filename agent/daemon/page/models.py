@@ -27,7 +27,7 @@ class ModelViews(Protocol):
 
         Keys: site_count, unit (``site``; in a large fleet each of ``sites`` stands for a ``region`` or a ``jurisdiction``),
         sites [{name, region, jurisdiction, is_alive}], models [{name, version, kind (``onnx``, ``code``,
-        ``language`` or ``upstream``), bytes, residency, is_default, is_retired, sites}] with a letter for each site
+        ``language``, ``upstream`` or ``gguf``), bytes, residency, is_default, is_retired, sites}] with a letter for each site
         (``.``: none, ``r``: ready, ``l``: loading, ``u``: unloaded by hand, ``x``: refused, ``a``: the site is away),
         left_out (number of versions), rollouts [{model, version, previous, established, is_stopped, is_paused, waves
         [{stage: number of sites}]}].

@@ -34,6 +34,7 @@ LIST_BYTES_MAX: Final = 4 << 20
 KEY_BYTES_MAX: Final = 8192
 """More than servers accept in a header."""
 OK: Final = 200
+_TOO_LONG: Final = ("maximum context length", "is too large to process")
 
 _NEAR: Final = tuple(
     ip_network(one)
@@ -253,7 +254,7 @@ def refusal(status: int, content: bytes) -> tuple[str, str]:
         text = str(found["message"] if isinstance(found, dict) else found)
         code = found.get("code")
         # llama.cpp and vLLM have only a number there, and applications look for OpenAI's word.
-        is_long = found.get("type") == "exceed_context_size_error" or "maximum context length" in text  # fmt: skip
+        is_long = found.get("type") == "exceed_context_size_error" or any(one in text for one in _TOO_LONG)  # fmt: skip
         if is_long and not isinstance(code, str):
             code = PromptTooLong.code
     return text or f"status {status}", code if isinstance(code, str) else ""

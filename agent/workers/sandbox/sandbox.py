@@ -10,7 +10,7 @@ Theory of operation. A worker starts as an ordinary process, opens and imports w
 - start a program or (without ``may_fork``) a process, trace or signal others, mount, load kernel code (seccomp),
 - gain privileges by a set-user-id file (``no_new_privs``), dump core, or hold unbounded memory.
 
-Protections that the kernel lacks are listed in the result, so that the caller can report them.
+``confine_server`` does the same for another program, which may also listen on a Unix socket. Protections that the kernel lacks are listed in the result, so that the caller can report them.
 
 Landlock confines only the calling thread and its future children, so ``confine`` must run before the first
 thread. numpy's OpenBLAS starts threads on import unless ``OPENBLAS_NUM_THREADS=1`` is set. Threads that exist
@@ -39,6 +39,7 @@ from agent.workers.sandbox.system_call_filter import (
     CUDA_CALLS,
     DENIED,
     SECCOMP,
+    SERVER_CALLS,
     TCP_CALLS,
     filter_program,
 )
@@ -55,6 +56,7 @@ _LANDLOCK_RULE_PATH_BENEATH = 1
 _WRITE_FILE, _READ_FILE, _READ_DIR = 1 << 1, 1 << 2, 1 << 3
 _REMOVE_DIR, _REMOVE_FILE, _MAKE_DIR, _MAKE_REG = 1 << 4, 1 << 5, 1 << 7, 1 << 8
 _REFER, _TRUNCATE, _IOCTL_DEV = 1 << 13, 1 << 14, 1 << 15
+_EXECUTE, _MAKE_SOCK = 1 << 0, 1 << 9
 
 _FILESYSTEM_RIGHTS = {1: 13, 2: 14, 3: 15, 4: 15}
 """Number of file-system rights by Landlock ABI (16 from ABI 5 on)."""
@@ -68,7 +70,7 @@ _WRITE = (
 )
 """No symbolic links, devices or sockets: they could mislead the process that reads the folder later."""
 _DEVICE = _READ_FILE | _WRITE_FILE | _IOCTL_DEV
-_FILE_RIGHTS = _WRITE_FILE | _READ_FILE | _TRUNCATE | _IOCTL_DEV
+_FILE_RIGHTS = _EXECUTE | _WRITE_FILE | _READ_FILE | _TRUNCATE | _IOCTL_DEV
 """The rights that a rule about a single file may name."""
 
 _SYSTEM_READ = (
@@ -138,9 +140,7 @@ def confine(
         ConfigError: a given path cannot be opened.
     """
     _limit(memory_bytes, file_bytes_max)
-    gaps: list[str] = []
-    if _libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) != 0:
-        gaps.append(f"no_new_privs: {os.strerror(ctypes.get_errno())}")
+    gaps = _no_new_privileges()
     if has_own_network:
         denied = {name: numbers for name, numbers in denied.items() if name not in TCP_CALLS}
     if devices:
@@ -150,6 +150,33 @@ def confine(
     landlock = _restrict(_rights(read, write, devices), gaps, has_own_network=has_own_network)
     is_filtered = _filter_calls(
         gaps, denied, has_devices=bool(devices), has_cuda_socket=bool(devices), may_fork=may_fork
+    )
+    return Confinement(landlock, is_filtered, tuple(gaps)).describe()
+
+
+def confine_server(
+    program: Path,
+    folder: Path,
+    *,
+    read: Sequence[Path],
+    devices: Sequence[Path] = (),
+    memory_bytes: int | None = None,
+) -> str:
+    """As ``confine``, but the process may become ``program``, and listen on a Unix socket in ``folder``.
+
+    It can write no file, start no other program, and connect to nothing.
+    """
+    _limit(memory_bytes, None)
+    gaps = _no_new_privileges()
+    wanted = [*_rights(read, (), devices), (folder, _READ_DIR | _MAKE_SOCK)]
+    loaders = Path("/").glob("lib*/ld-linux*")  # the kernel runs one of them for the program
+    wanted += [(one, _READ_FILE | _EXECUTE) for one in (program, *loaders) if one.exists()]
+    wanted.append((program.parent, _READ_DIR))  # it may look for plug-ins there
+    landlock = _restrict(wanted, gaps, has_own_network=False)
+    allowed = SERVER_CALLS | CUDA_CALLS if devices else SERVER_CALLS
+    denied = {name: numbers for name, numbers in DENIED.items() if name not in allowed}
+    is_filtered = _filter_calls(
+        gaps, denied, has_devices=bool(devices), has_cuda_socket=bool(devices), is_server=True
     )
     return Confinement(landlock, is_filtered, tuple(gaps)).describe()
 
@@ -212,6 +239,13 @@ def _rights(
         wanted += [(path, _READ) for path in gpu_files.readable()]
         wanted.append((gpu_files.THREADS, _WRITE_FILE | _TRUNCATE))
     return wanted + [(path, _DEVICE) for path in (Path(os.devnull), *devices)]
+
+
+def _no_new_privileges() -> list[str]:
+    """Return the gap that is left if this fails."""
+    if _libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) != 0:
+        return [f"no_new_privs: {os.strerror(ctypes.get_errno())}"]
+    return []
 
 
 def _limit(memory_bytes: int | None, file_bytes_max: int | None) -> None:
@@ -283,6 +317,7 @@ def _filter_calls(
     has_devices: bool,
     has_cuda_socket: bool = False,
     may_fork: bool = False,
+    is_server: bool = False,
 ) -> bool:
     machine = platform.machine()
     if machine not in AUDIT_ARCH:
@@ -295,6 +330,7 @@ def _filter_calls(
         has_devices=has_devices,
         has_cuda_socket=has_cuda_socket,
         may_fork=may_fork,
+        is_server=is_server,
     )
     instructions = ctypes.create_string_buffer(program, len(program))
 

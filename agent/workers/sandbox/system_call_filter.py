@@ -9,7 +9,7 @@ Newer versions of Landlock protect more. The filter refuses the same on every ke
 newer) are as safe and a job's code works or fails alike at all sites:
 
 - truncating files that may only be read (Landlock since Linux 6.2): ``truncate``, and ``O_TRUNC`` without write access,
-- connecting (6.7 for TCP, 6.12 for abstract Unix sockets): ``connect``, and all sockets except CUDA's,
+- connecting (6.7 for TCP, 6.12 for abstract Unix sockets): ``connect``, and all sockets except CUDA's and a server's,
 - controlling devices (6.10): opening without read or write access, and ``ioctl`` except ``HARMLESS_IOCTLS``,
 - signals to other processes (6.12): ``kill`` and its like, and the signals of descriptors.
 
@@ -89,6 +89,10 @@ CUDA_CALLS = frozenset({"memfd_create", "socket", "bind", "listen"})
 """``cuInit`` fails without them: it listens on an abstract Unix socket, ``@cuda-uvmfd-*`` (canonical/snapd,
 ``interfaces/builtin/opengl.go``). Without ``connect`` and ``accept``, no data pass through such a socket."""
 
+SERVER_CALLS = frozenset({"execve", "socket", "bind", "listen", "accept", "accept4"})
+"""Calls with which a process becomes a server on a Unix socket. Landlock decides which program, and where the socket is.
+Without ``connect`` it can only answer."""
+
 SOCKET: Mapping[str, int] = {"x86_64": 41, "aarch64": 198}
 CLONE: Mapping[str, int] = {"x86_64": 56, "aarch64": 220}
 CLONE3, OPENAT2 = 435, 437
@@ -154,6 +158,7 @@ def filter_program(
     has_devices: bool = False,
     may_fork: bool = False,
     has_cuda_socket: bool = False,
+    is_server: bool = False,
 ) -> bytes:
     """Return the BPF program (8 bytes per instruction).
 
@@ -164,6 +169,7 @@ def filter_program(
         has_devices: whether it uses accelerators, whose drivers have ``ioctl`` commands of their own.
         may_fork: whether it may start copies of itself, which may set their own limits.
         has_cuda_socket: whether it may make the Unix socket that CUDA needs to start; ``denied`` must lack ``CUDA_CALLS``.
+        is_server: whether it may make Unix stream sockets; ``denied`` must lack ``SERVER_CALLS``.
     """
     column = 0 if machine == "x86_64" else 1
     code = [
@@ -188,8 +194,8 @@ def filter_program(
             _op(_RETURN, _REFUSE), _op(_RETURN, _ALLOW),
         ])  # fmt: skip
     if "socket" not in denied:
-        sockets = _sockets(has_tcp="connect" not in denied, has_cuda_socket=has_cuda_socket)
-        code += _when(SOCKET[machine], sockets)
+        unix = [SOCK_SEQPACKET] * has_cuda_socket + [SOCK_STREAM] * is_server
+        code += _when(SOCKET[machine], _sockets(unix, has_tcp="connect" not in denied))
     if may_fork:
         code += _when(CLONE[machine], [
             _op(_LOAD, _ARG0), _op(_JUMP_BIT, CLONE_NAMESPACES, 0, 1),
@@ -220,11 +226,11 @@ def filter_program(
     return b"".join(code)
 
 
-def _sockets(*, has_tcp: bool, has_cuda_socket: bool) -> list[bytes]:
-    """Decide a call of ``socket`` by its domain, type and protocol."""
+def _sockets(unix: Collection[int], *, has_tcp: bool) -> list[bytes]:
+    """Decide a call of ``socket`` by its domain, type and protocol; ``unix``: the allowed types of Unix sockets."""
     code = [_op(_LOAD, _ARG0)]
-    if has_cuda_socket:
-        code += _when(AF_UNIX, _allow_only(_ARG1, [SOCK_SEQPACKET | one for one in SOCKET_FLAGS]))
+    if types := [kind | one for kind in unix for one in SOCKET_FLAGS]:
+        code += _when(AF_UNIX, _allow_only(_ARG1, types))
     if not has_tcp:
         return [*code, _op(_RETURN, _REFUSE)]
     return [

@@ -1,4 +1,4 @@
-"""The worker of a model that another server runs.
+"""The workers of models that another server runs: an upstream, or the llama-server that a site starts for a GGUF file.
 
-It passes requests to that server and the answers back.
+They pass requests to that server and the answers back.
 """

@@ -16,7 +16,7 @@ import orjson
 
 from agent.drivers.network.model_server_client import OK, ModelServer, ServerConnection, refusal
 from agent.foundation.errors import AtollError, Unreachable, UsageError
-from agent.serving.error_responses import error_body
+from agent.serving.error_responses import PromptTooLong, error_body
 from agent.serving.language.tasks import EMBED, RERANK
 from agent.serving.language.token_cost import ANSWER_TOKEN_COST
 from agent.serving.model_signature import Signature
@@ -38,7 +38,7 @@ NOT_TAKEN: Final = frozenset({401, 403, 404, 429, 502, 503})
 answer."""
 TOKENS_MAX: Final = 1 << 30
 """Larger numbers are nonsense."""
-BAD_GATEWAY: Final = 502
+BAD_REQUEST, BAD_GATEWAY = 400, 502
 DONE: Final = b"data: [DONE]\n\n"
 KEEPALIVE: Final = b": the model is at work\n\n"
 """A comment, which clients skip."""
@@ -69,6 +69,9 @@ class ServerRequests:
         signature: Signature,
         site: str,
         on_unreachable: Callable[[], None],
+        *,
+        check: Callable[[dict[str, Any]], None] = lambda _: None,
+        on_cut_off: Callable[[], None] = lambda: None,
     ) -> None:
         """Prepare to answer.
 
@@ -78,9 +81,12 @@ class ServerRequests:
             signature: as ``language_signature`` returns it.
             site: this site's name, for answers.
             on_unreachable: called when the server does not answer.
+            check: raises for a request that is not to be passed on.
+            on_cut_off: called when the server has dropped a request, which still counts as running.
         """
         self.server, self._model, self._signature = server, model, signature
         self._site, self._on_unreachable = site, on_unreachable
+        self._check_request, self._on_cut_off = check, on_cut_off
         self._running: set[_Exchange] = set()
         self._has_begun = threading.Event()
         """Set when a request begins."""
@@ -125,6 +131,10 @@ class ServerRequests:
                 self._has_begun.set()
                 try:
                     yield one
+                except (Unreachable, OSError, HTTPException):
+                    if not _is_over(work):
+                        self._on_cut_off()
+                    raise
                 finally:
                     with one.writing:
                         self._running.remove(one)
@@ -145,6 +155,7 @@ class ServerRequests:
     def _answer(self, work: Work, request: InferRequest, content: Any) -> None:
         if not isinstance(content, dict):
             raise UsageError("the request is not a JSON object")
+        self._check_request(content)
         path = PATHS.get(
             str(content.pop("task", "")),
             "/chat/completions" if "messages" in content else "/completions",
@@ -167,6 +178,8 @@ class ServerRequests:
         text, code = refusal(status, content)
         if status in (401, 403):  # the client's own token is not the reason
             text, status = f"the model server refuses this site: {text}", BAD_GATEWAY
+        elif code == PromptTooLong.code:  # llama.cpp has status 500 for an encoder's input
+            status = BAD_REQUEST
         elif status < 400:  # noqa: PLR2004 - HTTP's classes
             text, status = f"the model server answers with status {status}", BAD_GATEWAY
         body, work = error_body(text, code), one.work

@@ -7,7 +7,13 @@ from typing import Any
 
 import pytest
 
-from agent.config.settings import ModelCodePart, ServingPart, SiteSettings, UpstreamPart
+from agent.config.settings import (
+    LlamaServerPart,
+    ModelCodePart,
+    ServingPart,
+    SiteSettings,
+    UpstreamPart,
+)
 from agent.daemon.models.worker_plan import WorkerPlan, worker_plan
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.model_kinds import CODE, KINDS, LANGUAGE, UPSTREAM, ModelKind
@@ -101,7 +107,9 @@ def test_only_the_worker_of_an_upstream_hears_of_it_and_the_key_is_in_no_message
     kind: ModelKind, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("BIG_KEY", "sk-1")
-    launch = plan().dedicated(VERSION.as_kind(kind, "big/llama" * kind.needs_upstream))
+    launch = plan(llama_server=LlamaServerPart("/bin/true")).dedicated(
+        VERSION.as_kind(kind, "big/llama" * kind.needs_upstream)
+    )
     packed = TO_WORKER.pack(launch.settings)
     assert (launch.module, TO_WORKER.unpack(packed)) == (kind.worker, launch.settings)
     assert b"sk-1" not in packed

@@ -103,6 +103,6 @@ async def test_a_new_row_of_the_table_is_all_that_the_supervisor_needs(rig, monk
     )
     child.says(UP)
     await rig.settled()
-    child.says(worker_messages.ModelRefused(KEY, "it is starting"), LOADED)
+    child.says(worker_messages.ModelRefused(KEY, "it is starting", is_temporary=True), LOADED)
     assert isinstance(rig.events[-1], ModelReady)
     assert (child.was_killed, len(rig.children)) == (False, 1)

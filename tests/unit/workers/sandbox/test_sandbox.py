@@ -389,3 +389,34 @@ def test_without_confinement_the_same_statements_work(tmp_path: Path) -> None:
     assert len(chosen) == 6
     for statement in chosen:
         exec(statement, {"os": os, "folder": tmp_path})
+
+
+def test_a_server_may_only_listen_in_its_folder_and_become_its_program(tmp_path: Path) -> None:
+    (tmp_path / "own").mkdir()
+    (tmp_path / "own/secret").write_text("x")
+    program = """
+import os, socket, sys
+from pathlib import Path
+from agent.workers.sandbox.sandbox import confine_server
+confine_server(Path("/bin/echo").resolve(), Path("own"), read=[])
+server = socket.socket(socket.AF_UNIX)
+server.bind("own/server.sock")
+server.listen()
+for statement in sys.argv[1:]:
+    try:
+        exec(statement)
+    except PermissionError:
+        continue
+    print(statement, flush=True)
+os.execv("/bin/echo", ["echo", "it runs"])
+"""
+    refused = (
+        "socket.socket(socket.AF_UNIX).connect('own/server.sock')", "socket.socket(socket.AF_UNIX).bind('other.sock')",
+        "socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)", "socket.socket()", "socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)",
+        "open('own/secret')", "open('own/new', 'w')", "os.fork()", "os.execv('/bin/true', ['true'])",
+    )  # fmt: skip
+    done = subprocess.run(
+        [sys.executable, "-c", program, *refused], cwd=tmp_path, env={"PYTHONPATH": str(REPOSITORY)},
+        capture_output=True, text=True, timeout=50, check=False,
+    )  # fmt: skip
+    assert (done.stdout, done.stderr) == ("it runs\n", "")

@@ -1,0 +1,146 @@
+"""Decides whether a GGUF model is published as it is, for llama-server, or converted, so that every site can serve it."""
+
+import argparse
+import base64
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from agent.cli.models.gguf_files import check_sizes, open_gguf
+from agent.cli.models.model_files import ModelFile
+from agent.cli.models.push_documents import present_deployment, wanted_deployment
+from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX
+from agent.cli.shared.catalog_document_submission import find_body
+from agent.cli.shared.client import AdminClient
+from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.output import abridged, clean
+from agent.foundation.errors import UsageError
+from agent.foundation.ids import ID_BYTES, Digest
+from agent.wire.catalog_documents import BODIES, ModelVersion
+from agent.wire.model_kinds import GGUF, LANGUAGE, ModelKind
+
+Files = tuple[ModelFile, ...]
+_NOT_ONE_FILE = "a model with a projector or in parts cannot be converted"
+_INSTALL = (
+    "install llama.cpp's llama-server at a site and restart its agent, or name sites that have it with --sites;"
+    " --as-is publishes the model for sites that get it later"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Sites:
+    """The living sites that a push is for."""
+
+    able: tuple[str, ...]
+    """Those with llama-server."""
+    lacking: tuple[str, ...]
+    can_try: bool
+    """Whether the pushing site has it."""
+    former: ModelKind | None
+    """The kind of the version that is pushed again, or else of the deployed one."""
+
+
+@contextmanager
+def gguf_model(
+    args: argparse.Namespace, convert: Callable[[Path], AbstractContextManager[Files]]
+) -> Iterator[tuple[ModelKind, Files]]:
+    """Open the files to publish; sets ``args.no_check`` if this site cannot try them.
+
+    Raises:
+        UsageError: no site that it is for could serve the model; says why.
+    """
+    with ExitStack() as stack:
+        files = open_gguf(args.file, args.projector, stack)
+        path = Path(files[0].name)
+        if _must_convert(args, files):
+            yield LANGUAGE, stack.enter_context(convert(path))
+            return
+        sites = _sites(admin_client(args), args)
+        if not args.as_is and len(files) == 1 and (reason := _why_converted(sites)):
+            try:
+                converted = stack.enter_context(convert(path))
+            except UsageError as error:
+                if not sites.able:
+                    mend = f"{error.mend}. To serve it as it is, {_INSTALL}"
+                    raise UsageError(error.what, why=error.why, mend=mend) from None
+            else:
+                _note(f"it is converted, because {reason}; --as-is leaves it to llama-server")
+                yield LANGUAGE, converted
+                return
+        if not (sites.able or args.as_is or sites.former is GGUF):
+            what = f"{args.file} needs llama-server, and none of its sites has it"
+            raise UsageError(what, why=_NOT_ONE_FILE, mend=_INSTALL)
+        check_sizes(files)
+        _note_gaps(args, sites)
+        yield GGUF, files
+
+
+def check_no_gguf_options(args: argparse.Namespace) -> None:
+    """Raise ``UsageError`` if the command has options that only GGUF files take."""
+    given = {"--projector": args.projector, "--as-is": args.as_is, "--convert": args.convert}
+    for option in filter(given.get, given):
+        raise UsageError(
+            f"{option} does nothing for {args.file}",
+            why="it is only for GGUF files",
+            mend="leave it out",
+        )
+
+
+def _must_convert(args: argparse.Namespace, files: Files) -> bool:
+    """Whether an option asks for what only a converted model has."""
+    given = {"--convert": args.convert, "--golden": args.golden}
+    option = next(filter(given.get, given), "")
+    if option and (args.as_is or len(files) > 1):
+        raise UsageError(
+            f"{option} is only for a GGUF file that is converted",
+            why="--as-is is given too" if args.as_is else _NOT_ONE_FILE,
+            mend="leave it out",
+        )  # fmt: skip
+    return bool(option)
+
+
+def _why_converted(sites: Sites) -> str:
+    """Return why a single file is converted if that is possible; empty if it is not to be."""
+    if sites.former is GGUF:
+        return ""
+    if sites.former is LANGUAGE:  # applications rely on its answers, and on its golden question
+        return "the version before it is"
+    if sites.lacking:
+        return f"there is no llama-server at {_names(sites.lacking)}"
+    return "" if sites.able else "none of its sites is known to have llama-server"
+
+
+def _note_gaps(args: argparse.Namespace, sites: Sites) -> None:
+    if sites.lacking:
+        _note(f"there is no llama-server at {_names(sites.lacking)}; requests are forwarded from there")  # fmt: skip
+    if not (sites.can_try or args.no_check):
+        _note("it is not tried before it is published, because this site has no llama-server")
+        args.no_check = True
+
+
+def _sites(client: AdminClient, args: argparse.Namespace) -> Sites:
+    placed = client.get("/1/publishing", model=args.name)
+    deployment = wanted_deployment(args, placed, client.get("/1/status")["name"], GGUF, "0")
+    residency = tuple(placed["residency"]) if args.residency is None else args.residency
+    version = ModelVersion(args.name, "0", Digest(bytes(ID_BYTES)), 0, "onnx", residency)
+    bodies = [base64.b64encode(BODIES.pack(one)).decode() for one in (version.as_kind(GGUF), deployment)]  # fmt: skip
+    (plan,) = client.post("/1/publishing/plan", {"bodies": bodies})["plans"]
+    present = present_deployment(placed)
+    numbers = filter(None, (args.version, present and present.version))
+    known = (find_body(client, ModelVersion, "model", f"{args.name}:{one}") for one in numbers)
+    former = next((one.kind for one in known if one is not None), None)
+    if "lacking" not in plan:  # an older agent
+        return Sites((), tuple(plan["expected"]), False, former)
+    return Sites(
+        tuple(plan["expected"]), tuple(plan["lacking"]), placed["has_llama_server"], former
+    )
+
+
+def _names(sites: tuple[str, ...]) -> str:
+    return abridged([clean(one) for one in sites], NAMES_SHOWN_MAX)
+
+
+def _note(text: str) -> None:
+    print(f"atoll: {text}", file=sys.stderr)

@@ -1,0 +1,112 @@
+"""A GGUF model as llama-server is to run it: the names of its files, the server's settings, and the requests that it takes.
+
+Source: llama.cpp ``tools/server/README.md``.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from agent.foundation.errors import Malformed, UsageError
+from agent.serving.language.gguf_header import GgufHeader, read_header, task_of
+from agent.serving.language.tasks import EMBED, GENERATE, RERANK, check_task
+from agent.wire.worker_settings import LlamaServerSettings
+
+PROJECTOR: Final = "projector.gguf"
+CACHE_TOKENS_MIN, CACHE_TOKENS_MAX = 512, 32_768
+"""The server takes all memory of its cache at the start, also on a GPU, and some models are trained for a million tokens."""
+ENCODER_TOKENS_MAX: Final = 8192
+"""An encoder reads a text in one step, whose memory grows with the square of this."""
+
+_HOLDING_PICTURES: Final = ("messages", "input", "content", "output", "task", "request")
+"""Keys that lead to pictures; the last two lead to the original of a translated request."""
+
+
+@dataclass(frozen=True, slots=True)
+class LlamaServerModel:
+    """The open files of a model."""
+
+    files: Mapping[str, int]
+    """Descriptors by the names under which llama-server finds them; the first part is first."""
+    header: GgufHeader
+    task: str
+
+    def environment(self, name: str, folder: str, settings: LlamaServerSettings) -> dict[str, str]:
+        """Return the server's settings; ``folder`` has the files.
+
+        They are variables, because the operator's options override these, and an older server ignores those that it lacks.
+        """
+        token_bytes = max(self.header.token_bytes, 1)
+        longest = self.header.context or CACHE_TOKENS_MAX
+        fitting = max(CACHE_TOKENS_MIN, settings.cache_bytes // token_bytes)
+        tokens = min(settings.requests * longest, fitting, CACHE_TOKENS_MAX)
+        found: dict[str, object] = {
+            "MODEL": f"{folder}/{next(iter(self.files))}", "ALIAS": name, "JINJA": 1, "THREADS": settings.threads,
+            "N_PARALLEL": settings.requests, "KV_UNIFIED": 1, "CTX_SIZE": tokens,
+            "CACHE_RAM": max(0, settings.cache_bytes - tokens * token_bytes) >> 20,
+        }  # fmt: skip
+        if PROJECTOR in self.files:
+            found["MMPROJ"] = f"{folder}/{PROJECTOR}"
+        if self.task != GENERATE:
+            found["EMBEDDINGS" if self.task == EMBED else "RERANKING"] = 1
+            found["BATCH"] = found["UBATCH"] = min(longest, tokens, ENCODER_TOKENS_MAX)
+        return {f"LLAMA_ARG_{key}": str(value) for key, value in found.items()}
+
+    def check(self, request: Mapping[str, Any]) -> None:
+        """Refuse mistakes to which the server answers with status 500, which would count against the model.
+
+        Raises:
+            UsageError: says what is wrong.
+        """
+        task = request.get("task")
+        check_task({"task": task if task in (EMBED, RERANK) else GENERATE}, self.task)
+        for url in _pictures(request):
+            if PROJECTOR not in self.files:
+                raise UsageError(
+                    "this model takes no pictures",
+                    mend="if it has a projector file, push it again with --projector",
+                )
+            if url.startswith(("http", "file:")):
+                raise UsageError(
+                    "a picture is given by its URL",
+                    why="a site fetches nothing for a request",
+                    mend="send its content: data:image/png;base64,...",
+                )
+
+
+def read_model(descriptors: Sequence[int]) -> LlamaServerModel:
+    """Find out what each file is.
+
+    Raises:
+        Malformed: they are not one complete model.
+    """
+    headers = {one: read_header(one) for one in descriptors}
+    parts = {one: header for one, header in headers.items() if not header.is_projector}
+    ordered = [*parts.values()]
+    places = [(place, len(parts)) for place in range(1, len(parts) + 1)]
+    if not parts or [(one.part, one.parts) for one in ordered] != places:
+        raise Malformed(
+            "the catalog does not name all parts of the model",
+            why="a command of Atoll 0.1 drops them when it changes the version",
+            mend="push the model again, under a new version",
+        )
+    files = {f"model-{one.part:05}-of-{len(parts):05}.gguf": file for file, one in parts.items()}
+    if projectors := headers.keys() - parts.keys():
+        files[PROJECTOR] = min(projectors)
+    return LlamaServerModel(files, ordered[0], task_of(ordered))
+
+
+def _pictures(request: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the URL of each picture, in the forms of OpenAI and Anthropic; empty for one that has none."""
+    waiting: list[Any] = [request]
+    while waiting:
+        match waiting.pop():
+            case list(items):
+                waiting += items
+            case {"type": "image_url" | "input_image" | "image"} as part:
+                given = part.get("image_url") or part.get("source")
+                yield str(given.get("url", "") if isinstance(given, dict) else given)
+            case dict(outer):
+                waiting += map(outer.get, _HOLDING_PICTURES)
+            case _:
+                pass

@@ -1,0 +1,165 @@
+"""Starts llama-server for one model, and connects to it.
+
+The server gets its files as links in a temporary folder, where it also makes its socket. The folder is deleted once the model
+is loaded. From then on only this process can reach the socket, through a descriptor, and nothing is left if it is killed.
+"""
+
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from agent.drivers.network.model_server_client import ModelServer, ServerConnection
+from agent.drivers.system.python_command import module_command
+from agent.foundation.errors import AtollError, Unreachable
+from agent.wire.worker_settings import LlamaServerSettings
+from agent.workers.runtime.control_channel import start_thread
+from agent.workers.runtime.exceptions import LoadRefused
+from agent.workers.upstream.llama_server_model import LlamaServerModel
+
+SANDBOX: Final = "agent.workers.upstream.llama_server_sandbox"
+SOCKET: Final = "server.sock"
+"""The ending tells llama-server that this is not a host's name."""
+LOAD_S_MAX: Final = 3600.0
+"""Time to read a terabyte from a disk."""
+END_S: Final = 5.0
+"""A process closes its connections a moment before it has ended."""
+POLL_S: Final = 0.05
+LINE_BYTES_MAX: Final = 4096
+_FAULT: Final = re.compile(r"(?:error|failed|unknown|invalid|GGML_ASSERT)\b.*", re.IGNORECASE)
+"""The first line with one of these words names the cause; those after it only say that loading has failed."""
+
+
+@dataclass(frozen=True, slots=True)
+class SocketServer(ModelServer):
+    """A model server on a Unix socket."""
+
+    path: str = ""
+
+    def connect(self, timeout_s: float | None = None) -> ServerConnection:
+        """As ``ModelServer.connect``."""
+        connected = socket.socket(socket.AF_UNIX)
+        try:
+            connected.settimeout(timeout_s)
+            connected.connect(self.path)
+        except OSError as error:
+            connected.close()
+            raise self.unreachable(error) from None
+        return ServerConnection(self, connected, "localhost", 80)
+
+    def unreachable(self, error: Exception) -> Unreachable:
+        """As ``ModelServer.unreachable``."""
+        return Unreachable(
+            "llama-server does not answer",
+            why=(error.strerror if isinstance(error, OSError) else "") or type(error).__name__,
+            mend="the site starts it again; ask again",
+        )
+
+
+class LlamaServerProcess:
+    """The server of one model, which may be started again after it has ended."""
+
+    def __init__(self, settings: LlamaServerSettings) -> None:
+        self._settings = settings
+        self._socket = os.open(os.devnull, os.O_PATH)
+        """Stands for the socket of the latest server. Its number never changes, because other threads use it."""
+        self.server = SocketServer("http://llama-server", path=f"/proc/self/fd/{self._socket}")
+        self._process: subprocess.Popen[bytes] | None = None
+        self._has_ended = threading.Event()
+        self._fault = ""
+        """What the server has printed about why it fails."""
+        self._last_line: deque[str] = deque(maxlen=1)
+
+    def start(self, name: str, model: LlamaServerModel, on_end: Callable[[], None]) -> None:
+        """Start the server, and wait until it has loaded the model. It ends with the calling thread.
+
+        ``name``: the model's name in answers. ``on_end`` is called by another thread when the server has ended.
+
+        Raises:
+            LoadRefused: it has ended, or takes too long.
+        """
+        # Those limits are for this process's numpy.
+        inherited = {key: one for key, one in os.environ.items() if not key.endswith("_NUM_THREADS")}  # fmt: skip
+        settings = self._settings
+        with tempfile.TemporaryDirectory(prefix="atoll-") as folder:
+            for file, descriptor in model.files.items():
+                Path(folder, file).symlink_to(f"/proc/self/fd/{descriptor}")
+            command = module_command(
+                SANDBOX, folder, str(settings.memory_bytes),
+                settings.program, *settings.options, "--host", f"{folder}/{SOCKET}",
+            )  # fmt: skip
+            environment = inherited | model.environment(name, folder, settings) | {"HOME": folder}
+            # It does not work in the folder: Intel's MKL ends a process whose working folder is deleted.
+            self._process = process = subprocess.Popen(
+                command, cwd="/", env=environment, pass_fds=[*model.files.values()],
+                stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+            )  # fmt: skip
+            self._has_ended, self._fault = threading.Event(), ""
+            start_thread("output", self._copy_output, process, on_end)
+            until = time.monotonic() + LOAD_S_MAX
+            while not self._has_loaded(Path(folder, SOCKET)):
+                if self._has_ended.wait(POLL_S):
+                    raise self._refusal(self.stop())
+                if time.monotonic() > until:
+                    self.stop()
+                    raise LoadRefused(f"llama-server has not loaded it in {LOAD_S_MAX:g} s")
+
+    def stop(self) -> str:
+        """End the server, unless it has ended; return how it has."""
+        assert self._process is not None
+        self._process.kill()
+        self._has_ended.wait()
+        status = self._process.returncode
+        return f"exit code {status}" if status >= 0 else f"killed by {signal.Signals(-status).name}"
+
+    def has_crashed(self) -> bool:
+        """Whether the server has just ended by a fault of its own."""
+        process, has_ended = self._process, self._has_ended.wait(END_S)
+        assert process is not None
+        return has_ended and -process.returncode not in (0, signal.SIGKILL, signal.SIGTERM)
+
+    def _has_loaded(self, address: Path) -> bool:
+        try:
+            found = os.open(address, os.O_PATH | os.O_NOFOLLOW)
+            os.dup2(found, self._socket, inheritable=False)
+            os.close(found)
+            with self.server.connect(LOAD_S_MAX) as connection:
+                return connection.ask("GET", "/health").status == 200  # noqa: PLR2004 - OK
+        except (FileNotFoundError, AtollError):
+            return False
+
+    def _refusal(self, end: str) -> LoadRefused:
+        why = self._fault or "".join(self._last_line)
+        if "SIGKILL" in end:
+            why = "probably it does not fit the memory"
+        is_old = "unknown" in why
+        return LoadRefused(
+            f"llama-server cannot load it ({end})",
+            why=why,
+            mend="a newer llama.cpp may know it" if is_old else "atoll model logs shows its output",
+        )
+
+    def _copy_output(self, process: "subprocess.Popen[bytes]", on_end: Callable[[], None]) -> None:
+        """Copy the server's output to the model's log, until it ends."""
+        assert process.stdout is not None
+        with process:
+            for line in iter(partial(process.stdout.readline, LINE_BYTES_MAX), b""):
+                with suppress(OSError):  # a full disk must not end the server
+                    os.write(sys.stderr.fileno(), line)
+                self._last_line.append(text := line.decode("utf-8", "replace").strip())
+                if not self._fault and (found := _FAULT.search(text)):
+                    self._fault = found[0]
+        self._has_ended.set()
+        on_end()

@@ -1,0 +1,99 @@
+"""The worker of a GGUF model: it runs llama-server, starts it again when it ends, and passes requests on to it.
+
+``python -m agent.workers.upstream.llama_server_worker --channel-fd N`` is started by the control process. To the site it is like
+the worker of an upstream model. Only the server is confined, because only the server runs the model.
+"""
+
+import os
+import sys
+import time
+
+from agent.drivers.processes.blocking_channel import (
+    BlockingChannel,
+    exit_with_parent,
+    inherited_descriptor,
+)
+from agent.foundation.errors import AtollError
+from agent.serving.language.model_interface import language_signature
+from agent.wire.worker_messages import LoadModel, ModelLoaded, ModelRefused
+from agent.wire.worker_settings import LlamaServerSettings
+from agent.workers.runtime.control_channel import ControlChannel, refusal, start_thread
+from agent.workers.upstream.llama_server_model import LlamaServerModel, read_model
+from agent.workers.upstream.llama_server_process import LlamaServerProcess
+from agent.workers.upstream.model_server_proxy import (
+    ASSUMED_US,
+    CHECK_EVERY_S,
+    RETRY_EVERY_S,
+    ModelServerWorker,
+)
+from agent.workers.upstream.model_server_requests import ServerRequests
+
+
+class LlamaServerWorker(ModelServerWorker):
+    """Handles the control process's messages, while other threads keep the server running and pass requests on."""
+
+    def __init__(self, control: ControlChannel, settings: LlamaServerSettings) -> None:
+        self._process = LlamaServerProcess(settings)
+        super().__init__(control, self._process.server)
+
+    def _load(self, message: LoadModel, descriptors: list[int]) -> None:
+        try:
+            model = read_model(descriptors[:-2] if message.accuracy_min else descriptors)
+        except AtollError as error:
+            self._control.send(refusal(message.key, error))
+            return
+        signature = language_signature(message.name, message.version, (), model.task)
+        self._requests = ServerRequests(
+            self._server, message.name, signature, message.site, self._has_failed.set,
+            check=model.check, on_cut_off=self._end_if_crashed,
+        )  # fmt: skip
+        loaded = ModelLoaded(
+            message.key, ("llama-server",), signature.metadata().decode(), ASSUMED_US
+        )
+        start_thread("server", self._keep_running, message.name, model, loaded)
+        start_thread("requests", self._requests.watch)
+
+    def _keep_running(self, name: str, model: LlamaServerModel, loaded: ModelLoaded) -> None:
+        """Start the server again and again, until it fails to load the model; then the site checks the files."""
+        while True:
+            try:
+                self._process.start(name, model, self._has_failed.set)
+            except (AtollError, OSError) as error:
+                self._control.send(refusal(loaded.key, error))
+                return
+            self._control.send(loaded)
+            self._wait_for_silence()
+            reason = f"llama-server has ended ({self._process.stop()}), and is started again"
+            self._control.send(ModelRefused(loaded.key, reason, is_temporary=True))
+            time.sleep(RETRY_EVERY_S)
+
+    def _end_if_crashed(self) -> None:
+        """End with a server that has crashed under a request. Then the request fails, and does not crash other sites, too."""
+        if self._process.has_crashed():
+            os._exit(1)
+
+    def _wait_for_silence(self) -> None:
+        """Wait until the server has ended, or does not even list its model."""
+        while True:
+            self._has_failed.wait(CHECK_EVERY_S)
+            self._has_failed.clear()
+            try:
+                self._server.models()
+            except AtollError:
+                return
+
+
+def main() -> None:
+    """Run until the control process closes the channel."""
+    exit_with_parent()
+    control = ControlChannel(BlockingChannel.from_descriptor(inherited_descriptor()))
+    worker = LlamaServerWorker(control, control.settings(LlamaServerSettings))
+    control.send_ready("llama-server", "none: the server has its own")
+    worker.run()
+
+
+if __name__ == "__main__":
+    # Skip the interpreter's shutdown: threads may wait for the server, which ends with this process.
+    main()
+    sys.stdout.flush()
+    os._exit(0)

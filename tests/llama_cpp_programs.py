@@ -1,0 +1,58 @@
+"""The real llama.cpp for tests: conda-forge's build, installed once."""
+
+import asyncio
+import fcntl
+import shutil
+import subprocess
+from pathlib import Path
+
+BUILD = "9222"
+PACKAGE = f"llama.cpp =={BUILD} cpu_*"
+CACHE = Path(__file__).parents[1] / ".cache"
+
+
+def program(name: str = "llama-server") -> Path:
+    """Return one of its programs."""
+    CACHE.mkdir(exist_ok=True)
+    prefix = CACHE.resolve() / f"llama.cpp-{BUILD}"
+    with (CACHE / "llama.cpp.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # another test process may install it, too
+        if not (prefix / "complete").exists():
+            shutil.rmtree(prefix, ignore_errors=True)
+            install(prefix)
+            (prefix / "complete").touch()
+    return prefix / "bin" / name
+
+
+def install(prefix: Path) -> None:
+    """Use micromamba, which knows the machine's mirrors. Debian 12 has no client for conda-forge, but pip has a library."""
+    if shutil.which("micromamba"):
+        options = "--yes", "--quiet", "--override-channels", "--channel", "conda-forge"
+        subprocess.run(["micromamba", "create", *options, "--prefix", prefix, PACKAGE], check=True)
+        return
+    import rattler  # noqa: PLC0415 - most machines never need it
+
+    async def solve_and_install() -> None:
+        machine = rattler.VirtualPackage.detect()
+        records = await rattler.solve(["conda-forge"], [PACKAGE], virtual_packages=machine)
+        await rattler.install(records, prefix, show_progress=False)
+
+    asyncio.run(solve_and_install())
+
+
+def split(model: Path, tensors: int) -> list[Path]:
+    """Cut a model into parts of so many tensors, in a folder beside it."""
+    (folder := model.with_suffix("")).mkdir()
+    words = ["--split-max-tensors", str(tensors), model, folder / model.stem]
+    subprocess.run([program("llama-gguf-split"), *words], check=True, capture_output=True)
+    return sorted(folder.iterdir())
+
+
+def continuation(model: Path, prompt: str, tokens: int) -> str:
+    """Return the likeliest tokens after a prompt, as llama.cpp's own example finds them."""
+    # Not llama-completion, which may exit before its log thread has printed the last tokens.
+    done = subprocess.run(
+        [program("llama-simple"), "-m", model, "-n", str(tokens), prompt],
+        env={"OMP_THREAD_LIMIT": "1"}, check=True, capture_output=True,
+    )  # fmt: skip
+    return done.stdout.decode().partition(prompt)[2].strip()

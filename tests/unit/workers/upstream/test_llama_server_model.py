@@ -1,0 +1,70 @@
+"""What llama-server is told about a model, and which requests it is spared."""
+
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from agent.foundation.errors import Malformed, UsageError
+from agent.serving.language.gguf_header import GgufHeader
+from agent.wire.worker_settings import LlamaServerSettings
+from agent.workers.upstream.llama_server_model import PROJECTOR, LlamaServerModel, read_model
+from tests.unit.workers.tiny_gguf_models import about, generator, projector
+
+
+def model(context: int = 4096, *files: str) -> LlamaServerModel:
+    """A token takes 1 KiB."""
+    settings = {"context_length": context, "block_count": 1, "attention.head_count": 1, "embedding_length": 256}  # fmt: skip
+    values = {"general.architecture": "x"} | {f"x.{name}": one for name, one in settings.items()}
+    return LlamaServerModel(dict.fromkeys(("m", *files), 0), GgufHeader(values, ()), "generate")
+
+
+def test_a_version_that_has_lost_a_part_is_refused(tmp_path: Path) -> None:
+    generator(tmp_path / "m.gguf", part_tensors=30)
+    projector(tmp_path / "p.gguf")
+    with ExitStack() as stack:
+        one, two, three, seeing = (stack.enter_context(path.open("rb")).fileno() for path in sorted(tmp_path.iterdir()))  # fmt: skip
+        assert [*read_model([one, seeing, two, three]).files.values()] == [one, two, three, seeing]
+        for files in ([one, seeing], [one], [one, two], [one, three, two], [seeing]):
+            with pytest.raises(Malformed, match="does not name all parts"):
+                read_model(files)
+
+
+@pytest.mark.parametrize(
+    ("context", "mib", "tokens", "spare_mib"),
+    [(4096, 100, 16_384, 84), (4096, 2, 2048, 0), (1 << 20, 100, 32_768, 68), (4096, 0, 512, 0)],
+)
+def test_the_caches_together_keep_to_the_memory_for_texts(
+    context: int, mib: int, tokens: int, spare_mib: int
+) -> None:
+    found = model(context).environment("m", "/", LlamaServerSettings("x", mib << 20, requests=4))
+    assert (found["LLAMA_ARG_CTX_SIZE"], found["LLAMA_ARG_CACHE_RAM"]) == (f"{tokens}", f"{spare_mib}")  # fmt: skip
+
+
+def requests_with(url: str) -> list[dict]:
+    image = {"type": "image", "source": {"type": "url", "url": url}}
+    return [
+        {"messages": about(url)},
+        {
+            "messages": [],
+            "task": {"path": "/messages", "request": {"messages": [{"content": [image]}]}},
+        },
+        {"input": [{"role": "user", "content": [{"type": "input_image", "image_url": url}]}]},
+        {"messages": [{"role": "user", "content": [{"type": "tool_result", "content": [image]}]}]},
+    ]
+
+
+def test_pictures_need_a_projector_and_must_be_in_the_request() -> None:
+    for request in requests_with("data:image/png;base64,AAAA"):
+        model(1, PROJECTOR).check(request)
+        with pytest.raises(UsageError, match="takes no pictures"):
+            model().check(request)
+    for request in (*requests_with("https://example.org/a.png"), *requests_with("file:///a.png")):
+        with pytest.raises(UsageError, match="fetches nothing"):
+            model(1, PROJECTOR).check(request)
+    model().check({"messages": [{"content": "https://example.org"}, None, 3, {"type": []}]})
+
+
+def test_a_request_for_another_task_is_told_the_right_path() -> None:
+    with pytest.raises(UsageError, match="/v1/chat/completions"):
+        model().check({"task": "embedding", "input": "text"})
