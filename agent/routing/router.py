@@ -117,6 +117,10 @@ class Router:
         """Whether any other site may answer."""
         return next(self._eligible(request, set(), now_s), None) is not None
 
+    def is_served_elsewhere(self, key: bytes) -> bool:
+        """Whether any other site serves a model."""
+        return bool(self._index.serving(key))
+
     def serving(self, key: bytes) -> Iterator[RemoteSite]:
         """Yield the other sites that serve a model."""
         return self._index.members(self._index.serving(key))

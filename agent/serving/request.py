@@ -85,6 +85,7 @@ class InferRequest:
     parameters: dict[str, Any] = field(default_factory=dict)
 
 
+@lru_cache(REMEMBERED_MAX)  # asked three times for a request
 def header_length(text: str | None, body_bytes: int) -> int | None:
     """Parse the header with the length of the JSON part; None without a header.
 

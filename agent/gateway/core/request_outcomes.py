@@ -75,18 +75,18 @@ class Forward:
 class Measurement:
     """Passes the outcome of a ``with`` block to ``record``; the block completes it if it does not raise."""
 
-    __slots__ = ("_outcome", "_record")
+    __slots__ = ("_record", "outcome")
 
     def __init__(self, record: Callable[[RequestOutcome], None]) -> None:
-        self._record, self._outcome = record, RequestOutcome(begun_s=monotonic_s())
+        self._record, self.outcome = record, RequestOutcome(begun_s=monotonic_s())
 
     def __enter__(self) -> RequestOutcome:
         """Return the outcome."""
-        return self._outcome
+        return self.outcome
 
     def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         """Record it."""
-        outcome = self._outcome
+        outcome = self.outcome
         if error is None:
             pass
         elif isinstance(error, AtollError):

@@ -142,9 +142,9 @@ class Forwarding:
 
     def is_better(self, routing: RoutingRequest, local: Eligibility) -> bool:
         """Whether another site would answer clearly sooner than this one, which could answer itself."""
-        if routing.hops:
-            return False
         key, state = routing.model.key, self._state
+        if routing.hops or not state.router.is_served_elsewhere(key):
+            return False
         admission, runners = state.queue(key)
         wait_ms = admission.wait_s(runners) * 1000
         if (service_us := state.text_us(routing)) is not None:

@@ -320,8 +320,9 @@ class Endpoints:
         measurement = self._inference.recorder.request(
             request_id, application, is_received=caller is not None
         )
+        outcome = measurement.outcome
         try:
-            with measurement as outcome:
+            with measurement:
                 asked = self._begin(request, request_id, caller, application, outcome)
                 response = await answer(request, asked, outcome)
         except AtollError as error:
