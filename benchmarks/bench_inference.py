@@ -1,6 +1,7 @@
 """Inference at one site: speed compared with other model servers, and behavior under faults and overload.
 
 Run: make bench-inference       (or: python benchmarks/bench_inference.py [--only PART ...])
+``--only small_model`` compares just the tiny model with the minimal server, in a minute.
 Installs what it needs: BentoML, MLServer, LitServe and PyTriton in environments of their own, three ONNX models from
 packages, and wrk (as root, from Debian).
 
@@ -23,7 +24,7 @@ from report import publish
 
 def main() -> int:
     """Measure and publish; 1 if a part failed."""
-    names = ["other_servers", *inference_scenarios.PARTS]
+    names = ["other_servers", "small_model", *inference_scenarios.PARTS]
     parser = harness.argument_parser(__doc__)
     parser.add_argument("--only", choices=names, nargs="+", help="measure only these parts")
     parser.add_argument(
@@ -33,6 +34,7 @@ def main() -> int:
     asked = parser.parse_args()
     parts = inference_scenarios.PARTS | {
         "other_servers": partial(inference_comparison.measure, asked.peers),
+        "small_model": inference_comparison.small_model,
         "memory_drift": partial(inference_scenarios.drift, asked.drift_requests),
     }
     wanted = asked.only or names

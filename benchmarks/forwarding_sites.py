@@ -33,6 +33,8 @@ def main() -> None:
     serving, forwarding = cluster.sites[:2]
     try:
         cluster.found()
+        with serving.config.open("a") as config:
+            config.write("[serving]\nthreads = 1\n")  # as ONNX Runtime has in the comparison
         serving.start()
         until("the first site is up", 60, lambda: _is_up(serving))
         cluster.join(forwarding)

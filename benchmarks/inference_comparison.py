@@ -19,6 +19,8 @@ from report import Row, row
 
 CONCURRENCY = (1, 8)
 SLICES, SLICE_S = 5, 1.0
+SMALL_SLICES = 20
+OF_FLOOR = 0.9
 RAW_S = 0.4
 ADDED_MS = {"vad": 0.8, "cls": 1.2, "det": 1.8}
 SHARE = {"vad": 0.25, "cls": 0.65, "det": 0.88}
@@ -77,6 +79,26 @@ def measure(names: list[str]) -> list[Row]:
     return _rows(found, limit)
 
 
+def small_model() -> list[Row]:
+    """Only the tiny model at concurrency 8, in more slices: each is compared with the minimal server's slice next to it."""
+    found: dict[str, list[dict[str, float]]] = {ATOLL: [], FLOOR: []}
+    with scratch() as folder:
+        servers = [Site(folder / "site", "batch_rows_max = 1"), floor()]
+        with running(*servers):
+            for _ in range(1 + SMALL_SLICES):
+                for server in servers:
+                    found[server.name].append(_slice(server, "vad", 8))
+                servers.reverse()
+    ours, least = found[ATOLL][1:], found[FLOOR][1:]  # the first ones warm up
+    rows = [
+        row(f"vad: {name} at concurrency 8", [one[key] for one in ours], unit,
+            others={FLOOR: statistics.median(one[key] for one in least)})
+        for name, key, unit in (("CPU time of a request", "cpu_ms", "ms"), ("requests a second", "rps", "/s"))
+    ]  # fmt: skip
+    ratios = [one["rps"] / other["rps"] for one, other in zip(ours, least, strict=True)]
+    return [*rows, row(f"vad: the same, relative to {FLOOR}", ratios, "x", OF_FLOOR, is_least=True)]
+
+
 def _alone(server: Server, *, is_compared: bool = True) -> Found:
     """Start, memory, and unless the server ``is_compared`` side by side later, its speed."""
     found = Found()
@@ -104,10 +126,15 @@ def _load(servers: Sequence[Server], found: dict[str, Found]) -> None:
     for model in payloads.MODELS:
         for concurrency in CONCURRENCY:
             for server in servers:
-                seen = server.load(model, concurrency, SLICE_S)
-                if seen["refused"] or seen["broken"]:
-                    raise RuntimeError(f"{server.name} fails requests of {model}: {seen}")
+                seen = _slice(server, model, concurrency)
                 found[server.name].slices.setdefault((model, concurrency), []).append(seen)
+
+
+def _slice(server: Server, model: str, concurrency: int) -> dict[str, float]:
+    seen = server.load(model, concurrency, SLICE_S)
+    if seen["refused"] or seen["broken"]:
+        raise RuntimeError(f"{server.name} fails requests of {model}: {seen}")
+    return seen
 
 
 def _rows(found: dict[str, Found], limit: dict[str, dict[str, float]]) -> list[Row]:
@@ -139,7 +166,7 @@ def _rows(found: dict[str, Found], limit: dict[str, dict[str, float]]) -> list[R
         rows += [
             row(f"{model}: the same, relative to raw ONNX Runtime in two threads", share(ours), "x", SHARE[model],
                 is_least=True, others={FLOOR: least}),
-            row(f"{model}: the same, relative to {FLOOR}", middle(share(ours)) / least, "x", 0.85, is_least=True),
+            row(f"{model}: the same, relative to {FLOOR}", middle(share(ours)) / least, "x", OF_FLOOR, is_least=True),
             row(f"{model}: CPU time of a request at concurrency 8", ours.all(model, 8, "cpu_ms"), "ms", CPU_MS[model],
                 others={FLOOR: found[FLOOR].median(model, 8, "cpu_ms")}),
         ]  # fmt: skip

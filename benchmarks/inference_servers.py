@@ -14,7 +14,8 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+import tomllib
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -33,6 +34,8 @@ HOST = "127.0.64.1"
 FLOOR, ATOLL = "aiohttp + uvloop + thread", "Atoll"
 THREADS = 2
 """Runs at once, at every server. (Atoll's default would leave one of two cores free.)"""
+EQUAL_WORK = {"threads": THREADS, "threads_per_run": 1, "fuse_operators": "false"}
+"""Settings with which Atoll's engine does the same as that of the other servers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -282,16 +285,23 @@ class Site(Server):
     """A founded site with the three models in its catalog."""
 
     def __init__(
-        self, folder: Path, settings: str = "", models: tuple[str, ...] = tuple(payloads.MODELS)
+        self,
+        folder: Path,
+        settings: str = "",
+        models: tuple[str, ...] = tuple(payloads.MODELS),
+        *,
+        host: str = HOST,
+        unless_set: Mapping[str, object] = EQUAL_WORK,
     ) -> None:
-        """Found it, push the models, and stop it again; ``settings`` is more of ``[serving]``."""
+        """Found it, push the models, and stop it again; ``settings`` and ``unless_set`` are more of ``[serving]``."""
         from agent.cli.shared.client import AdminClient
 
         self.site_folder, self.config = folder, folder / "atoll.toml"
+        self._unless_set = unless_set
         folder.mkdir(parents=True)
         atoll = [sys.executable, "-m", "agent"]
         super().__init__(
-            ATOLL, [*atoll, "run", "--config", str(self.config)], 8000, HOST,
+            ATOLL, [*atoll, "run", "--config", str(self.config)], 8000, host,
             folder=harness.ROOT,  # its children find the sources there
         )  # fmt: skip
         self.admin = AdminClient(folder / "run" / "agent.sock")
@@ -313,9 +323,10 @@ class Site(Server):
 
     def configure(self, serving: str = "") -> None:
         """Write the settings: its addresses, and ``serving`` for ``[serving]``."""
-        if "threads" not in serving:
-            serving = f"threads = {THREADS}\n{serving}"
-        listen = f'http_host = "{HOST}"\nmesh_host = "{HOST}"'
+        given = tomllib.loads(serving)
+        for key, value in self._unless_set.items():
+            serving = serving if key in given else f"{key} = {value}\n{serving}"
+        listen = f'http_host = "{self.host}"\nmesh_host = "{self.host}"'
         self.config.write_text(
             f'[site]\nstate_dir = "{self.site_folder / "state"}"\nruntime_dir = "{self.site_folder / "run"}"\n'
             f"[listen]\n{listen}\n[serving]\n{serving}\n"
