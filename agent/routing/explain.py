@@ -242,11 +242,19 @@ def no_site_error(
     """
     grounds = {site.removed.ground for site in sites}
     what = f"no site can answer for {model.name!r} version {model.version!r}"
-    if not model.is_default and "absent" in grounds and grounds <= {"absent", "policy"}:
+    is_absent = "absent" in grounds and grounds <= {"absent", "policy"}
+    if is_absent and not model.is_default:
         return NotFound(
             what,
             why="the version was replaced or removed",
             mend="name no version, or one that POST /v2/repository/index lists as ready",
+        )
+    if is_absent and model.kind.needs_upstream and not any(site.service_us for site in sites):
+        # A site withdraws the model while its upstream does not answer, and others do not hear why.
+        return Unreachable(
+            what,
+            why="its upstream model server is down or lacks the model, or no site with that upstream is running",
+            mend="try again later; atoll status at a site with that upstream says why",
         )
     if "unloaded" in grounds and "temporary" not in grounds:
         return NotFound(what, why=removal_reasons(sites, unlisted))

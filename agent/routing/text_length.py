@@ -84,7 +84,7 @@ def outline(body: bytes, header_bytes: int | None) -> TextOutline:
         answers = content.get("n")
     except (UsageError, ValueError, LookupError, TypeError, AttributeError):
         return TextOutline(bytes(body), None)
-    if "task" in content:  # such as an embedding
+    if isinstance(content.get("task"), str):  # such as an embedding
         return TextOutline(prompt, 1, is_generated=False)
     answer_max = next(filter(_is_number, limits), None)
     return TextOutline(prompt, answer_max, answers if _is_number(answers) else 1)

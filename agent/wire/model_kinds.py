@@ -52,6 +52,8 @@ class ModelKind:
     """An answer may come in pieces and take minutes, so it is forwarded on a connection of its own."""
     takes_text: bool = False
     """Requests are those of OpenAI's API: they are routed by their tokens, and have ``text_max_s`` to finish."""
+    passes_through: bool = False
+    """A model server answers, which gets all parameters of a request and judges them itself."""
     may_transcribe: bool = False
     """It is listed in ``/v1/models`` if its signature is that of speech to text."""
 
@@ -70,12 +72,12 @@ LANGUAGE: Final = ModelKind(
 UPSTREAM: Final = ModelKind(
     name="upstream", worker="agent.workers.upstream.model_server_proxy", settings="upstream",
     is_concurrent=True, keeps_trying=True, needs_upstream=True, takes_golden=False,
-    streams=True, takes_text=True,
+    streams=True, takes_text=True, passes_through=True,
 )  # fmt: skip
 GGUF: Final = ModelKind(
     name="gguf", mark="@gguf", worker="agent.workers.upstream.llama_server_worker", settings="llama_server",
     is_concurrent=True, keeps_trying=True, needs_llama_server=True, takes_golden=False,
-    streams=True, takes_text=True,
+    streams=True, takes_text=True, passes_through=True,
 )  # fmt: skip
 
 KINDS: Final = {kind.name: kind for kind in (ONNX, CODE, LANGUAGE, UPSTREAM, GGUF)}

@@ -221,7 +221,9 @@ class ServerConnection:
             headers["Authorization"] = f"Bearer {key}"
         prefix = urlsplit(self._server.url).path.rstrip("/") or "/v1"
         try:
-            self._http.request(method, prefix + path, body, headers)
+            # A server may refuse a request, and close the connection, before it has read the body.
+            with suppress(BrokenPipeError, ConnectionResetError):
+                self._http.request(method, prefix + path, body, headers)
             self._response = self._http.getresponse()
         except (OSError, HTTPException) as error:
             raise self._server.unreachable(error) from None

@@ -1,4 +1,4 @@
-"""OpenAI's API for language models: the routes below ``/v1`` and their document.
+"""OpenAI's and Anthropic's APIs for language models: the routes below ``/v1`` and their document.
 
 The bodies are read and written by ``agent.serving.language``.
 """

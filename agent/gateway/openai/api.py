@@ -1,4 +1,4 @@
-"""Serves OpenAI's API for language models, at this site or the nearest one that has the model.
+"""Serves OpenAI's and Anthropic's APIs for language models, at this site or the nearest one that has the model.
 
 Only the form is translated: a request goes the same way as one to ``/v2/models/M/infer``, with the same tokens, residency
 labels, audit entries and counters.
@@ -14,19 +14,28 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-import orjson
 from aiohttp import web
-from aiohttp.hdrs import AUTHORIZATION, CONTENT_TYPE, RETRY_AFTER
+from aiohttp.hdrs import AUTHORIZATION, CONTENT_TYPE
 from aiohttp.typedefs import Handler
 
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.long_responses import in_turns, json_list
-from agent.gateway.core.peer_calls import ID_HEADER, SERVED_BY_HEADER
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.openai.document import OPERATIONS, openai_document
+from agent.gateway.openai.several_prompts import answer_each, has_several_prompts
+from agent.gateway.openai.text_exchange import (
+    content_of,
+    headers_of,
+    last_answer,
+    response_of,
+    text_of,
+    upstream_body,
+    with_content,
+)
+from agent.gateway.openai.translated_routes import answer_translated
 from agent.gateway.requests.authorization import APPLICATION, Authorizer
 from agent.gateway.requests.bodies import BodyReader
 from agent.gateway.requests.headers import priority_of, read_request_id, text_until
@@ -45,13 +54,18 @@ from agent.serving.json_with_nan import read_json
 from agent.serving.language.openai_response_bodies import TextResponse, list_response, openai_error
 from agent.serving.language.server_model_names import is_same_model
 from agent.serving.language.tasks import EMBED, RERANK
+from agent.serving.language.text_request import drop_unused
 from agent.serving.language.transcription_request import is_transcriber, read_transcription
+from agent.serving.language.translation.messages_answer import anthropic_error
+from agent.serving.language.translation.routes import ROUTES, Route
 from agent.serving.plain_input_conversion import form_request
 from agent.serving.plain_output_conversion import JSON, plain_response
 from agent.serving.token_authentication import READ, Application, infer
 from agent.wire.gateway_control_messages import KnownModel
 
 TOKEN_START = "Bearer atoll_"  # noqa: S105 - how every token begins
+KEY_HEADER, VERSION_HEADER = "x-api-key", "anthropic-version"
+"""Anthropic's clients send their key in the first, and can be recognized by the second."""
 LIST_S = 1.0
 """A list of models waits this long for the signature of each model with code."""
 _Handler = Callable[[web.Request, Application], Awaitable[web.StreamResponse]]
@@ -81,6 +95,10 @@ class OpenAiApi:
             web.get("/v1/models/{model:.+}", self._route(self.model)),
             web.post("/v1/chat/completions", self._route(self.complete)),
             web.post("/v1/completions", self._route(self.complete)),
+            *(
+                web.post(f"/v1{path}", self._route(partial(self.translate, route)))
+                for path, route in ROUTES.items()
+            ),
             web.post("/v1/embeddings", self._route(self.embed)),
             web.post("/v1/rerank", self._route(self.rerank)),
             web.post("/v1/audio/transcriptions", self._route(self.transcribe)),
@@ -88,13 +106,16 @@ class OpenAiApi:
         ]
 
     def _route(self, handler: _Handler) -> Handler:
-        """Return ``handler`` with authentication, and with errors in the form that OpenAI's clients read."""
+        """Return ``handler`` with authentication, and with errors in the form that the client reads."""
 
         async def authenticated(request: web.Request) -> web.StreamResponse:
-            given = request.headers.getall(AUTHORIZATION, ())
-            if not self._authorizer.is_token_required:
-                # These clients cannot be used without a key, so people invent one.
-                given = [one for one in given if one.startswith(TOKEN_START)]
+            keys = [f"Bearer {one}" for one in request.headers.getall(KEY_HEADER, ())]
+            given = request.headers.getall(AUTHORIZATION, [])
+            given = [*given, *(one for one in keys if one not in given)]
+            # These clients cannot be used without a key, so people invent one, also beside a token in the other header.
+            tokens = [one for one in given if one.startswith(TOKEN_START)]
+            if tokens or not self._authorizer.is_token_required:
+                given = tokens
             application = self._authorizer.authenticate(given, request.remote)
             request[APPLICATION] = application.name
             return await handler(request, application)
@@ -103,7 +124,9 @@ class OpenAiApi:
             response = await errors_as_json(request, authenticated)
             if isinstance(response, web.Response) and response.status != OK:
                 body = response.body if isinstance(response.body, bytes) else b""
-                response.body = openai_error(response.status, body)
+                is_anthropic = _is_anthropic(request) or request.path.startswith("/v1/messages")
+                form = anthropic_error if is_anthropic else openai_error
+                response.body = form(response.status, body)
             return response
 
         return answered
@@ -134,8 +157,11 @@ class OpenAiApi:
                                 else asking.create_task(self._is_listed(one, request_id))
                             )
                             allowed.append((one, asked))
-        found = (_described(one) for one, asked in allowed if asked is None or asked.result())
-        return await json_list(in_turns(found), b'{"object":"list","data":', b"}")
+        found = (
+            _described(request, one) for one, asked in allowed if asked is None or asked.result()
+        )
+        start = b'"has_more":false' if _is_anthropic(request) else b'"object":"list"'
+        return await json_list(in_turns(found), b'{%b,"data":' % start, b"}")
 
     async def _is_listed(self, model: KnownModel, request_id: str) -> bool:
         """Whether it is a language model, or code that transcribes; a site that has the code knows."""
@@ -155,7 +181,7 @@ class OpenAiApi:
         if self._state.view.versions(name):
             found = resolve(self._state.view, name, version or None)
             if await self._is_listed(found, read_request_id(request.headers)):
-                return json_response(_described(found))
+                return json_response(_described(request, found))
         raise _no_model(name)
 
     async def embed(self, request: web.Request, application: Application) -> web.StreamResponse:
@@ -180,7 +206,7 @@ class OpenAiApi:
             async def answer(
                 request: web.Request, asked: InferenceRequest, outcome: RequestOutcome
             ) -> web.StreamResponse:
-                asked = _with_content(request, asked, content, task=task)
+                asked = with_content(request, asked, content, task=task)
                 return await self._answer_at_end(
                     asked, outcome, lambda text: list_response(text, model)
                 )
@@ -206,14 +232,24 @@ class OpenAiApi:
                     asked, header=str(json_bytes), body=converted, priority=priority,
                     text_until=until,
                 )  # fmt: skip
-                found = await self._last_answer(asked)
+                found = await last_answer(self._inference, asked)
                 outcome.answered(found)
-                response = _response(asked, found)
+                response = response_of(asked, found)
                 if found.status == OK:
                     plain = plain_response(found.body, found.json_bytes, signature)
                     response.headers[CONTENT_TYPE], response.body = wanted.response(plain)
                 return response
 
+            return await self._endpoints.recorded(request, answer)
+
+    async def translate(
+        self, route: Route, request: web.Request, application: Application
+    ) -> web.StreamResponse:
+        """``POST /v1/responses``, ``POST /v1/messages``, and the paths below them that count tokens."""
+        async with self._bodies.body(request, application.name) as body:
+            content = _read(body)
+            self._choose_language(request, application, content["model"])
+            answer = partial(answer_translated, self._state, self._inference, route, content)
             return await self._endpoints.recorded(request, answer)
 
     async def complete(self, request: web.Request, application: Application) -> web.StreamResponse:
@@ -247,17 +283,23 @@ class OpenAiApi:
             f"{'chatcmpl' if is_chat else 'cmpl'}-{asked.id}", content["model"], int(wall_s()), is_chat,
             has_usage=isinstance(options, dict) and options.get("include_usage") is True,
         )  # fmt: skip
-        asked = _with_content(request, asked, content, stream=is_stream)
+        if not asked.model.kind.passes_through:
+            drop_unused(content)
+            if not is_stream and has_several_prompts(content):
+                return await answer_each(
+                    self._state, self._inference, content, form, request, asked, outcome
+                )
+        asked = with_content(request, asked, content, stream=is_stream)
         if not is_stream:
             return await self._answer_at_end(
-                asked, outcome, lambda text: form.whole(_content(text))
+                asked, outcome, lambda text: form.whole(content_of(text))
             )
         async with aclosing(self._inference.stream(asked)) as answers:
             first = await anext(answers)
             outcome.answered(first)
             if first.status != OK:
-                return _response(asked, first)
-            response = web.StreamResponse(headers=_headers(asked, first))
+                return response_of(asked, first)
+            response = web.StreamResponse(headers=headers_of(asked, first))
             encoding, shutdown = _events(form), self._state.shutdown
             await send_answers(
                 request, response, first, answers, encoding, outcome, asked, shutdown
@@ -268,24 +310,14 @@ class OpenAiApi:
         self, asked: InferenceRequest, outcome: RequestOutcome, form: Callable[[str], bytes]
     ) -> web.Response:
         """Answer when the model has finished; ``form`` returns the body for what a model at a site has written."""
-        last = await self._last_answer(asked)
+        last = await last_answer(self._inference, asked)
         outcome.answered(last)
-        response = _response(asked, last)
+        response = response_of(asked, last)
         if last.status == OK:
-            text = _text(last)
-            written = _upstream_body(text)
+            text = text_of(last)
+            written = upstream_body(text)
             response.body = form(text) if written is None else written
         return response
-
-    async def _last_answer(self, asked: InferenceRequest) -> InferenceResponse:
-        """Wait for the last answer; those before it only say that the model is at work."""
-        async with aclosing(
-            self._inference.stream(replace(asked, wants_last_only=True))
-        ) as answers:
-            answer = await anext(answers)
-            while not answer.is_last:
-                answer = await anext(answers)
-        return answer
 
     def _reference(self, model: str) -> tuple[str, str]:
         """Return the model's name and version; the version may be empty.
@@ -330,11 +362,13 @@ class OpenAiApi:
 
 def _suggestion(path: str) -> str:
     """Return what to use instead of an unknown path, or of a known one with the wrong method."""
-    if path.startswith("/v1/responses"):
-        return "use /v1/chat/completions: client.chat.completions in OpenAI's clients"
+    if path.startswith("/v1/v1/messages"):
+        return "Anthropic's clients need a base URL without /v1"
     for method, known, *_ in OPERATIONS:
         if path.rstrip("/").endswith(known):
             return f"use {method.upper()} {known}"
+    if path.startswith(("/v1/responses/", "/v1/conversations")):
+        return "sites store no responses, so send the whole conversation to POST /v1/responses"
     return "GET /v1/openapi.json lists all paths"
 
 
@@ -346,9 +380,9 @@ def _events(form: TextResponse) -> Encoding:
     def event(answer: InferenceResponse) -> bytes:
         if answer.status != OK:
             return b"data: %b\n\n" % openai_error(answer.status, answer.body)
-        text = _text(answer)
-        written = _upstream_body(text)
-        return form.event(_content(text)) if written is None else written
+        text = text_of(answer)
+        written = upstream_body(text)
+        return form.event(content_of(text)) if written is None else written
 
     return Encoding(EVENTS, event)
 
@@ -365,67 +399,12 @@ def _read(body: bytes) -> dict[str, Any]:
     return content
 
 
-def _with_content(
-    request: web.Request, asked: InferenceRequest, content: dict[str, Any], **more: Any
-) -> InferenceRequest:
-    """Return the request with the tensor that language models take.
-
-    ``content`` is emptied: it may take ten times the memory of its body, and the answer may take an hour.
-    """
-    try:
-        text = orjson.dumps(content | more).decode()
-    except orjson.JSONEncodeError as error:  # nested too deep, for example
-        raise UsageError("the request cannot be passed on to the model", why=str(error)) from None
-    content.clear()
-    tensor = {"name": "request", "datatype": "BYTES", "shape": [1], "data": [text]}
-    return replace(
-        asked,
-        body=orjson.dumps({"inputs": [tensor]}),
-        priority=priority_of(request.headers, None, b""),
-    )
+def _is_anthropic(request: web.Request) -> bool:
+    return VERSION_HEADER in request.headers
 
 
-def _response(asked: InferenceRequest, answer: InferenceResponse) -> web.Response:
-    """Return the answer as the worker wrote it; unless it is an error, the caller replaces the body."""
-    return web.Response(
-        status=answer.status,
-        body=answer.body,
-        content_type=JSON,
-        headers=_headers(asked, answer),
-    )
-
-
-def _headers(asked: InferenceRequest, answer: InferenceResponse) -> dict[str, str]:
-    headers = {SERVED_BY_HEADER: answer.served_by, ID_HEADER: asked.id}
-    if answer.retry_after is not None:
-        headers[RETRY_AFTER] = answer.retry_after
-    return headers
-
-
-def _text(answer: InferenceResponse) -> str:
-    """Return the element that the worker wrote, which is a JSON object."""
-    try:
-        return str(orjson.loads(answer.body)["outputs"][0]["data"][0])
-    except (orjson.JSONDecodeError, LookupError, TypeError) as error:
-        raise _unreadable(error) from None
-
-
-def _upstream_body(text: str) -> bytes | None:
-    """Return what an upstream has written for its client; None if the answer is of a model that sites run."""
-    return str(_content(text)["written"]).encode() if text.startswith('{"written":') else None
-
-
-def _content(text: str) -> dict[str, Any]:
-    try:
-        found: dict[str, Any] = orjson.loads(text)
-    except orjson.JSONDecodeError as error:
-        raise _unreadable(error) from None
-    return found
-
-
-def _unreadable(error: Exception) -> AtollError:
-    return AtollError("the model's answer cannot be read", why=type(error).__name__)
-
-
-def _described(model: KnownModel) -> dict[str, Any]:
+def _described(request: web.Request, model: KnownModel) -> dict[str, Any]:
+    if _is_anthropic(request):
+        named = {"id": model.name, "type": "model", "display_name": model.name}
+        return {**named, "created_at": "1970-01-01T00:00:00Z"}
     return {"id": model.name, "object": "model", "created": 0, "owned_by": "atoll"}

@@ -2,7 +2,8 @@
 
 As for text, a parameter that would change the answer, and that is not supported, is refused by name.
 
-Source: OpenAI API reference, "Create embeddings"; Jina AI and Cohere API references, "Rerank".
+Source: OpenAI API reference, "Create embeddings"; Jina AI and Cohere API references, "Rerank" and "Embed"; vLLM's "Score
+API"; huggingface/text-embeddings-inference ``core/src/tokenization.rs``.
 """
 
 from collections.abc import Collection, Mapping
@@ -15,10 +16,31 @@ TEXTS_MAX: Final = 2048
 """Most texts in a request, as in OpenAI's API."""
 TOKEN_MAX: Final = (1 << 31) - 1
 
-_WITHOUT_EFFECT: Final = frozenset({"model", "task", "user"})
+_WITHOUT_EFFECT: Final = frozenset(
+    {"model", "task", "user", "request_id", "priority", "keep_alive"}
+)
+_TRUNCATION: Final = (
+    "truncate",
+    "truncation_direction",
+    "truncate_prompt_tokens",
+    "truncation_side",
+)
+_PAIR_TRUNCATION: Final = ("max_tokens_per_query", "max_tokens_per_doc")
 
 Text: TypeAlias = str | tuple[int, ...]
 """A text, or its tokens."""
+
+
+@dataclass(frozen=True, slots=True)
+class Truncation:
+    """How texts are cut. None keeps more tokens than the model takes, whatever these limits say."""
+
+    tokens_max: int = TOKEN_MAX
+    """Of all that the model reads at once, with its special tokens."""
+    is_left: bool = False
+    """Whether the beginning is dropped, and not the end."""
+    each_max: tuple[int, ...] = (TOKEN_MAX, TOKEN_MAX)
+    """Most tokens of the query, and of a document."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +52,8 @@ class EmbeddingRequest:
     """Whether each vector is wanted as little-endian 32-bit floats in base64, and not as a list of numbers."""
     dimensions: int | None
     """Length of the vectors; None: that of the model."""
+    truncation: Truncation | None = None
+    """None: a text that is too long is refused."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +66,8 @@ class RerankRequest:
     """How many of the best are wanted."""
     has_documents: bool
     """Whether the answer repeats the documents."""
+    truncation: Truncation | None = None
+    """None: a document that is too long is refused."""
 
 
 def read_embedding_request(content: Any) -> EmbeddingRequest:
@@ -50,20 +76,21 @@ def read_embedding_request(content: Any) -> EmbeddingRequest:
     Raises:
         UsageError: the text names the parameter.
     """
-    given = _given(content, {"input", "encoding_format", "dimensions"}, "input")
+    given = _given(content, {"input", "encoding_format", "dimensions", *_TRUNCATION}, "input")
     encoding = given.get("encoding_format", "float")
     if encoding not in ("float", "base64"):
         raise UsageError(
             "encoding_format is neither float nor base64", why=f"given {encoding!r:.40}"
         )
     texts = given["input"]
-    if isinstance(texts, str) or (isinstance(texts, list) and texts and _is_token(texts[0])):
+    if isinstance(texts, str) or (isinstance(texts, list) and texts and is_token(texts[0])):
         texts = [texts]
     _check_list(texts, "input")
     return EmbeddingRequest(
-        tuple(_text(one, f"input[{index}]") for index, one in enumerate(texts)),
+        tuple(read_text(one, f"input[{index}]") for index, one in enumerate(texts)),
         encoding == "base64",
         _count(given, "dimensions"),
+        _truncation(given),
     )
 
 
@@ -73,9 +100,8 @@ def read_rerank_request(content: Any) -> RerankRequest:
     Raises:
         UsageError: the text names the parameter.
     """
-    given = _given(
-        content, {"query", "documents", "top_n", "return_documents"}, "query", "documents"
-    )
+    known = {"query", "documents", "top_n", "return_documents", *_TRUNCATION, *_PAIR_TRUNCATION}
+    given = _given(content, known, "query", "documents")
     if not isinstance(given["query"], str):
         raise UsageError("query is not a text")
     _check_list(given["documents"], "documents")
@@ -90,7 +116,31 @@ def read_rerank_request(content: Any) -> RerankRequest:
         ),
         TEXTS_MAX if top_n is None else top_n,
         has_documents,
+        _truncation(given),
     )
+
+
+def _truncation(given: Mapping[str, Any]) -> Truncation | None:
+    """Return what the request says in the words of Cohere, vLLM or Text Embeddings Inference."""
+    wanted = given.get("truncate", False)
+    word = wanted.upper() if isinstance(wanted, str) else ""
+    if not isinstance(wanted, bool) and word not in ("NONE", "START", "END"):
+        raise UsageError(
+            "truncate is neither true, false, NONE, START nor END", why=f"given {wanted!r:.40}"
+        )
+    is_left = word == "START"
+    for name in ("truncation_direction", "truncation_side"):
+        side = str(given.get(name, "right"))
+        if side.lower() not in ("left", "right"):
+            raise UsageError(f"{name} is neither left nor right", why=f"given {side!r:.40}")
+        is_left |= side.lower() == "left"
+    # In vLLM, -1 means as many as the model takes, and 0 for a query or a document means no limit.
+    is_all = given.get("truncate_prompt_tokens") == -1
+    tokens_max = TOKEN_MAX if is_all else _count(given, "truncate_prompt_tokens")
+    each = [None if given.get(name) == 0 else _count(given, name) for name in _PAIR_TRUNCATION]
+    if not (wanted is True or word in ("START", "END") or tokens_max or any(each)):
+        return None
+    return Truncation(tokens_max or TOKEN_MAX, is_left, tuple(one or TOKEN_MAX for one in each))
 
 
 def _given(content: Any, known: Collection[str], *needed: str) -> dict[str, Any]:
@@ -115,14 +165,16 @@ def _check_list(value: Any, name: str) -> None:
         )  # fmt: skip
 
 
-def _is_token(value: Any) -> bool:
+def is_token(value: Any) -> bool:
+    """Whether a value can be the number of a token."""
     return type(value) is int and 0 <= value <= TOKEN_MAX
 
 
-def _text(value: Any, where: str) -> Text:
+def read_text(value: Any, where: str) -> Text:
+    """Return a text or its tokens; ``where``: its name in the error for anything else."""
     if isinstance(value, str):
         return value
-    if isinstance(value, list) and value and all(map(_is_token, value)):
+    if isinstance(value, list) and value and all(map(is_token, value)):
         return tuple(value)
     raise UsageError(f"{where} is neither a text nor a list of tokens", why=f"given {value!r:.40}")
 

@@ -3,7 +3,8 @@
 Source: OpenAI API reference, "Create chat completion", "Create completion" and "Error codes"; WHATWG HTML, section 9.2.
 """
 
-from collections.abc import Mapping, Sequence
+import codecs
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -29,6 +30,8 @@ class TextResponse:
 
     _begun: set[int] = field(default_factory=set)
     """Indexes of choices of which the client has got something."""
+    _offsets: dict[int, "_Offsets"] = field(default_factory=dict)
+    """By the index of the choice."""
 
     def whole(self, answer: Mapping[str, Any]) -> bytes:
         """Return the only answer; ``answer`` is the model's last one."""
@@ -62,18 +65,13 @@ class TextResponse:
         return {"role": "assistant", "content": None if others and not text else text, **others}
 
     def _choice(self, answer: Mapping[str, Any], content: Mapping[str, Any]) -> dict[str, Any]:
-        logprobs = answer.get("logprobs")
-        if logprobs is not None:
-            logprobs = (
-                {"content": logprobs, "refusal": None} if self.is_chat else _columns(logprobs)
-            )
+        logprobs, index = answer.get("logprobs"), answer.get("index", 0)
+        if logprobs is not None and self.is_chat:
+            logprobs = {"content": logprobs, "refusal": None}
+        elif logprobs is not None:
+            logprobs = _columns(logprobs, self._offsets.setdefault(index, _Offsets()))
         finish = answer.get("finish_reason")
-        return {
-            "index": answer.get("index", 0),
-            **content,
-            "logprobs": logprobs,
-            "finish_reason": finish,
-        }
+        return {"index": index, **content, "logprobs": logprobs, "finish_reason": finish}
 
     def _packed(self, kind: str, choices: list[dict[str, Any]], more: Mapping[str, Any]) -> bytes:
         content = {"id": self.id, "object": kind, "created": self.created, "model": self.model}
@@ -99,13 +97,50 @@ def _message(answer: Mapping[str, Any]) -> dict[str, Any]:
     return found
 
 
-def _columns(logprobs: list[dict[str, Any]]) -> dict[str, Any]:
+class _Offsets:
+    """Counts the characters of a text whose tokens may have parts of one."""
+
+    def __init__(self) -> None:
+        self._decoder, self._chars = codecs.getincrementaldecoder("utf-8")("replace"), 0
+
+    def add(self, content: Iterable[int]) -> int:
+        """Return where the token with these bytes begins."""
+        found = self._chars
+        self._chars += len(self._decoder.decode(bytes(content)))
+        return found
+
+
+def _columns(logprobs: list[dict[str, Any]], offsets: _Offsets) -> dict[str, Any]:
     """Return the probabilities as completions have them: a list for each property."""
-    best = [{one["token"]: one["logprob"] for one in each["top_logprobs"]} for each in logprobs]
     return {
         "tokens": [one["token"] for one in logprobs],
         "token_logprobs": [one["logprob"] for one in logprobs],
-        "top_logprobs": best,
+        "top_logprobs": [*map(_alternatives, logprobs)],
+        "text_offset": [offsets.add(one.get("bytes", ())) for one in logprobs],
+    }
+
+
+def _alternatives(token: Mapping[str, Any]) -> dict[str, float] | None:
+    """Return the most probable tokens by their texts; None for the first token of a prompt, which follows nothing."""
+    if token["logprob"] is None:
+        return None
+    found: dict[str, float] = {}
+    for one in token["top_logprobs"]:  # parts of characters all have the same text
+        found.setdefault(one["token"], one["logprob"])
+    return found
+
+
+def joined_answers(answers: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
+    """Return the last answers to several prompts as one, with the choices of each after those of the one before."""
+    choices: list[Mapping[str, Any]] = []
+    usage, cached = dict.fromkeys(("prompt_tokens", "completion_tokens", "total_tokens"), 0), 0
+    for answer in answers:
+        choices += _choices(answer)
+        usage = {name: count + answer["usage"][name] for name, count in usage.items()}
+        cached += answer["usage"]["prompt_tokens_details"]["cached_tokens"]
+    return {
+        "choices": [{**one, "index": index} for index, one in enumerate(choices)],
+        "usage": {**usage, "prompt_tokens_details": {"cached_tokens": cached}},
     }
 
 

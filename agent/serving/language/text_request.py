@@ -16,6 +16,7 @@ import orjson
 
 from agent.foundation.errors import UsageError
 from agent.serving.json_size_limits import check_json_size
+from agent.serving.language.encoder_request import Text, is_token, read_text
 from agent.serving.language.requested_tools import (
     Tools,
     arguments_in,
@@ -41,16 +42,22 @@ _READ: Final = frozenset({
     "messages", "prompt", "max_tokens", "max_completion_tokens", "temperature", "top_p", "seed", "stop", "stream",
     "logprobs", "top_logprobs", "response_format", "top_k", "min_p", "repetition_penalty", "tools", "tool_choice",
     "parallel_tool_calls", "n", "frequency_penalty", "presence_penalty", "logit_bias", "reasoning_effort",
-    "chat_template_kwargs", "continue_final_message",
+    "chat_template_kwargs", "continue_final_message", "echo",
 })  # fmt: skip
 _WITHOUT_EFFECT: Final = frozenset({
     "model", "task", "user", "metadata", "store", "stream_options", "service_tier", "safety_identifier",
-    "prompt_cache_key", "prompt_cache_retention", "cache_prompt", "keep_alive",
+    "prompt_cache_key", "prompt_cache_retention", "prompt_cache_options", "cache_prompt", "cache_control", "keep_alive",
+    "prediction", "request_id", "priority", "id_slot", "timings_per_token", "return_progress",
 })  # fmt: skip
-"""They do not concern the text: whoever translates the API has used them."""
+"""They do not concern the text: they are about caches, speed and accounting, or whoever translates the API has used them."""
+COUNT_ONLY: Final[Mapping[str, Any]] = MappingProxyType({"max_tokens": 1, "metadata": "count"})
+"""Asks only for the number of the prompt's tokens. Earlier releases ignore ``metadata``, and write one token."""
 NO_DEFAULTS: Final[Mapping[str, Any]] = MappingProxyType({})
 _NEUTRAL: Final[Mapping[str, tuple[Any, ...]]] = {
-    "best_of": (1,), "echo": (False,), "suffix": ("",), "functions": ([],), "modalities": (["text"],),
+    "best_of": (1,), "suffix": ("",), "functions": ([],), "function_call": ("none",), "modalities": (["text"],),
+    "verbosity": ("medium",), "typical_p": (1,), "repeat_penalty": (1,), "length_penalty": (1,), "min_tokens": (0,),
+    "use_beam_search": (False,), "ignore_eos": (False,), "stop_token_ids": ([],), "skip_special_tokens": (True,),
+    "include_stop_str_in_output": (False,),
     "add_generation_prompt": (False,),  # vLLM wants it beside continue_final_message
 }  # fmt: skip
 """Parameters that are not supported, with the values that clients send although they want nothing."""
@@ -95,8 +102,8 @@ class TextRequest:
 
     messages: tuple[Mapping[str, Any], ...] | None
     """The conversation, as chat templates expect it; None for a plain completion."""
-    prompt: str
-    """The text to continue, if there are no messages."""
+    prompt: Text
+    """The text to continue, or its tokens, if there are no messages."""
     tokens_max: int | None
     sampling: Sampling
     seed: int | None
@@ -116,6 +123,8 @@ class TextRequest:
     """The parameters from which all this was read."""
     continues: bool = False
     """Whether the answer continues the last message, which is the model's, instead of being a new one."""
+    echoes: bool = False
+    """Whether the answer begins with the prompt, also in its log probabilities."""
 
     @property
     def is_new_message(self) -> bool:
@@ -143,23 +152,19 @@ def read_text_request(content: Any, defaults: Mapping[str, Any] = NO_DEFAULTS) -
         raise UsageError("the request is not a JSON object", mend='send {"messages": [...]}')
     given = {**defaults, **{name: value for name, value in content.items() if value is not None}}
     for name, value in given.items():
-        if (
-            name not in _READ
-            and name not in _WITHOUT_EFFECT
-            and value not in _NEUTRAL.get(name, ())
-        ):
+        if name not in _READ and not _is_unused(name, value):
             raise _unsupported(name)
     messages = _messages(given["messages"]) if "messages" in given else None
-    prompt = _single(given.get("prompt", ""))
-    if (messages is None) == ("prompt" not in given) or not isinstance(prompt, str):
+    if (messages is None) == ("prompt" not in given):
         raise UsageError("the request needs either messages (a list) or prompt (a text)")
+    echoes = _echoes(given)
     tokens_max = _number(given, "max_completion_tokens", 1, 1 << 31, is_integer=True)
     if tokens_max is None:
-        tokens_max = _number(given, "max_tokens", 1, 1 << 31, is_integer=True)
+        tokens_max = _number(given, "max_tokens", 0 if echoes else 1, 1 << 31, is_integer=True)
     seed = _number(given, "seed", -(1 << 63), (1 << 64) - 1, is_integer=True)
     return TextRequest(
         messages,
-        prompt,
+        _prompt(given.get("prompt", "")),
         None if tokens_max is None else int(tokens_max),
         _sampling(given),
         None if seed is None else int(seed),
@@ -172,7 +177,29 @@ def read_text_request(content: Any, defaults: Mapping[str, Any] = NO_DEFAULTS) -
         _template_options(given),
         given,
         _flag(given, "continue_final_message", default=True) and _is_begun(messages),
+        echoes,
     )
+
+
+def drop_unused(content: dict[str, Any]) -> None:
+    """Remove the parameters that cannot change the answer, since earlier releases refuse some of them."""
+    for name, value in [*content.items()]:
+        if name != "task" and _is_unused(name, value):
+            del content[name]
+
+
+def _is_unused(name: str, value: Any) -> bool:
+    return name in _WITHOUT_EFFECT or value in _NEUTRAL.get(name, ())
+
+
+def _echoes(given: Mapping[str, Any]) -> bool:
+    if not _flag(given, "echo", default=False):
+        return False
+    if "messages" in given:
+        raise UsageError("echo is for completions", mend="send a prompt, or leave it out")
+    if given.get("n", 1) != 1:
+        raise UsageError("echo is not supported with several answers", mend="leave out n")
+    return True
 
 
 def _unsupported(name: str) -> UsageError:
@@ -184,19 +211,17 @@ def _unsupported(name: str) -> UsageError:
     )
 
 
-def _single(prompt: Any) -> Any:
+def _prompt(prompt: Any) -> Text:
     """Return the prompt without the list in which some clients send it."""
-    if not isinstance(prompt, list) or not prompt:
-        return prompt
-    if isinstance(prompt[0], int | list):
-        raise UsageError("prompt is a list of tokens", mend="send it as a text")
+    if not isinstance(prompt, list) or not prompt or is_token(prompt[0]):
+        return read_text(prompt, "prompt")
     if len(prompt) > 1:
         raise UsageError(
             f"prompt is a list of {len(prompt)} texts",
-            why="a request has one text",
-            mend="send several requests, at the same time if you like; LangChain does with OpenAI(batch_size=1)",
+            why="only /v1/completions takes several, and not as a stream",
+            mend="send several requests, at the same time if you like",
         )
-    return prompt[0]
+    return read_text(prompt[0], "prompt")
 
 
 def _is_begun(messages: Sequence[Mapping[str, Any]] | None) -> bool:

@@ -98,6 +98,8 @@ class TokenMeter:
 
     def add(self, ran: RunStats, together: int = 1) -> None:
         """Record a complete answer; ``together``: how many requests ran at the same time."""
+        if ran.prompt_tokens and not ran.prompt_us:  # its times are not typical
+            return
         prompt_us, answer_us = self._alone if together == 1 else self._shared
         if together > 1:
             self._together.add(together, 1)

@@ -76,9 +76,9 @@ class RequestInbox(Generic[Parsed]):
     """Hands requests from the threads of the connections to the thread that runs the model."""
 
     def __init__(
-        self, signature: Signature, read: Callable[[Work, InferRequest, Any], Parsed]
+        self, signature: Signature, read: Callable[[Work, InferRequest, Any], Parsed | None]
     ) -> None:
-        """``read`` checks and tokenizes a request, in the thread of its connection."""
+        """``read`` checks and tokenizes a request, in the thread of its connection; it returns None if it has answered it."""
         self._signature, self._read = signature, read
         self._queue: SimpleQueue[Parsed | None] = SimpleQueue()
         """Bounded by the slots of the gateways. None only wakes ``take``."""

@@ -4,6 +4,7 @@ A thread for each connection to the gateway handles one request at a time. One m
 closing their connection, so that the server stops working on them. It also tells the gateway of requests that take long.
 """
 
+import re
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -17,8 +18,11 @@ import orjson
 from agent.drivers.network.model_server_client import OK, ModelServer, ServerConnection, refusal
 from agent.foundation.errors import AtollError, Unreachable, UsageError
 from agent.serving.error_responses import PromptTooLong, error_body
+from agent.serving.language.model_interface import UPSTREAM
 from agent.serving.language.tasks import EMBED, RERANK
 from agent.serving.language.token_cost import ANSWER_TOKEN_COST
+from agent.serving.language.translation.answer_blocks import KEEPALIVE
+from agent.serving.language.translation.routes import NATIVE, read_original
 from agent.serving.model_signature import Signature
 from agent.serving.request import InferRequest
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
@@ -36,12 +40,13 @@ PATHS: Final = {EMBED: "/embeddings", RERANK: "/rerank"}
 NOT_TAKEN: Final = frozenset({401, 403, 404, 429, 502, 503})
 """Statuses that do not concern the request: the server lacks the model, has no room or refuses this site. Another site may
 answer."""
+NO_ROUTE: Final = frozenset({404, 405, 501})
+"""Statuses of a server that does not have the path."""
 TOKENS_MAX: Final = 1 << 30
 """Larger numbers are nonsense."""
 BAD_REQUEST, BAD_GATEWAY = 400, 502
 DONE: Final = b"data: [DONE]\n\n"
-KEEPALIVE: Final = b": the model is at work\n\n"
-"""A comment, which clients skip."""
+_LAST_EVENT: Final = re.compile(rb"\[DONE\]|message_stop|response\.(completed|incomplete|failed)")
 
 
 @dataclass(slots=True, eq=False)
@@ -57,6 +62,8 @@ class _Exchange:
     """When the first piece of a stream came."""
     events: int = 0
     """Number of events of the stream so far: about one for each token."""
+    is_native: bool = False
+    """Whether the server answers in the client's API, for which the gateway has sent a translation too."""
 
 
 class ServerRequests:
@@ -87,6 +94,8 @@ class ServerRequests:
         self.server, self._model, self._signature = server, model, signature
         self._site, self._on_unreachable = site, on_unreachable
         self._check_request, self._on_cut_off = check, on_cut_off
+        self._is_upstream = UPSTREAM in dict(signature.notes)
+        """Whether the operator runs the server. Any other gets no request in the client's API."""
         self._running: set[_Exchange] = set()
         self._has_begun = threading.Event()
         """Set when a request begins."""
@@ -156,13 +165,38 @@ class ServerRequests:
         if not isinstance(content, dict):
             raise UsageError("the request is not a JSON object")
         self._check_request(content)
+        task = content.pop("task", "")
+        if self._is_upstream and (original := read_original(task)) is not None:
+            path, given, untranslated = original
+            # It is tried each time: that costs a round trip, and the server may have been upgraded.
+            if self._ask(work, request, path, given, is_native=True):
+                return
+            if untranslated:
+                # 404 may also mean that the server lacks the model, and then another site is asked.
+                self.server.require(self._model)
+                raise UsageError(untranslated)
+            task = ""
         path = PATHS.get(
-            str(content.pop("task", "")),
-            "/chat/completions" if "messages" in content else "/completions",
+            str(task), "/chat/completions" if "messages" in content else "/completions"
         )
+        self._ask(work, request, path, content)
+
+    def _ask(
+        self,
+        work: Work,
+        request: InferRequest,
+        path: str,
+        content: dict[str, Any],
+        *,
+        is_native: bool = False,
+    ) -> bool:
+        """Answer with what the server says; return False instead if it lacks the path of the client's API."""
         content["model"] = self._model
         with self._exchange(work, request) as one:
             response = one.connection.ask("POST", path, orjson.dumps(content))
+            if is_native and response.status in NO_ROUTE:
+                return False
+            one.is_native = is_native
             if response.status != OK:
                 self._refuse(one, response)
             elif content.get("stream") is True:
@@ -171,6 +205,7 @@ class ServerRequests:
                 text, usage = _read_body(response, work.link.slots.slot_bytes)
                 with one.writing:
                     self._write(one, text, usage)
+        return True
 
     def _refuse(self, one: _Exchange, response: HTTPResponse) -> None:
         """Answer with the server's status and text."""
@@ -191,19 +226,19 @@ class ServerRequests:
 
     def _stream(self, one: _Exchange, response: HTTPResponse) -> None:
         """Pass whole events on as soon as they are there."""
-        waiting, former, usage, is_last = b"", b"", None, False
+        waiting, former, usage, is_last = b"", b"", dict[str, Any](), False
         while not is_last:
             piece = response.read1(PIECE_BYTES_MAX)
             if not piece and _is_over(one.work):
                 raise Terminated("the request is over")
             waiting = (waiting + piece).replace(b"\r\n", b"\n")
             events, blank, rest = waiting.rpartition(b"\n\n")
-            events, usage = events + blank, _usage(events) or usage
+            events, usage = events + blank, usage | _usage(events)
             one.first_at = one.first_at or time.monotonic()
             one.events += events.count(b"\n\n")
             # Without chunks or a length, the end of the connection does not show whether the answer is whole.
             is_complete = response.chunked or response.length == 0
-            if not piece and not is_complete and b"[DONE]" not in former + waiting:
+            if not piece and not is_complete and not _LAST_EVENT.search(former + waiting):
                 raise IncompleteRead(waiting)
             is_last, former = not piece or events.endswith(DONE), events or former
             if len(rest) > one.work.link.slots.slot_bytes:
@@ -226,7 +261,8 @@ class ServerRequests:
         if work.is_cancelled:
             raise Terminated("the client no longer waits")
         work.ended_at = time.monotonic()
-        written = element({"written": text.decode("utf-8", "replace")})
+        native = {NATIVE: True} if one.is_native else {}
+        written = element({"written": text.decode("utf-8", "replace"), **native})
         ran = _stats(one, usage)
         send_answer(work, one.request, [written], self._signature, self._site, ran, is_last=is_last)
 
@@ -253,10 +289,11 @@ def _read_body(response: HTTPResponse, bytes_max: int) -> tuple[bytes, Any]:
 def _stats(one: _Exchange, usage: Any) -> RunStats:
     """Return how long the server has taken for how many tokens."""
     ran = one.work.stats()
-    prompt = _number(usage, "prompt_tokens")
+    read, written = ("input", "output") if one.is_native else ("prompt", "completion")
+    prompt = _number(usage, f"{read}_tokens")
     if isinstance(usage, dict):
-        prompt -= min(prompt, _number(usage.get("prompt_tokens_details"), "cached_tokens"))
-    answer = _number(usage, "completion_tokens") or one.events
+        prompt -= min(prompt, _number(usage.get(f"{read}_tokens_details"), "cached_tokens"))
+    answer = _number(usage, f"{written}_tokens") or one.events
     if one.first_at:
         prompt_us = round((one.first_at - one.work.run_at) * 1e6)
     else:
@@ -270,11 +307,12 @@ def _number(content: Any, name: str) -> int:
     return found if isinstance(found, int) and 0 <= found <= TOKENS_MAX else 0
 
 
-def _usage(events: bytes) -> Any:
-    """Return the numbers of tokens if one of the events has them."""
+def _usage(events: bytes) -> dict[str, Any]:
+    """Return the numbers of tokens that the events have. Anthropic's API spreads them over two."""
+    found: dict[str, Any] = {}
     if b'"usage"' in events:
         for line in events.split(b"\n"):
-            with suppress(orjson.JSONDecodeError, AttributeError):
-                if found := orjson.loads(line.removeprefix(b"data:")).get("usage"):
-                    return found
-    return None
+            with suppress(ValueError, AttributeError, TypeError):
+                event = orjson.loads(line.removeprefix(b"data:"))
+                found |= (event.get("response") or event.get("message") or event).get("usage") or {}
+    return found

@@ -117,6 +117,15 @@ def test_a_model_in_parts_reads_pictures_for_every_site(
     assert (status, text.endswith("data: [DONE]\n\n")) == (200, True), text
     status, _, text = ask(paris, "gemma", messages=about(f"http://{paris.http}/v2/health/live"))
     assert (status, "fetches nothing" in text) == (400, True)
+    shown = [{"role": "user", "content": [{"type": "input_image", "image_url": picture("red")}]}]
+    with (
+        openai.OpenAI(base_url=f"http://{paris.http}/v1", api_key="none") as client,
+        client.responses.stream(
+            model="gemma", input=shown, temperature=0, max_output_tokens=TOKENS
+        ) as events,
+    ):
+        *_, last = events  # it fails on the server's own events
+    assert last.response.usage.output_tokens > 0
     (tmp_path / "catalog.toml").write_text(exported := berlin.cli("get").stdout)
     assert row["more_files"][0] in exported
     berlin.cli("diff", str(tmp_path / "catalog.toml"))

@@ -26,6 +26,8 @@ class SmallModelServer:
         """Set when a client has gone before the end of its answer."""
         self.refusal = None
         """(status, body) with which requests are answered."""
+        self.routes = {}
+        """Functions that answer at further paths."""
         self.start()
 
     @property
@@ -76,6 +78,10 @@ class Handler(BaseHTTPRequestHandler):
         small.asked.append((self.path, dict(self.headers), body))
         if small.refusal is not None:
             self.answer(*small.refusal)
+        elif self.path in small.routes:
+            small.routes[self.path](self)
+        elif self.path.startswith(("/v1/responses", "/v1/messages")):
+            self.answer(404, b"404 page not found")
         elif self.path == "/v1/embeddings":
             row = {"object": "embedding", "index": 0, "embedding": [0.5, -0.25]}
             usage = {"prompt_tokens": 2, "total_tokens": 2}

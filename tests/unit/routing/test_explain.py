@@ -114,6 +114,16 @@ def test_a_label_in_the_way_is_a_refusal_and_anything_that_passes_is_not() -> No
     assert "atoll members shows which sites are down" in str(nowhere)
 
 
+def test_a_model_that_no_site_serves_is_blamed_on_its_upstream_and_not_on_a_label() -> None:
+    model = replace(MODEL, kind_name="upstream")
+    for sites in (verdicts(ABSENT), verdicts(LABEL, ABSENT)):
+        found = no_site_error(model, sites)
+        assert isinstance(found, Unreachable)
+        assert "its upstream model server is down" in str(found)
+    forbidden, other = verdicts(LABEL, ABSENT)
+    assert isinstance(no_site_error(model, [replace(forbidden, service_us=9), other]), Refused)
+
+
 def test_an_error_names_the_informative_reasons_first_and_not_all() -> None:
     text = removal_reasons(verdicts(ABSENT, *[ABSENT] * 8, BUSY))
     assert text.startswith("s9: is draining; s0: does not serve")

@@ -101,9 +101,9 @@ class EncoderRequests:
         if self._settings.task == EMBED:
             parsed = read_embedding_request(content)
             self._encoder.check_dimensions(parsed.dimensions)
-            return parsed, self._tokenizer.texts(parsed.texts)
+            return parsed, self._tokenizer.texts(parsed.texts, parsed.truncation)
         ranked = read_rerank_request(content)
-        return ranked, self._tokenizer.pairs(ranked.query, ranked.documents)
+        return ranked, self._tokenizer.pairs(ranked.query, ranked.documents, ranked.truncation)
 
     # --- the main thread -------------------------------------------------------------------------------
     def run(self) -> NoReturn:

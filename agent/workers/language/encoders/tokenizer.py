@@ -1,25 +1,27 @@
 """Turns texts into the tokens of an encoder, with Hugging Face's tokenizers."""
 
 from collections.abc import Mapping, Sequence
+from typing import TypeVar
 
 from tokenizers import Tokenizer, normalizers
 
 from agent.foundation.errors import UsageError
 from agent.serving.error_responses import PromptTooLong
-from agent.serving.language.encoder_request import Text
+from agent.serving.language.encoder_request import Text, Truncation
 from agent.workers.language.encoders.encoder import EncoderSettings, Tokens
 from agent.workers.runtime.exceptions import LoadRefused
 
 NOTE = "atoll.language.tokenizer"
 """Key of ``tokenizer.json`` in the file's metadata."""
 CHARS_MAX = 1 << 18
-"""Longer texts are refused before they are tokenized, which would take seconds."""
+"""Longer texts are refused or cut before they are tokenized, which would take seconds."""
 QUERY_CHARS_MAX = 1 << 24
 """Of the query times the documents, since it is tokenized with each; as much as a body can have."""
+_Cut = TypeVar("_Cut", str, list[int], tuple[int, ...])
 
 
 class EncoderTokenizer:
-    """Texts become tokens as in sentence-transformers, but none is cut off."""
+    """Texts become tokens as in sentence-transformers, but are cut only if the request asks for it."""
 
     def __init__(self, notes: Mapping[str, str], settings: EncoderSettings) -> None:
         """``notes``: the file's metadata.
@@ -46,7 +48,7 @@ class EncoderTokenizer:
             last = self._tokenizer.get_added_tokens_decoder().get(ids[-1]) if ids else None
             self._skipped = len(ids) - bool(last and last.special)
 
-    def texts(self, texts: Sequence[Text]) -> list[Tokens]:
+    def texts(self, texts: Sequence[Text], cut: Truncation | None = None) -> list[Tokens]:
         """Return the tokens of texts to be embedded; those that are given as tokens stay as they are.
 
         Raises:
@@ -55,36 +57,72 @@ class EncoderTokenizer:
         """
         names = (f"input[{index}]" if len(texts) > 1 else "input" for index in range(len(texts)))
         return [
-            self._encoded(where, self._settings.prompt + one)
+            self._encoded(where, cut, self._settings.prompt, one)
             if isinstance(one, str)
-            else self._checked(where, Tokens(one, [0] * len(one)))
+            else self._given(where, cut, one)
             for where, one in zip(names, texts, strict=True)
         ]
 
-    def pairs(self, query: str, documents: Sequence[str]) -> list[Tokens]:
+    def pairs(
+        self, query: str, documents: Sequence[str], cut: Truncation | None = None
+    ) -> list[Tokens]:
         """Return the tokens of each document behind the query.
 
         Raises:
             PromptTooLong: a pair has more tokens than the model takes.
             UsageError: a pair has no tokens, or all together are too long.
         """
-        first = self._settings.query_prompt + query
+        prompt = self._settings.query_prompt
         if len(query) * len(documents) > QUERY_CHARS_MAX:
             raise UsageError(
                 f"a query of {len(query)} characters is too long for {len(documents)} documents",
                 mend="send fewer documents at once",
             )
         return [
-            self._encoded(f"documents[{index}] with the query", first, one)
+            self._encoded(f"documents[{index}] with the query", cut, prompt, query, one)
             for index, one in enumerate(documents)
         ]
 
-    def _encoded(self, where: str, *texts: str) -> Tokens:
-        if (chars := sum(map(len, texts))) > CHARS_MAX:
+    def _given(self, where: str, cut: Truncation | None, ids: tuple[int, ...]) -> Tokens:
+        if cut is not None:
+            ids = _kept(ids, min(cut.tokens_max, self._settings.context), cut)
+        return self._checked(where, Tokens(ids, [0] * len(ids)))
+
+    def _encoded(self, where: str, cut: Truncation | None, prompt: str, *texts: str) -> Tokens:
+        if cut is not None:
+            texts = tuple(_kept(one, CHARS_MAX, cut) for one in texts)
+        elif (chars := sum(map(len, texts))) > CHARS_MAX:
             raise self._too_long(where, f"{chars} characters")
-        given = texts[0] if len(texts) == 1 else texts
+        given = prompt + texts[0] if len(texts) == 1 else (prompt + texts[0], texts[1])
         (found,) = self._tokenizer.encode_batch_fast([given])
-        return self._checked(where, Tokens(found.ids, found.type_ids, self._skipped))
+        ids, types = found.ids, found.type_ids
+        if cut is not None:  # not by the library, whose setting would apply to all threads
+            places = self._places(found.sequence_ids, len(texts), prompt, cut)
+            ids, types = [ids[at] for at in places], [types[at] for at in places]
+        return self._checked(where, Tokens(ids, types, self._skipped))
+
+    def _places(
+        self, owners: Sequence[int | None], texts: int, prompt: str, cut: Truncation
+    ) -> list[int]:
+        """Return the places of the tokens that stay; ``owners``: the text of each, None for one that the tokenizer has added."""
+        added, *own = (
+            [at for at, owner in enumerate(owners) if owner == text]
+            for text in (None, *range(texts))
+        )
+        if prompt:  # it stays, whichever end is cut
+            length = len(self._tokenizer.encode(prompt.rstrip(), add_special_tokens=False))
+            added, own[0] = added + own[0][:length], own[0][length:]
+        most = min(cut.tokens_max, self._settings.context)
+        room = most - len(added)
+        if room < texts:
+            raise UsageError(
+                f"truncate_prompt_tokens is {most}, which leaves no room for text",
+                why=f"the model adds {len(added)} tokens of its own",
+            )
+        lengths = [*map(min, map(len, own), cut.each_max)]
+        for one, length in zip(own, _longest_first(lengths, room), strict=True):
+            added += _kept(one, length, cut)
+        return sorted(added)
 
     def _checked(self, where: str, tokens: Tokens) -> Tokens:
         if not tokens.ids:  # some tokenizers add none to an empty text
@@ -102,5 +140,18 @@ class EncoderTokenizer:
     def _too_long(self, where: str, length: str) -> PromptTooLong:
         return PromptTooLong(
             f"{where} has {length}, and the model takes {self._settings.context} tokens",
-            mend="split the text",
+            mend='split the text, or send "truncate": true',
         )
+
+
+def _kept(whole: _Cut, length: int, cut: Truncation) -> _Cut:
+    return whole[max(0, len(whole) - length) :] if cut.is_left else whole[:length]
+
+
+def _longest_first(lengths: Sequence[int], room: int) -> Sequence[int]:
+    """Return how many tokens one or two texts keep if the longer one is cut first, as in Hugging Face's tokenizers."""
+    if len(lengths) == 1:
+        return [min(lengths[0], room)]
+    short = min(*lengths, room // 2)
+    long = min(max(lengths), room - short)
+    return [long, short] if lengths[0] > lengths[1] else [short, long]

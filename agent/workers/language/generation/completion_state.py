@@ -11,14 +11,10 @@ import numpy as np
 
 from agent.serving.language.text_request import TextRequest
 from agent.workers.language.generation.generated_text import GeneratedText
+from agent.workers.language.generation.prompt_echo import PromptEcho, described_token
 from agent.workers.language.generation.schedule import TokenSequence
 from agent.workers.language.generation.thinking_text import ThinkingText
-from agent.workers.language.generation.token_sampling import (
-    Sampler,
-    Scores,
-    log_probabilities,
-    most_probable,
-)
+from agent.workers.language.generation.token_sampling import Sampler, Scores
 from agent.workers.language.generation.tokenizer_and_chat_template import (
     TAG_TOKENS_MAX,
     Prepared,
@@ -73,9 +69,16 @@ class Completion:
         """Number of tokens since the thoughts have ended."""
         self._has_blank = language.vocabulary.adds_blank and request.is_new_message
         """Whether a blank that comes next is no part of the text."""
-        self._tokens_max = min(request.tokens_max or context, context - len(self.prompt))
-        self.tokens = 0
-        """Number of tokens chosen."""
+        wanted = context if request.tokens_max is None else request.tokens_max
+        self._tokens_max = min(wanted, context - len(self.prompt))
+        self.tokens = self.thought_tokens = 0
+        """Number of tokens chosen, and of those in thoughts."""
+        self._echo = (
+            PromptEcho(language.vocabulary, request, self.prompt) if request.echoes else None
+        )
+        """Set until the prompt has been repeated."""
+        self.start = self.prompt if self._echo is None else self._echo.start
+        """The tokens that the model reads before the first call of ``take``."""
         self._unsent = self._unsent_thoughts = ""
         """Text and thoughts that the client has not got."""
         self._logprobs: list[dict[str, Any]] = []
@@ -110,6 +113,16 @@ class Completion:
         Raises:
             UsageError: nothing can follow the JSON schema.
         """
+        if self._echo is not None:
+            if self._echo.take(sequence, scores):
+                return
+            self._unsent, self._logprobs, self._echo = self._echo.text, self._echo.logprobs, None
+            if not self._tokens_max:
+                self.finish = "length"
+                return
+        self._choose(sequence, scores)
+
+    def _choose(self, sequence: TokenSequence, scores: Scores) -> None:
         if self._grammar is None:
             token = self._draw(scores)
         elif not self._is_answering and (free := self._before_answer(scores)) is not None:
@@ -123,8 +136,11 @@ class Completion:
         self._sampler.note(token)
         sequence.tokens.append(token)
         self.tokens += 1
+        self.thought_tokens += self._thinking.part == "thoughts"
         if token in self._language.limits.eos:
             self.finish = "stop"
+            if self._request.echoes:  # harnesses drop the last entry, as that of the answer
+                self._note_probability(token, scores)
         else:
             self._write(self._written(token))
             self._note_probability(token, scores)
@@ -234,6 +250,12 @@ class Completion:
                 "total_tokens": len(self.prompt) + self.tokens,
                 "prompt_tokens_details": {"cached_tokens": self.cached_tokens},
             }  # fmt: skip
+            if self.thought_tokens:
+                found["usage"]["completion_tokens_details"] = {
+                    "reasoning_tokens": self.thought_tokens
+                }
+            if self._text.is_stopped:
+                found["stop_reason"] = self._text.stopped_by
         return found
 
     def _note_probability(self, token: int, scores: Scores) -> None:
@@ -243,15 +265,8 @@ class Completion:
         if alternatives is None or is_calling or part in ("thoughts", "blanks"):
             self._undecided = []
             return
-        logarithms = log_probabilities(scores)
-
-        def described(one: int) -> dict[str, Any]:
-            content = self._language.vocabulary.content(one)
-            text = content.decode("utf-8", "replace")
-            return {"token": text, "logprob": float(logarithms[one]), "bytes": [*content]}
-
-        best = most_probable(logarithms, alternatives)
-        self._undecided.append(described(token) | {"top_logprobs": [*map(described, best)]})
+        vocabulary = self._language.vocabulary
+        self._undecided.append(described_token(vocabulary, self._request, token, scores))
         if part == "answer":
             self._logprobs += self._undecided
             self._undecided = []

@@ -16,18 +16,23 @@ class GeneratedText:
         self._stop = stop
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
         self._held = ""
-        self.is_stopped = False
+        self.stopped_by = ""
+        """The stop text that has come, if any."""
+
+    @property
+    def is_stopped(self) -> bool:
         """Whether a stop text has come."""
+        return bool(self.stopped_by)
 
     def add(self, content: bytes) -> str:
         """Take the bytes of a token; return the text that is certain now."""
         if self.is_stopped:
             return ""
         self._held += self._decoder.decode(content)
-        ends = [at for text in self._stop if (at := self._held.find(text)) >= 0]
+        ends = [(at, text) for text in self._stop if (at := self._held.find(text)) >= 0]
         if ends:
-            self.is_stopped = True
-            return self._release(min(ends))
+            end, self.stopped_by = min(ends)
+            return self._release(end)
         partial = max((partial_match_length(self._held, one) for one in self._stop), default=0)
         return self._release(len(self._held) - partial)
 

@@ -14,11 +14,11 @@ from typing import Any, NoReturn
 from agent.foundation.errors import AtollError, Busy, UsageError
 from agent.serving.language.model_interface import REQUEST
 from agent.serving.language.tasks import GENERATE, check_task
-from agent.serving.language.text_request import read_text_request
+from agent.serving.language.text_request import COUNT_ONLY, read_text_request
 from agent.serving.language.token_cost import ANSWER_TOKEN_COST, PROMPT_TOKENS
 from agent.serving.model_signature import Signature
 from agent.serving.request import InferRequest
-from agent.serving.shared_memory_doorbell import RunStats
+from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
 from agent.workers.language.generation.completion_state import Completion
 from agent.workers.language.generation.schedule import TokenSequence
 from agent.workers.language.generation.several_completions import SeveralCompletions
@@ -36,6 +36,8 @@ from agent.workers.runtime.tensors import Array, send_answer
 
 REFUSAL_MARGIN_S = 1.0
 """A request that found no room is refused this long before its deadline, so that the forwarding site hears of it in time."""
+COUNTED_MAX = 1 << 18
+"""Tokens that are counted even if the model takes fewer: clients count to find out whether a prompt fits."""
 STEP_DECAY = 0.9
 """The remembered duration of the longest run of the model is multiplied by this after each shorter run."""
 
@@ -58,6 +60,8 @@ class _Answer:
         ran, completion = self.work.stats(), self.completion
         # A keepalive may come before the first token.
         prompt_s = max(0.0, self.first_at - self.work.run_at)
+        if prompt_s and len(completion.start) < len(completion.prompt):
+            prompt_s = 0.0  # it was read token by token, which routing must not learn from
         return replace(
             ran,
             prompt_tokens=len(completion.prompt) - completion.cached_tokens,
@@ -110,7 +114,7 @@ class LanguageRequests:
     def run_plain(self, feeds: dict[str, Array]) -> list[Array]:
         """Return the whole answer to one request, without a gateway and without the numbers of tokens."""
         completion = self._completion(read_content(feeds[REQUEST].item()))
-        sequence = self._generation.join(completion.prompt)
+        sequence = self._generation.join(completion.start)
         while not completion.finish:
             for _, scores in self._generation.step():
                 completion.take(sequence, scores)
@@ -118,6 +122,8 @@ class LanguageRequests:
         completion.close()
         found = completion.response()
         del found["usage"]
+        for one in found.get("choices", [found]):  # golden answers are the same in all releases
+            one.pop("stop_reason", None)
         return [element(found)]
 
     # --- threads of the connections ------------------------------------------------------------------
@@ -131,8 +137,20 @@ class LanguageRequests:
         finally:
             self._links.remove(link)
 
-    def _read(self, work: Work, request: InferRequest, content: Any) -> _Answer:
+    def _read(self, work: Work, request: InferRequest, content: Any) -> _Answer | None:
+        if isinstance(content, dict) and COUNT_ONLY.items() <= content.items():
+            output = element({"usage": {"prompt_tokens": self._count(content)}})
+            send_answer(work, request, [output], self.signature, self._site, NOT_RUN)
+            return None
         return _Answer(work, request, self._completion(content))
+
+    def _count(self, content: Any) -> int:
+        """Return the number of the prompt's tokens, without running the model."""
+        check_task(content, GENERATE)
+        request = read_text_request(content, self._language.limits.defaults)
+        prepared = self._language.prepare(request, max(self._context, COUNTED_MAX))
+        prepared.close()
+        return len(prepared.prompt)
 
     def _completion(self, content: Any) -> Completion | SeveralCompletions:
         check_task(content, GENERATE)
@@ -142,6 +160,11 @@ class LanguageRequests:
         if (last := max(completion.prompt)) >= self._generation.vocabulary:
             text = self._language.vocabulary.written(last).decode("utf-8", "replace")
             completion.close()
+            if not text:
+                raise UsageError(
+                    f"prompt has the token {last}, and the model's last one is {self._generation.vocabulary - 1}",
+                    mend="send a text, or the tokens of this model's tokenizer",
+                )
             raise UsageError(
                 f"the model does not know {text!r:.80}",
                 why="only its tokenizer does",
@@ -202,7 +225,7 @@ class LanguageRequests:
 
     def _join(self, one: _Answer) -> None:
         owner = one.work.ring.turn.application
-        one.sequences.append(self._generation.join(one.completion.prompt, owner))
+        one.sequences.append(self._generation.join(one.completion.start, owner))
 
     def _add_sequences(self, one: _Answer) -> None:
         """Generate several answers to one request in parallel, once its prompt is read and no other request needs a row."""

@@ -29,6 +29,7 @@ class SeveralCompletions:
         self._ended: set[int] = set()
         """Indexes of answers of which the client has got the end."""
         self.prompt, self.cached_tokens, self.close = first.prompt, 0, first.close
+        self.start = first.start
 
     @property
     def unfinished(self) -> int:
@@ -88,6 +89,8 @@ class SeveralCompletions:
             "completion_tokens": self.tokens, "total_tokens": len(self.prompt) + self.tokens,
             "prompt_tokens_details": {"cached_tokens": self.cached_tokens},
         }  # fmt: skip
+        if thoughts := sum(one.thought_tokens for one in self._all):
+            usage["completion_tokens_details"] = {"reasoning_tokens": thoughts}
         return {"choices": parts, "usage": usage}
 
     def _is_new(self, index: int) -> bool:

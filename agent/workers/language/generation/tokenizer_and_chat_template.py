@@ -181,10 +181,19 @@ class Language:
         """
         messages = request.messages
         text = request.prompt if messages is None else self._rendered(request, messages)
+        tokens = self._tokens(text, request, context) if isinstance(text, str) else [*text]
+        if not tokens:
+            raise UsageError("the prompt is empty")
+        if len(tokens) >= context:
+            raise _too_long(f"{len(tokens)} tokens", context)
+        return tokens
+
+    def _tokens(self, text: str, request: TextRequest, context: int) -> list[int]:
         if len(text) > context * TOKEN_CHARS_MAX:
             raise _too_long(f"{len(text)} characters", context)
         # A chat template writes the first token of a text itself.
-        encode = partial(self._tokenizer.encode_batch_fast, add_special_tokens=messages is None)
+        is_plain = request.messages is None
+        encode = partial(self._tokenizer.encode_batch_fast, add_special_tokens=is_plain)
         if len(text) > PIECE_CHARS:
             counted = 0
             for at in range(0, len(text), PIECE_CHARS):
@@ -192,10 +201,6 @@ class Language:
                 if counted > 2 * context:
                     raise _too_long(f"more than {counted} tokens", context)
         tokens: list[int] = encode([text])[0].ids
-        if not tokens:
-            raise UsageError("the prompt is empty")
-        if len(tokens) >= context:
-            raise _too_long(f"{len(tokens)} tokens", context)
         return tokens
 
     def is_thinking(self, request: TextRequest, prompt: Sequence[int]) -> bool:

@@ -4,7 +4,7 @@ import pytest
 
 from agent.drivers.network.model_server_client import ModelServer, is_near, refusal
 from agent.foundation.errors import AtollError, Unreachable
-from tests.unit.drivers.small_model_server import SmallModelServer
+from tests.unit.drivers.small_model_server import Handler, SmallModelServer
 
 
 def test_it_lists_the_models_and_completes_names_as_ollama_does() -> None:
@@ -92,3 +92,9 @@ def test_no_redirect_is_followed() -> None:
 )  # fmt: skip
 def test_errors_are_read_in_all_their_forms(content, found) -> None:
     assert refusal(502, content) == found
+
+
+def test_a_refusal_is_read_although_the_server_has_not_read_the_body(monkeypatch) -> None:
+    monkeypatch.setattr(Handler, "do_POST", lambda handler: handler.answer(404, {}))
+    with SmallModelServer() as small, ModelServer(small.url).connect(30) as connection:
+        assert connection.ask("POST", "/responses", bytes(16 << 20)).status == 404

@@ -17,6 +17,7 @@ from agent.gateway.openai.api import OpenAiApi
 from agent.routing.site_eligibility import RoutingRequest
 from agent.routing.view import View
 from agent.serving.language.openai_response_bodies import openai_error
+from agent.serving.language.translation.routes import ROUTES
 from agent.serving.token_authentication import Application
 from agent.wire.gateway_control_messages import KnownModel, ViewChange, model_key
 
@@ -99,12 +100,11 @@ async def test_a_text_is_an_object_of_the_api() -> None:
 
 
 async def test_what_the_site_does_not_have_is_named_in_the_clients_form() -> None:
-    request: Any = SimpleNamespace(method="POST", path="/v1/responses")
+    request: Any = SimpleNamespace(method="GET", path="/v1/responses/resp_1")
     response = await Site().api.unknown(request, Application("me"))
     found = json.loads(openai_error(response.status, response.body))["error"]
     assert (response.status, found["code"]) == (404, "unknown_url")
-    assert "there is no POST /v1/responses" in found["message"]
-    assert "use /v1/chat/completions" in found["message"]
+    assert "there is no GET /v1/responses/resp_1; sites store no responses" in found["message"]
     request.method, request.path = "GET", "/v1/v1/embeddings/"
     response = await Site().api.unknown(request, Application("me"))
     assert "use POST /v1/embeddings" in json.loads(response.body)["error"]
@@ -136,3 +136,10 @@ async def test_language_models_and_code_that_transcribes_are_listed() -> None:
             response = await Site().api.models(Mock(headers={}), Application("me"))
             listed = json.loads(response.body)
             assert (listed["object"], [one["id"] for one in listed["data"]]) == ("list", expected)
+
+
+async def test_an_answer_in_the_client_s_own_api_is_not_translated() -> None:
+    site = Site({"written": '{"id": 7}', "is_native": True})
+    request = SimpleNamespace(headers={}, match_info={}, content=b'{"model": "smol", "input": "a"}')
+    response = await site.api.translate(ROUTES["/responses"], request, Application("me"))
+    assert response.body == b'{"id": 7}'

@@ -82,7 +82,7 @@ def test_a_completion_has_its_own_form_of_probabilities() -> None:
     assert (found["object"], found["usage"]) == ("text_completion", USAGE)
     assert found["choices"] == [{
         "index": 0, "text": "a", "finish_reason": "stop",
-        "logprobs": {"tokens": ["a"], "token_logprobs": [-0.1], "top_logprobs": [{"a": -0.1, "b": -2.5}]},
+        "logprobs": {"tokens": ["a"], "token_logprobs": [-0.1], "top_logprobs": [{"a": -0.1, "b": -2.5}], "text_offset": [0]},
     }]  # fmt: skip
 
 

@@ -65,12 +65,18 @@ def test_a_plain_completion_is_told_what_only_others_take() -> None:
     assert read_text_request({"prompt": "a", "logprobs": False}).logprobs is None
     for more, told in (
         ({"top_logprobs": 3}, "send logprobs: 3"),
-        ({"prompt": [1, 2]}, "prompt is a list of tokens"),
-        ({"prompt": [[1, 2]]}, "prompt is a list of tokens"),
-        ({"prompt": ["a", "b"]}, "batch_size=1"),
+        ({"prompt": [1, -2]}, "prompt is neither a text nor a list of tokens"),
+        ({"prompt": ["a", "b"]}, "only /v1/completions takes several"),
+        ({"max_tokens": 0}, "max_tokens is not a whole number from 1"),
+        ({"echo": True, "n": 2}, "echo is not supported with several answers"),
     ):
         with pytest.raises(UsageError, match=told):
             read_text_request({"prompt": "a", **more})
+
+
+def test_parameters_that_cannot_change_the_answer_are_taken() -> None:
+    more = {"prompt_cache_options": {"mode": "explicit"}, "prediction": {}, "verbosity": "medium", "ignore_eos": False}  # fmt: skip
+    assert read_text_request({"messages": HELLO, **more}).messages == (*HELLO,)
 
 
 def test_a_plain_completion_has_the_apis_defaults() -> None:
@@ -113,6 +119,8 @@ def test_the_models_defaults_hold_where_the_request_says_nothing() -> None:
         ({"top_logprobs": 3}, "top_logprobs is given without logprobs"),
         ({"response_format": {"type": "xml"}}, "response_format is neither"),
         ({"prompt": "too"}, "either messages"),
+        ({"echo": True}, "echo is for completions"),
+        ({"verbosity": "low"}, "'verbosity' is not supported"),
         ({"messages": []}, "at least one message"),
         ({"messages": [{"content": "x"}]}, r"messages\[0\] has no role"),
         ({"messages": [{"role": "user", "content": [{"type": "image_url"}]}]}, "a part that is not text"),

@@ -54,3 +54,10 @@ def test_an_idle_site_forgets_that_it_was_slow_but_not_that_it_is_fast() -> None
     for _ in range(50):
         meter.add(ran(1000, 1000, fast))
     assert tuple(meter.times(idle_s=3600)) == pytest.approx(tuple(fast), rel=0.01)
+
+
+def test_a_run_without_a_time_for_its_prompt_teaches_nothing() -> None:
+    meter = TokenMeter(1_000_000)
+    before = meter.times(), meter.answer_tokens
+    meter.add(RunStats(run_us=9_000_000, prompt_tokens=300, answer_tokens=2))
+    assert (meter.times(), meter.answer_tokens) == before

@@ -14,6 +14,7 @@ from agent.drivers.network.model_server_client import ModelServer, ServerConnect
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
 from agent.gateway.core.worker_link import WorkerLink
+from agent.serving.language.translation.routes import ROUTES, upstream_request
 from agent.wire.worker_messages import (
     FROM_WORKER,
     TO_WORKER,
@@ -256,3 +257,54 @@ async def test_a_stream_that_has_its_announced_length_needs_no_end_mark(small, m
         statuses, pieces = zip(*await worker.answer(**QUESTION, stream=True), strict=True)
         assert set(statuses) == {200}
         assert {"written": "data: {}\n\n"} in pieces
+
+
+def translated(path="/messages", **more):
+    asked = {"model": "llama", "messages": QUESTION["messages"], **more}
+    is_stream = more.get("stream", False)
+    return upstream_request(ROUTES[path], asked, 1 << 20, is_stream=is_stream) | {
+        "stream": is_stream
+    }
+
+
+async def test_a_server_that_has_the_client_s_api_gets_the_request_as_it_is(small) -> None:
+    answer = {"type": "message", "usage": {"input_tokens": 7, "output_tokens": 2}}
+    small.routes["/v1/messages"] = lambda handler: handler.answer(200, answer)
+    async with (
+        answering(small) as (worker, _),
+        aclosing(worker.ask(**translated(container="c"))) as replies,
+    ):
+        reply = await anext(replies)
+    assert content(reply) == {"written": json.dumps(answer), "is_native": True}
+    assert (reply.ran.prompt_tokens, reply.ran.answer_tokens) == (7, 2)
+    ((_, _, body),) = small.asked
+    assert body == {"model": "llama3.2:3b", "messages": QUESTION["messages"], "container": "c"}
+
+
+async def test_a_stream_in_the_client_s_api_has_its_own_end_and_numbers(small) -> None:
+    def stream(handler):
+        handler.send_response(200)
+        handler.send_header("Connection", "close")
+        handler.end_headers()
+        handler.wfile.write(
+            b'data: {"message": {"usage": {"input_tokens": 7, "output_tokens": 0}}}\n\n'
+            b'data: {"usage": {"output_tokens": 9}}\n\ndata: {"type": "message_stop"}\n\n'
+        )
+
+    small.routes["/v1/messages"] = stream
+    async with (
+        answering(small) as (worker, _),
+        aclosing(worker.ask(**translated(stream=True))) as replies,
+    ):
+        last = [one async for one in replies][-1]
+    assert (last.status, last.ran.prompt_tokens, last.ran.answer_tokens) == (200, 7, 9)
+
+
+async def test_a_server_without_the_client_s_api_gets_the_translation(small) -> None:
+    async with answering(small) as (worker, _):
+        ((status, found),) = await worker.answer(**translated())
+        assert (status, found.keys()) == (200, {"written"})
+        assert [path for path, _, _ in small.asked] == ["/v1/messages", "/v1/chat/completions"]
+        assert small.asked[1][2].keys() == {"model", "messages", "stream"}
+        ((status, found),) = await worker.answer(**translated(container="c"))
+        assert (status, found["error"]) == (400, "'container' is not supported; leave it out")

@@ -1,0 +1,104 @@
+"""Answers a completion with a list of prompts, as evaluation harnesses and LangChain send it: each is a request of its own."""
+
+import asyncio
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any, Final
+
+import orjson
+from aiohttp import web
+
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.errors import UsageError
+from agent.gateway.core.inference_dataclasses import (
+    InferenceRequest,
+    InferenceResponse,
+    extended_deadline,
+)
+from agent.gateway.core.request_outcomes import RequestOutcome
+from agent.gateway.core.shared_state import SiteState
+from agent.gateway.openai.text_exchange import (
+    content_of,
+    last_answer,
+    not_passed_on,
+    response_of,
+    text_of,
+    with_content,
+)
+from agent.gateway.requests.inference import InferenceHandler
+from agent.serving.error_responses import OK
+from agent.serving.language.openai_response_bodies import TextResponse, joined_answers
+
+PROMPTS_MAX: Final = 256
+"""Harnesses send up to 64. The answers wait in the gateway until the last one is there."""
+AT_ONCE: Final = 4
+"""Half of what a model generates together, so that one request does not fill the site."""
+
+
+def has_several_prompts(content: dict[str, Any]) -> bool:
+    """Whether ``prompt`` is a list of several texts, or of several lists of tokens."""
+    prompt = content.get("prompt")
+    return isinstance(prompt, list) and len(prompt) > 1 and isinstance(prompt[0], str | list)
+
+
+async def answer_each(
+    state: SiteState,
+    inference: InferenceHandler,
+    content: dict[str, Any],
+    form: TextResponse,
+    request: web.Request,
+    asked: InferenceRequest,
+    outcome: RequestOutcome,
+) -> web.Response:
+    """Answer with the choices of all prompts in their order, or with the first error; ``content`` is emptied."""
+    waiting = enumerate(_requests(content))
+    found: dict[int, InferenceResponse] = {}
+
+    async def work() -> InferenceResponse | None:
+        """Ask for one prompt after the other; return an answer that is an error."""
+        for index, one in waiting:
+            deadline = extended_deadline(asked.deadline, asked.text_until, monotonic_s())
+            part = replace(asked, id=f"{asked.id[:60]}-{index}", deadline=deadline)
+            answer = await last_answer(inference, with_content(request, part, one, stream=False))
+            if answer.status != OK:
+                return answer
+            found[index] = answer
+            if sum(len(each.body) for each in found.values()) > state.limits.request_bytes_max:
+                raise UsageError("the answers are too large together", mend="send fewer prompts")
+        return None
+
+    tasks = [asyncio.create_task(work()) for _ in range(AT_ONCE)]
+    try:
+        for done in asyncio.as_completed(tasks):
+            if (failed := await done) is not None:
+                outcome.answered(failed)
+                return response_of(asked, failed)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+    answers = [found[index] for index in sorted(found)]
+    ran = replace(
+        answers[0].ran,
+        prompt_tokens=sum(one.ran.prompt_tokens for one in answers),
+        answer_tokens=sum(one.ran.answer_tokens for one in answers),
+    )
+    outcome.answered(replace(answers[0], ran=ran))
+    response = response_of(asked, answers[0])
+    response.body = form.whole(joined_answers(content_of(text_of(one)) for one in answers))
+    return response
+
+
+def _requests(content: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """Return a request for each prompt. They wait as JSON, which takes a tenth of the memory."""
+    prompts = content.pop("prompt")
+    if len(prompts) > PROMPTS_MAX:
+        raise UsageError(
+            f"prompt is a list of {len(prompts)}", why=f"the limit is {PROMPTS_MAX}", mend="send several requests"
+        )  # fmt: skip
+    try:
+        shared, *own = (orjson.dumps(one) for one in (content, *prompts))
+    except orjson.JSONEncodeError as error:
+        raise not_passed_on(error) from None
+    content.clear()
+    return (orjson.loads(shared) | {"prompt": orjson.Fragment(one)} for one in own)

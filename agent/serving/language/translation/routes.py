@@ -1,0 +1,125 @@
+"""The routes that are translated, and how a request for one reaches an upstream that has the route itself.
+
+Such a request is the chat completion, with the client's own request in ``task``. Every release drops ``task`` before it asks
+its upstream, so one that does not know these routes answers with the chat completion.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+import orjson
+
+from agent.foundation.errors import UsageError
+from agent.serving.language.text_request import COUNT_ONLY
+from agent.serving.language.translation.answer_blocks import AnswerBlocks
+from agent.serving.language.translation.chat_request import Json, without_nulls
+from agent.serving.language.translation.messages_answer import MessagesAnswer
+from agent.serving.language.translation.messages_request import chat_of_message_request
+from agent.serving.language.translation.responses_answer import ResponsesAnswer
+from agent.serving.language.translation.responses_request import (
+    chat_of_response_request,
+    check_stateless,
+)
+
+NATIVE: Final = "is_native"
+"""Key beside ``written`` in an answer that the upstream has written in the client's API."""
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """One row of ``ROUTES``."""
+
+    path: str
+    """Below ``/v1``."""
+    chat: Callable[[Mapping[str, Any]], Json]
+    answer: Callable[[Mapping[str, Any], str, int], AnswerBlocks]
+    stores: bool = False
+    """Whether servers keep requests and answers unless they are told not to."""
+    defaults: Mapping[str, Any] | None = None
+    """For a model that sites run. An upstream might refuse their translation."""
+    count: Mapping[str, Any] | None = None
+    """The other fields of the answer, if it is only the number of the prompt's tokens."""
+
+    def original(self, content: Mapping[str, Any]) -> Json:
+        """Return the request for an upstream that has this route.
+
+        Raises:
+            UsageError: it needs stored state.
+        """
+        if not self.stores:
+            return dict(content)
+        check_stateless(content)
+        return {**content, "store": False} if self.count is None else dict(content)
+
+
+_RESPONSES: Final = Route("/responses", chat_of_response_request, ResponsesAnswer, stores=True)
+_MESSAGES: Final = Route(
+    "/messages", chat_of_message_request, MessagesAnswer,
+    defaults={"thinking": {"type": "disabled"}},
+)  # fmt: skip
+ROUTES: Final = {
+    one.path: one
+    for one in (
+        _RESPONSES,
+        replace(_RESPONSES, path="/responses/input_tokens", count={"object": "response.input_tokens"}),
+        _MESSAGES,
+        replace(_MESSAGES, path="/messages/count_tokens", count={}),
+    )
+}  # fmt: skip
+
+
+def site_request(route: Route, content: Mapping[str, Any]) -> Json:
+    """Return the request for a model that sites run.
+
+    Raises:
+        UsageError: the text names what is not supported.
+    """
+    chat = route.chat({**(route.defaults or {}), **without_nulls(route.original(content))})
+    return chat if route.count is None else {**chat, **COUNT_ONLY}
+
+
+def server_request(route: Route, content: Mapping[str, Any], *, is_stream: bool) -> Json:
+    """Return the chat completion for a model server; raises as ``site_request``."""
+    chat = route.chat(route.original(content))
+    if route.count is not None:
+        chat["max_tokens"] = 1
+    if is_stream:
+        chat["stream_options"] = {"include_usage": True}
+    return chat
+
+
+def upstream_request(
+    route: Route, content: Mapping[str, Any], bytes_max: int, *, is_stream: bool
+) -> Json:
+    """Return the request for a model at an upstream, in both forms as far as it has them and they fit into ``bytes_max``.
+
+    Raises:
+        UsageError: it needs stored state.
+    """
+    task = {"path": route.path, "request": route.original(content)}
+    try:
+        chat = server_request(route, content, is_stream=is_stream)
+    except UsageError as error:  # the upstream may know more
+        return {"messages": None, "task": {**task, "refusal": str(error)}}
+    if (
+        "response_format" in chat
+    ):  # llama.cpp's server has both routes, and silently ignores the schema there
+        return chat
+    both = {**chat, "task": task}
+    text = orjson.dumps(both)
+    escaped = len(text) + text.count(b'"') + text.count(b"\\")  # it travels as a string
+    return both if escaped <= bytes_max else chat
+
+
+def read_original(task: Any) -> tuple[str, Json, str] | None:
+    """Return path and request in the client's API, and why it has no translation; None for any other ``task``.
+
+    Raises:
+        UsageError: it needs stored state. Clients can write ``task`` themselves, with ``ask``.
+    """
+    match task:
+        case {"path": str(path), "request": dict(request)} if path in ROUTES:
+            return path, ROUTES[path].original(request), str(task.get("refusal", ""))
+        case _:
+            return None

@@ -1,0 +1,272 @@
+"""The anthropic package, openai-agents and pydantic-ai with only a base URL, at a site beside one of a released commit.
+
+``here`` runs at the site that is asked, and ``far`` at the released one. Both have an upstream with chat completions only.
+"""
+
+import json
+import re
+import urllib.error
+import urllib.request
+from typing import Literal
+
+import pytest
+from daemon_cluster import scratch, that_met, wait_for
+from released_sites import released_program
+from scripted_model import ANSWER, THOUGHTS, scripted_folder
+
+from tests.unit.drivers.small_model_server import SmallModelServer
+from tests.unit.serving.language.makers_types import events_in, strictly
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
+QUESTION = "How warm is the cellar"
+HI = [{"role": "user", "content": QUESTION}]
+ROOM = {"type": "object", "properties": {"room": {"enum": ["cellar"]}}, "required": ["room"]}
+MEASURE = {"name": "measure", "input_schema": ROOM}
+both_sites = pytest.mark.parametrize("model", ["here", "far"])
+
+
+@pytest.fixture(scope="module")
+def server():
+    with SmallModelServer("plain") as found:
+        yield found
+
+
+@pytest.fixture(scope="module")
+def sites(server):
+    with scratch() as folder:
+        program = released_program(folder / "released")
+
+        def settings(site):
+            site.configure(f'[upstreams.{site.name}]\nurl = "{server.url}"')
+            if site.name == "old":
+                site.program = program
+
+        with that_met({"new": "DE", "old": "FR"}, settings) as found:
+            new, source = found[0], str(scripted_folder(folder / "model"))
+            for name, place in (("here", "new"), ("far", "old")):
+                new.cli("model", "push", source, "--name", name, "--sites", place, "--no-wait")
+                new.cli("model", "push", "plain", "--upstream", place, "--name", f"plain-{name}", "--no-check", "--no-wait")  # fmt: skip
+            for model in ("here", "far", "plain-here", "plain-far"):
+                asked = {"model": model, "messages": HI}
+                wait_for(lambda asked=asked: post(new, "chat/completions", asked)[0] == 200, 120, model, found)  # fmt: skip
+            yield found
+
+
+@pytest.fixture
+def url(sites, monkeypatch):
+    """The address of the new site, which the clients find in the environment."""
+    found = f"http://{sites[0].http}"
+    for name, value in {
+        "OPENAI_BASE_URL": f"{found}/v1", "OPENAI_API_KEY": "none", "ANTHROPIC_BASE_URL": found, "ANTHROPIC_API_KEY": "none",
+        "OPENAI_AGENTS_DISABLE_TRACING": "1",  # it would send the conversation to OpenAI
+    }.items():  # fmt: skip
+        monkeypatch.setenv(name, value)
+    return found
+
+
+def post(site, path, content, headers=None):
+    """Return status, body and headers."""
+    request = urllib.request.Request(
+        f"http://{site.http}/v1/{path}", json.dumps(content).encode(), headers or {}
+    )
+    try:
+        answer = urllib.request.urlopen(request, timeout=120)
+    except urllib.error.HTTPError as error:
+        answer = error
+    with answer:
+        return answer.status, answer.read(), answer.headers
+
+
+@both_sites
+@pytest.mark.usefixtures("url")
+@pytest.mark.parametrize("is_stream", [False, True])
+async def test_openai_agents_runs_an_agent_with_a_tool(model, is_stream):
+    import agents  # noqa: PLC0415 - takes seconds
+    import openai  # noqa: PLC0415
+
+    agents.set_tracing_disabled(True)
+    rooms = []
+
+    @agents.function_tool
+    def measure(room: Literal["cellar"]) -> str:
+        """Measure how warm a room is."""
+        rooms.append(room)
+        return "12 degrees"
+
+    agent = agents.Agent(name="Janitor", instructions="Be brief.", model=model, tools=[measure])
+    async with openai.AsyncOpenAI() as client:  # its own would stay open after this event loop
+        config = agents.RunConfig(model_provider=agents.OpenAIProvider(openai_client=client))
+        if is_stream:
+            result = agents.Runner.run_streamed(agent, QUESTION, run_config=config)
+            raw = [
+                one.data async for one in result.stream_events() if one.type == "raw_response_event"
+            ]
+            assert (
+                "".join(one.delta for one in raw if one.type == "response.output_text.delta")
+                == ANSWER
+            )
+        else:
+            result = await agents.Runner.run(agent, QUESTION, run_config=config)
+    assert (result.final_output, rooms) == (ANSWER, ["cellar"])
+    assert result.context_wrapper.usage.input_tokens > len(QUESTION)
+
+
+@both_sites
+@pytest.mark.usefixtures("url")
+@pytest.mark.parametrize("provider", ["openai", "anthropic"])
+async def test_pydantic_ai_calls_tools_streams_and_gets_objects(model, provider):
+    import pydantic  # noqa: PLC0415
+    import pydantic_ai  # noqa: PLC0415 - takes seconds
+
+    class Place(pydantic.BaseModel):
+        room: Literal["cellar"]
+
+    rooms = []
+
+    def measure(room: Literal["cellar"]) -> str:
+        """Measure how warm a room is."""
+        rooms.append(room)
+        return "12 degrees"
+
+    name = f"{provider}:{model}"
+    async with pydantic_ai.Agent(name, instructions="Be brief.", tools=[measure]) as agent:
+        assert (await agent.run(QUESTION)).output == ANSWER
+        async with agent.run_stream(QUESTION) as result:
+            assert "".join([one async for one in result.stream_text(delta=True)]) == ANSWER
+    assert rooms == ["cellar", "cellar"]
+    async with pydantic_ai.Agent(name, output_type=Place) as agent:
+        assert (await agent.run(QUESTION)).output == Place(room="cellar")
+
+
+@both_sites
+@pytest.mark.usefixtures("url")
+def test_the_anthropic_package_calls_tools_streams_thinks_and_counts(model):
+    import anthropic  # noqa: PLC0415 - takes a second
+
+    asked = {"model": model, "system": "Be brief.", "tools": [MEASURE], "messages": HI}
+    with anthropic.Anthropic() as client:
+        first = client.messages.create(**asked, max_tokens=200)
+        (call,) = first.content
+        assert (first.stop_reason, call.name, call.input) == (
+            "tool_use",
+            "measure",
+            {"room": "cellar"},
+        )
+        read = first.usage.input_tokens + first.usage.cache_read_input_tokens
+        assert client.messages.count_tokens(**asked).input_tokens == read
+        with client.messages.stream(**asked, max_tokens=200) as stream:
+            assert stream.get_final_message().content[0].input == call.input
+        result = {"type": "tool_result", "tool_use_id": call.id, "content": "12 degrees"}
+        asked["messages"] = [
+            *HI, {"role": "assistant", "content": first.content}, {"role": "user", "content": [result]},
+        ]  # fmt: skip
+        with client.messages.stream(**asked, max_tokens=200) as stream:
+            assert "".join(stream.text_stream) == ANSWER
+            assert stream.get_final_message().usage.output_tokens == 4
+        thinking = {"type": "adaptive"}
+        thought, text = client.messages.create(model=model, messages=HI, max_tokens=20, thinking=thinking).content  # fmt: skip
+        assert (thought.thinking, text.text) == (THOUGHTS, ANSWER)
+        assert model in [one.id for one in client.models.list()]
+        with pytest.raises(anthropic.NotFoundError, match="there is no language model 'other'"):
+            client.messages.create(model="other", messages=HI, max_tokens=1)
+
+
+@pytest.mark.parametrize("model", ["here", "far", "plain-here", "plain-far"])
+def test_answers_and_events_have_the_makers_types(sites, model):
+    from anthropic.types import Message, RawMessageStreamEvent  # noqa: PLC0415
+    from openai.types.responses import Response, ResponseStreamEvent  # noqa: PLC0415
+
+    said = " ".join(QUESTION.split()[::-1]) if model.startswith("plain") else ANSWER
+
+    def body(path, **content):
+        status, found, headers = post(sites[0], path, {"model": model, **content})
+        assert status == 200, found
+        assert headers["Atoll-Served-By"] == ("old" if model.endswith("far") else "new")
+        return found
+
+    assert strictly(Response, body("responses", input=QUESTION)).output_text == said
+    *_, last = events_in(ResponseStreamEvent, body("responses", input=QUESTION, stream=True))
+    assert (last.type, last.response.output_text.strip()) == ("response.completed", said)
+    assert last.response.usage.input_tokens > 0
+    assert strictly(Message, body("messages", messages=HI, max_tokens=9)).content[0].text == said
+    events = events_in(
+        RawMessageStreamEvent, body("messages", messages=HI, max_tokens=9, stream=True)
+    )
+    assert "".join(one.delta.text for one in events if one.type == "content_block_delta").strip() == said  # fmt: skip
+    counted = json.loads(body("responses/input_tokens", input=QUESTION))
+    assert counted == {"object": "response.input_tokens", "input_tokens": last.response.usage.input_tokens}  # fmt: skip
+
+
+def test_a_stop_text_is_named_and_a_prompt_that_is_too_long_is_counted(sites):
+    asked = {"model": "here", "messages": HI, "max_tokens": 9, "stop_sequences": ["x", " Take"]}
+    found = json.loads(post(sites[0], "messages", asked)[1])
+    assert found["content"] == [{"type": "text", "text": "It is cold."}]
+    assert (found["stop_reason"], found["stop_sequence"]) == ("stop_sequence", " Take")
+    asked["messages"] = [{"role": "user", "content": "a" * 3000}]
+    assert (
+        3000 < json.loads(post(sites[0], "messages/count_tokens", asked)[1])["input_tokens"] < 3100
+    )
+    status, body, _ = post(sites[0], "messages", asked)
+    assert (status, json.loads(body)["error"]["type"]) == (400, "invalid_request_error")
+    assert "prompt is too long" in json.loads(body)["error"]["message"]
+
+
+@both_sites
+def test_a_list_of_prompts_and_parameters_without_effect_are_taken(sites, model):
+    asked = {"model": model, "prompt": ["a=", "b", "c="], "n": 2, "prompt_cache_options": {"mode": "implicit"}}  # fmt: skip
+    found = json.loads(post(sites[0], "completions", asked)[1])
+    texts = [ANSWER, ANSWER, "", "", ANSWER, ANSWER]
+    assert [(one["index"], one["text"]) for one in found["choices"]] == [*enumerate(texts)]
+    assert found["usage"]["prompt_tokens"] == 8
+    status, body, _ = post(sites[0], "completions", asked | {"prompt": ["a", "a" * 3000]})
+    assert (status, json.loads(body)["error"]["code"]) == (400, "context_length_exceeded")
+
+
+def test_a_harness_rates_a_batch_of_given_answers(sites):
+    asked = {"model": "here", "prompt": [[97, 61, 258], [97, 61, 98]], "echo": True, "logprobs": 1, "max_tokens": 1}  # fmt: skip
+    likely, unlikely = json.loads(post(sites[0], "completions", asked)[1])["choices"]
+    assert likely["text"] == "a=It is cold."
+    assert likely["logprobs"]["token_logprobs"][2] == pytest.approx(0, abs=1e-3)
+    assert unlikely["logprobs"]["token_logprobs"][2] == pytest.approx(-60, abs=1e-3)
+    assert unlikely["logprobs"]["top_logprobs"][2].keys() == {"It is"}
+
+
+@pytest.mark.parametrize("path", ["responses", "messages"])
+def test_tokens_residency_audit_and_metrics_apply(sites, path):
+    new = sites[0]
+    asked = {"model": "far", **({"input": "a"} if path == "responses" else {"messages": HI})}
+    made = new.cli("app", "token", "create", path, "--scope", "infer:far").stdout
+    key = {"x-api-key": re.search(r"atoll_[\w-]{43}", made)[0], "Authorization": "Bearer none"}
+    label = ["FR", "DE" if path == "responses" else "IT"]
+    named = {**key, "Atoll-Residency": ",".join(label)}
+
+    def audited():
+        rows = new.json("audit", "report")["rows"]
+        return sum(row["entries"] for row in rows if row["label"] == label)
+
+    wait_for(lambda: post(new, path, asked, named)[0] == 200, 30, "the token", sites)
+    for model, headers, status, kind in (
+        ("here", key, 403, "permission_error"),
+        ("far", {"x-api-key": "atoll_" + "a" * 43}, 401, "authentication_error"),
+        ("far", {**key, "Atoll-Residency": "DE"}, 403, "permission_error"),
+    ):
+        found, body, _ = post(new, path, asked | {"model": model}, headers)
+        assert (found, json.loads(body)["error"]["type"]) == (status, kind)
+        assert ("type" in json.loads(body)) == (path == "messages")
+    wait_for(lambda: audited() > 0, 30, "the entry", sites)
+    with urllib.request.urlopen(f"http://{new.http}/metrics", timeout=60) as metrics:
+        assert f'application="{path}"'.encode() in metrics.read()
+
+
+def test_the_503_says_that_the_upstream_is_down(sites, server):
+    server.stop()
+    try:
+        for model, told in (("plain-here", "Connection refused"), ("plain-far", "upstream model server is down")):  # fmt: skip
+
+            def says_so(model=model, told=told):
+                status, body, _ = post(sites[0], "responses", {"model": model, "input": "a"})
+                return status == 503 and told in json.loads(body)["error"]["message"]
+
+            wait_for(says_so, 60, model, sites)
+    finally:
+        server.start()
