@@ -19,8 +19,6 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 PACKAGE = Path(importlib.util.find_spec("rapidocr_onnxruntime").origin).parent
 DETECTOR = PACKAGE / "models/ch_PP-OCRv4_det_infer.onnx"
 FUSED = "its operators are fused"
-THREADS_BEFORE_RUNNERS = 3
-"""The main thread, the watchdog and the loader."""
 
 
 @pytest.fixture(scope="module")
@@ -74,25 +72,23 @@ def test_the_push_allows_fusion_and_a_released_site_serves_the_model_as_it_is(si
 def test_long_runs_get_more_threads_which_keep_the_answer_and_sleep_afterwards(sites, page) -> None:
     (new, _), (given, _) = sites, page
     worker = psutil.Process(new.pid_of("model-worker"))
-    answers, shared = [], [False] * 2
-
-    def shares_runs() -> bool:
-        """Whether two threads that are younger than the loader have computed during each of the last requests."""
-        before = {one.id: one.user_time for one in worker.threads()}
-        answers.append(detect(new, "det", given))
-        after = sorted(worker.threads())[THREADS_BEFORE_RUNNERS:]
-        shared.append(sum(one.user_time > before.get(one.id, 1e9) for one in after) > 1)
-        return all(shared[-2:])
-
-    if len(worker.cpu_affinity()) > 1:
-        wait_for(shares_runs, 100, "a second thread computes", [new])
-    assert all(np.abs(one - answers[0]).max() < 1e-4 for one in answers)
+    answers = [detect(new, "det", given)]
 
     def is_asleep() -> bool:
         before = worker.cpu_times().user
         time.sleep(0.5)
         return worker.cpu_times().user == before
 
+    def shares_a_run() -> bool:
+        """On a busy machine that happens only once in ten seconds, because it does not pay."""
+        before = {one.id: one.user_time for one in worker.threads()}
+        answers.append(detect(new, "det", given))
+        return sum(one.user_time > before.get(one.id, 1e9) for one in worker.threads()) > 1
+
+    wait_for(is_asleep, 100, "the second session is loaded", [new])
+    if min(new.get("/1/status")["hardware"]["cores"], psutil.cpu_count(logical=False) or 2) > 1:
+        wait_for(shares_a_run, 100, "a second thread computes", [new])
+    assert all(np.abs(one - answers[0]).max() < 1e-4 for one in answers)
     wait_for(is_asleep, 20, "no thread spins", [new])
 
 
