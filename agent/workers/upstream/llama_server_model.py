@@ -18,9 +18,6 @@ CACHE_TOKENS_MIN, CACHE_TOKENS_MAX = 512, 32_768
 ENCODER_TOKENS_MAX: Final = 8192
 """An encoder reads a text in one step, whose memory grows with the square of this."""
 
-_HOLDING_PICTURES: Final = ("messages", "input", "content", "output", "task", "request")
-"""Keys that lead to pictures; the last two lead to the original of a translated request."""
-
 
 @dataclass(frozen=True, slots=True)
 class LlamaServerModel:
@@ -97,16 +94,13 @@ def read_model(descriptors: Sequence[int]) -> LlamaServerModel:
 
 
 def _pictures(request: Mapping[str, Any]) -> Iterator[str]:
-    """Yield the URL of each picture, in the forms of OpenAI and Anthropic; empty for one that has none."""
-    waiting: list[Any] = [request]
-    while waiting:
-        match waiting.pop():
-            case list(items):
-                waiting += items
-            case {"type": "image_url" | "input_image" | "image"} as part:
-                given = part.get("image_url") or part.get("source")
-                yield str(given.get("url", "") if isinstance(given, dict) else given)
-            case dict(outer):
-                waiting += map(outer.get, _HOLDING_PICTURES)
-            case _:
-                pass
+    """Yield the URL of each picture in a chat completion; the gateway has translated the requests of other APIs."""
+    for message in _listed(request, "messages"):
+        for part in _listed(message, "content"):
+            if isinstance(part, dict) and isinstance(given := part.get("image_url"), dict):
+                yield str(given.get("url"))
+
+
+def _listed(content: Any, name: str) -> list[Any]:
+    found = content.get(name) if isinstance(content, dict) else None
+    return found if isinstance(found, list) else []

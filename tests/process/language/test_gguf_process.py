@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+import anthropic
 import openai
 import psutil
 import pytest
@@ -129,6 +130,40 @@ def test_a_model_in_parts_reads_pictures_for_every_site(
     (tmp_path / "catalog.toml").write_text(exported := berlin.cli("get").stdout)
     assert row["more_files"][0] in exported
     berlin.cli("diff", str(tmp_path / "catalog.toml"))
+
+
+def test_the_clients_of_responses_and_messages_get_what_a_chat_completion_writes(
+    sites: list[Daemon], tmp_path: Path
+) -> None:
+    berlin, _, paris, _ = sites
+    files = generator(tmp_path / "m.gguf"), projector(tmp_path / "p.gguf")
+    berlin.cli("model", "push", str(files[0]), "--projector", str(files[1]), "--name", "seeing")
+    written(paris, "seeing")
+    url = picture("red")
+    chat = json.loads(ask(paris, "seeing", messages=about(url, "Hm?"), max_tokens=16)[2])
+    expected = chat["choices"][0]["message"]["content"]
+    assert len(expected) == 16
+    with openai.OpenAI(base_url=f"http://{paris.http}/v1", api_key="none") as client:
+        parts = [{"type": "input_image", "image_url": url}, {"type": "input_text", "text": "Hm?"}]
+        asked = {"model": "seeing", "input": [{"role": "user", "content": parts}], "temperature": 0, "max_output_tokens": 16}  # fmt: skip
+        response = client.responses.create(**asked)
+        assert (response.output_text, response.usage.input_tokens) == (expected, chat["usage"]["prompt_tokens"])  # fmt: skip
+        events = client.responses.create(**asked, stream=True)
+        assert "".join(one.delta for one in events if one.type == "response.output_text.delta") == expected  # fmt: skip
+    with anthropic.Anthropic(base_url=f"http://{paris.http}", api_key="none") as client:
+
+        def answer(source: dict) -> str:
+            parts = [{"type": "image", "source": source}, {"type": "text", "text": "Hm?"}]
+            messages = [{"role": "user", "content": parts}]
+            with client.messages.stream(model="seeing", messages=messages, max_tokens=16, extra_body={"temperature": 0}) as stream:  # fmt: skip
+                return stream.get_final_text()
+
+        source = {"type": "base64", "media_type": "image/png", "data": url.partition(",")[2]}
+        assert answer(source) == expected
+        with pytest.raises(anthropic.BadRequestError, match="fetches nothing"):
+            answer({"type": "url", "url": f"http://{paris.http}/v2/health/live"})
+        with pytest.raises(anthropic.BadRequestError, match="Failed to load image"):
+            answer({**source, "data": "AAAA"})
 
 
 def test_a_model_survives_the_end_of_its_servers_and_a_damaged_file(

@@ -41,27 +41,14 @@ def test_the_caches_together_keep_to_the_memory_for_texts(
     assert (found["LLAMA_ARG_CTX_SIZE"], found["LLAMA_ARG_CACHE_RAM"]) == (f"{tokens}", f"{spare_mib}")  # fmt: skip
 
 
-def requests_with(url: str) -> list[dict]:
-    image = {"type": "image", "source": {"type": "url", "url": url}}
-    return [
-        {"messages": about(url)},
-        {
-            "messages": [],
-            "task": {"path": "/messages", "request": {"messages": [{"content": [image]}]}},
-        },
-        {"input": [{"role": "user", "content": [{"type": "input_image", "image_url": url}]}]},
-        {"messages": [{"role": "user", "content": [{"type": "tool_result", "content": [image]}]}]},
-    ]
-
-
 def test_pictures_need_a_projector_and_must_be_in_the_request() -> None:
-    for request in requests_with("data:image/png;base64,AAAA"):
-        model(1, PROJECTOR).check(request)
-        with pytest.raises(UsageError, match="takes no pictures"):
-            model().check(request)
-    for request in (*requests_with("https://example.org/a.png"), *requests_with("file:///a.png")):
+    request = {"messages": about("data:image/png;base64,AAAA")}
+    model(1, PROJECTOR).check(request)
+    with pytest.raises(UsageError, match="takes no pictures"):
+        model().check(request)
+    for url in ("https://example.org/a.png", "file:///a.png"):
         with pytest.raises(UsageError, match="fetches nothing"):
-            model(1, PROJECTOR).check(request)
+            model(1, PROJECTOR).check({"messages": about(url)})
     model().check({"messages": [{"content": "https://example.org"}, None, 3, {"type": []}]})
 
 
