@@ -16,7 +16,7 @@ from agent.workers.language.generation.decoder import Decoder
 from agent.workers.language.generation.text_generation import TextGeneration
 from agent.workers.language.generation.token_sampling import log_probabilities
 from agent.workers.language.generation.tokenizer_and_chat_template import Language
-from tests.unit.workers.small_decoder import END, TOKENS, language_notes
+from tests.unit.workers.small_decoder import END, SIZE, TOKENS, language_notes, small_decoder
 from tests.unit.workers.tiny_generators import scores_of, tiny_generator
 
 pytestmark = pytest.mark.slow
@@ -84,3 +84,31 @@ def test_a_token_of_another_model_is_refused() -> None:
         f"has the token {TOKENS}, and the model's last one is"
         in echoed(prompt=[1, TOKENS])["error"]
     )
+
+
+def test_prompts_that_are_rated_together_get_what_each_gets_alone() -> None:
+    def rated(*prompts):
+        decoder = Decoder(
+            small_decoder(),
+            None,
+            context_max=1024,
+            head_size=SIZE,
+            rows=3,
+            threads=1,
+            cache_bytes=16 << 20,
+        )
+        generation, language = TextGeneration(decoder), Language(language_notes())
+        requests = (read_text_request(ECHO | {"prompt": one, "max_tokens": 1}) for one in prompts)
+        completions = [Completion(language, one, 1024) for one in requests]
+        running = {generation.join(one.start): one for one in completions}
+        while running:
+            for sequence, scores in generation.step():
+                running[sequence].take(sequence, scores)
+                if running[sequence].finish:
+                    del running[sequence]
+                    generation.leave(sequence)
+        return [[each["logprob"] for each in one.response()["logprobs"][1:]] for one in completions]
+
+    prompts = "ab", "The longest of the three", "another one"
+    for prompt, together in zip(prompts, rated(*prompts), strict=True):
+        np.testing.assert_allclose(together, rated(prompt)[0], atol=1e-4)
