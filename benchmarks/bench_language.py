@@ -76,17 +76,18 @@ def download() -> Path:
 
 
 def build(model: Path, folder: Path) -> dict[str, Path]:
-    """Convert the model as ``atoll model push`` does, and with onnxruntime-genai's builder."""
-    from agent.cli.models.language_conversion import BUILDER, ENVIRONMENT, EXPORTER, OPTIONS
+    """Convert the model as ``atoll model push --precision int4`` does, and with onnxruntime-genai's builder."""
+    from agent.cli.models.language_conversion import ENVIRONMENT, EXPORTER
+    from agent.workers.convert.model_builder import OPTIONS
 
     found = {ATOLL: folder / "atoll", GENAI: folder / "genai"}
     # onnxruntime-genai wants the scores of every prompt token.
     options = [one for one in OPTIONS if "prune" not in one]
     commands = {
-        ATOLL: [EXPORTER, model, found[ATOLL]],
+        ATOLL: [EXPORTER, model, found[ATOLL], "int4"],
         GENAI: [
-            BUILDER, "-i", model, "-o", found[GENAI], "-c", folder / "cache", "-p", "int4", "-e", "cpu",
-            "--extra_options", *options,
+            "onnxruntime_genai.models.builder", "-i", model, "-o", found[GENAI], "-c", folder / "cache", "-p", "int4", "-e", "cpu",
+            "--extra_options", "algo_config=rtn_last", *options,
         ],
     }  # fmt: skip
     for engine, built in found.items():

@@ -67,7 +67,7 @@ class LanguageSettings:
     cache_bytes: int
     """Memory for all texts."""
     threads: int = 0
-    """0: one less than the cores."""
+    """Of one run, if the cores are idle; 0: one for each core."""
     requests: int = REQUESTS_MAX
     memory_bytes: int = 0
     """Of the process; 0: unbounded."""

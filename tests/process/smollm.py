@@ -9,7 +9,7 @@ from pathlib import Path
 
 from huggingface_hub import snapshot_download
 
-from agent.workers.convert import decoder_export, decoder_shape, decoder_weights
+from agent.workers.convert import decoder_export
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 CACHE = Path(__file__).parents[2] / ".cache"
@@ -19,9 +19,7 @@ TRIES = 4
 
 def smollm() -> Path:
     """Return a folder that ``atoll model push`` takes without converting it; it takes two seconds the first time."""
-    sources = (
-        Path(one.__file__).read_bytes() for one in (decoder_export, decoder_shape, decoder_weights)
-    )
+    sources = map(Path.read_bytes, sorted(Path(decoder_export.__file__).parent.glob("*.py")))
     folder = CACHE / f"smollm-{hashlib.sha256(b''.join(sources)).hexdigest()[:8]}"
     CACHE.mkdir(exist_ok=True)
     with (CACHE / "smollm.lock").open("w") as lock:

@@ -37,6 +37,7 @@ MACHINES = {
     "drivers/processes/oom_kills.py": {"kills"},
     "drivers/processes/hang_detection.py": {"Progress._is_traced", "stat_fields"},
     "drivers/training/code_resource_monitor.py": {"_fields", "_queued_bytes"},
+    "workers/language/idle_cores.py": {"runnable_threads"},
     "hardware/sysfs_facts.py": {"text_of"},
     "daemon/page/connection_owner.py": {"_user"},
     "cli/doctor/site_offline.py": {"_database"},  # the agent's own files
@@ -89,7 +90,8 @@ MACHINES = {
     "serving/onnx/non_onnx_file_detection.py": {"_of_transformers"},
     "serving/onnx/editable_model.py": {"_schema"},
     "cli/models/language_conversion.py": {"_notes", "_opened", "is_language_model"},
-    "workers/convert/decoder_weights.py": {"read_folder"},
+    "workers/convert/decoder_weights.py": {"folder_tensors", "read_folder"},
+    "workers/convert/model_builder.py": {"_round_rest"},
     "cli/models/code_bundling.py": {"is_code"},
     "cli/bundles/source_files.py": {"_read"},  # Python decodes its source itself
     "cli/models/gguf_files.py": {"_open", "is_gguf"},

@@ -90,7 +90,7 @@ def check_no_gguf_options(args: argparse.Namespace) -> None:
 
 def _must_convert(args: argparse.Namespace, files: Files) -> bool:
     """Whether an option asks for what only a converted model has."""
-    given = {"--convert": args.convert, "--golden": args.golden}
+    given = {"--convert": args.convert, "--golden": args.golden, "--precision": args.precision}
     option = next(filter(given.get, given), "")
     if option and (args.as_is or len(files) > 1):
         raise UsageError(

@@ -1,6 +1,6 @@
 """Converts a language model from Hugging Face's format, or a GGUF file, into the files of a model that sites can serve.
 
-``agent.workers.convert.decoder_export`` makes the graph, with weights of 4 bits, and onnxruntime-genai's model builder does it for
+``agent.workers.convert.decoder_export`` makes the graph, and onnxruntime-genai's model builder does it for
 models that are not like Llama; either in a process of its own. Tokenizer, chat template and limits are added to the graph's
 file, so that a site needs nothing else (``agent.workers.language.generation.tokenizer_and_chat_template``).
 """
@@ -35,14 +35,10 @@ from agent.serving.onnx.metadata_props import encoded_notes
 from agent.serving.onnx.non_onnx_file_detection import GENERATORS
 
 EXPORTER = "agent.workers.convert.decoder_export"
-BUILDER = "onnxruntime_genai.models.builder"
+BUILDER = "agent.workers.convert.model_builder"
 PACKAGES = ("onnxruntime_genai", "transformers", "torch", "onnx_ir")
-OPTIONS = (
-    "accuracy_level=4", "block_size=32", "algo_config=rtn", "prune_lm_head=true", "hf_remote=false", "hf_token=false",
-    "windowed_kv_cache=false",
-)  # fmt: skip
-"""Multiply in 8 bits; compute scores for the last token of a prompt only; run no code from the folder; keep all tokens in the
-cache, so that a conversation can go on from any of them."""
+PRECISION = "int8"
+"""The default: with 4 bits, a small model chooses another token than its original at one place in six."""
 OTHER_ARCHITECTURE = 3
 """Exit status with which the exporter leaves a model to the model builder."""
 _ELSEWHERE = "run it in vLLM, Ollama or llama.cpp, and push it with --upstream"
@@ -65,6 +61,8 @@ GOLDEN = json.dumps({
 """Golden question for a version without one. Only a site that generates text can answer it, so older ones, which would
 serve the bare decoder, refuse the model. Its only possible answer does not depend on the processor."""
 
+_MAY_GENERATE = ("ForConditionalGeneration", "ChatGLMModel")
+"""How the names of further architectures end that the model builder lists; most of them also take pictures."""
 _LAYER = re.compile(r"Reading layer (\d+)(?: of (\d+))?")
 _SHARE = re.compile(r"Progress: \[.*\] +(\d+)")
 
@@ -81,13 +79,20 @@ def is_language_model(path: Path) -> bool:
         return False
     if (path / "genai_config.json").is_file():
         return True
-    is_generator = architecture_of(config_if_any(path)).endswith(GENERATORS)
-    return is_generator and any(path.glob("*.safetensors"))
+    return is_generator(config_if_any(path)) and any(path.glob("*.safetensors"))
+
+
+def is_generator(config: dict[str, Any]) -> bool:
+    """Whether a ``config.json`` is that of a model which continues a text."""
+    architecture = architecture_of(config)
+    return architecture.endswith(GENERATORS) or (
+        architecture.endswith(_MAY_GENERATE) and not config.get("is_encoder_decoder")
+    )
 
 
 @contextlib.contextmanager
 def converted(
-    path: Path, report: Callable[[str], None] | None = None
+    path: Path, report: Callable[[str], None] | None = None, precision: str | None = None
 ) -> Iterator[tuple[ModelFile, ...]]:
     """Convert a folder or a file, and open the files to publish.
 
@@ -97,32 +102,40 @@ def converted(
         UsageError: the packages for that are missing, or the model cannot be converted; says why.
     """
     if (path / "genai_config.json").is_file():
+        if precision is not None:
+            raise UsageError(
+                f"--precision does nothing for {path}", why="the model builder has converted it already",
+                mend="leave it out, or push the original model's folder",
+            )  # fmt: skip
         with _opened(path, path, _notes(path, path)) as files:
             if report is not None:
                 report(not_compared("the folder has only what the model builder has made of it"))
             yield files
         return
+    # The model builder takes over the 4 bits of GPTQ and AWQ.
+    precision = precision or ("int4" if config_if_any(path).get("quantization_config") else PRECISION)  # fmt: skip
     with tempfile.TemporaryDirectory(prefix="atoll-") as made:
-        is_own, built = _convert(path, Path(made)), Path(made, "model")
+        is_own, built = _convert(path, Path(made), precision), Path(made, "model")
         notes = _notes(built, built if path.is_file() else path, is_own=is_own)
         if report is not None and path.is_file():
             report(not_compared("transformers does not read GGUF files as llama.cpp does"))
         elif report is not None:
-            report(compare(path, built / "model.onnx", notes, mend=_ELSEWHERE, is_own_rounding=is_own))  # fmt: skip
+            report(compare(path, built / "model.onnx", notes, mend=_ELSEWHERE, is_own_rounding=is_own, precision=precision))  # fmt: skip
         with _opened(built, path, notes) as files:
             yield files
 
 
-def _convert(path: Path, folder: Path) -> bool:
+def _convert(path: Path, folder: Path, precision: str) -> bool:
     """Write ``model`` into the folder: in seconds if the model is like Llama, otherwise with the model builder.
 
     Returns:
         Whether it is like Llama.
     """
-    names = set() if path.is_file() else checked_weights(path)
+    if path.is_dir():
+        checked_weights(path)
     _require(path, ("onnx", "gguf") if path.is_file() else ("onnx",))
-    own = module_command(EXPORTER, str(path.resolve()), str(folder / "model"))
-    status, reason = _run(own, path, folder)
+    arguments = str(path.resolve()), str(folder / "model"), precision
+    status, reason = _run(module_command(EXPORTER, *arguments), path, folder)
     if not status:
         return True
     if path.is_file() or status != OTHER_ARCHITECTURE:
@@ -130,13 +143,7 @@ def _convert(path: Path, folder: Path) -> bool:
         raise UsageError(f"{path} cannot be converted", why=reason, mend=f"{first}; or {_ELSEWHERE}")  # fmt: skip
     _require(path, PACKAGES, reason)
     shutil.rmtree(folder / "model", ignore_errors=True)
-    # The builder would drop the head if config.json says that it is tied.
-    head = ["shared_embeddings=false"] if "lm_head.weight" in names else []
-    builder = module_command(
-        BUILDER, "-i", str(path.resolve()), "-o", str(folder / "model"), "-c", str(folder / "cache"),
-        "-p", "int4", "-e", "cpu", "--extra_options", *OPTIONS, *head,
-    )  # fmt: skip
-    status, reason = _run(builder, path, folder)
+    status, reason = _run(module_command(BUILDER, *arguments), path, folder)
     if status:
         architecture = clean(architecture_of(config_if_any(path)))
         raise UsageError(

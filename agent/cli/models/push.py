@@ -89,6 +89,7 @@ def push(args: argparse.Namespace) -> int:
     if args.upstream is None and is_gguf(args.file):
         return _push_gguf(args)
     check_no_gguf_options(args)
+    _check_precision(args)
     if args.upstream is not None:
         upstream = f"{args.upstream}/{args.file}"
         content = upstream.encode()
@@ -102,7 +103,7 @@ def push(args: argparse.Namespace) -> int:
         with converted_encoder(args.file, task, report) as files:
             return _push(args, LANGUAGE, files, golden=golden_of(task))
     if is_language_model(args.file):
-        with converted(args.file, report) as files:
+        with converted(args.file, report, args.precision) as files:
             return _push(args, LANGUAGE, files, golden=GENERATES)
     if is_code(args.file):
         return _push_code(args)
@@ -113,8 +114,19 @@ def push(args: argparse.Namespace) -> int:
 def _push_gguf(args: argparse.Namespace) -> int:
     _check_no_wheels(args)
     report = None if args.no_check else partial(print, file=sys.stderr if args.json else sys.stdout)
-    with gguf_model(args, lambda path: converted(path, report)) as (kind, files):
+    with gguf_model(args, lambda path: converted(path, report, args.precision)) as (kind, files):
         return _push(args, kind, files, golden=GENERATES)
+
+
+def _check_precision(args: argparse.Namespace) -> None:
+    if args.precision is None:
+        return
+    if args.upstream is not None or encoder_task(args.file) or not is_language_model(args.file):
+        raise UsageError(
+            f"--precision does nothing for {args.file}",
+            why="only models that generate text are rounded when they are converted",
+            mend="leave it out",
+        )
 
 
 def _check_no_wheels(args: argparse.Namespace) -> None:

@@ -161,7 +161,7 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
         code=CodeSettings(code.memory_mib << 20, code.log_mib << 20, str(settings.packages_dir)),
         language=LanguageSettings(
             cache_bytes=text_bytes,
-            threads=serving.threads,
+            threads=serving.threads or hardware.run_threads,
             gpu_memory_bytes=serving.gpu_memory_bytes,
         ),
         upstreams={name: _upstream(part) for name, part in settings.upstreams.items()},

@@ -17,10 +17,11 @@ if TYPE_CHECKING:
 
 ATTENTION: Final = "GroupQueryAttention"
 PRODUCT: Final = "MatMulNBits"
+FLOAT_PRODUCT: Final = "FusedMatMul"
 
 _PAST, _PRESENT = slice(3, 5), slice(1, 3)
 """Inputs and outputs of attention that are its cache."""
-_FLOATS: Final = {ATTENTION: (0, 1, 2, 7, 8, 10, 11), PRODUCT: (0, 2, 5)}
+_FLOATS: Final = {ATTENTION: (0, 1, 2, 7, 8, 10, 11), PRODUCT: (0, 2, 5), FLOAT_PRODUCT: (0, 1)}
 """Inputs that have the type of the first one."""
 
 
@@ -35,9 +36,12 @@ def with_half_attention(content: bytes, *, has_half_products: bool = False) -> b
     floats = {one.name for one in graph.input if one.type.tensor_type.elem_type == FLOAT}
     new = {}
     caches, halves = set[str](), set[str]()
-    operators = (ATTENTION, PRODUCT) if has_half_products else (ATTENTION,)
+    operators = _FLOATS if has_half_products else (ATTENTION,)
+    # Weights that are stored in float32 stay so; those in float16 come from a cast.
+    widened = {node.output[0] for node in graph.node if node.op_type == "Cast"}
+    widened |= {node.output[0] for node in graph.node if node.op_type == "Mul" and node.input[0] in widened}  # fmt: skip
     for place, node in enumerate(graph.node):
-        if node.op_type not in operators:
+        if node.op_type not in operators or (node.op_type == FLOAT_PRODUCT and node.input[1] not in widened):  # fmt: skip
             continue
         if node.op_type == ATTENTION:
             if not floats.issuperset(node.input[_PAST]):

@@ -1,16 +1,14 @@
-"""Converts a text generator into the decoder that sites run, with weights of 4 bits.
+"""Converts a text generator into the decoder that sites run.
 
-``python -m agent.workers.convert.decoder_export SOURCE FOLDER`` runs in a process of its own, where a model is pushed. ``FOLDER`` gets
+``python -m agent.workers.convert.decoder_export SOURCE FOLDER PRECISION`` runs in a process of its own, where a model is pushed. ``FOLDER`` gets
 the same files as from onnxruntime-genai's model builder, which would take a minute and need gigabytes of packages.
 
-Each row of a matrix is rounded in blocks of 32 weights with a common scale, as in llama.cpp's format Q4_0.
-
-Source: ONNX Runtime ``docs/ContribOperators.md``: ``MatMulNBits``, ``GatherBlockQuantized``, ``GroupQueryAttention``.
+Source: ONNX Runtime ``docs/ContribOperators.md``: ``GroupQueryAttention``.
 """
 
 import json
 import sys
-from collections.abc import Sequence
+from itertools import groupby
 from math import sqrt
 from pathlib import Path
 from typing import Any, BinaryIO, Final
@@ -26,63 +24,21 @@ from agent.workers.convert.decoder_weights import (
     read_folder,
     read_gguf,
 )
+from agent.workers.convert.graph_writer import CONTRIB, DATA, GraphWriter, Matrix
+from agent.workers.convert.weight_rounding import bits_of
 
-BLOCK: Final = 32
-ROWS: Final = 2048
-"""Rows of a matrix that are rounded together; more would take more memory."""
-ACCURACY: Final = 4
-"""Numbers are multiplied in 8 bits."""
 OTHER_ARCHITECTURE: Final = 3
 """Exit status if the model builder should try."""
-_CONTRIB: Final = "com.microsoft"
-
-Matrix = tuple[str, str, int, int]
-"""Names of the rounded weights and of their scales, and the numbers of columns and rows."""
 
 
-class _Graph:
-    """Nodes, and weights that go to an external data file."""
+class _Graph(GraphWriter):
+    """Takes its weights from a model."""
 
-    def __init__(self, weights: DecoderWeights, data: BinaryIO) -> None:
-        self.shape, self._tensors, self._data = weights.shape, weights.tensors, data
+    def __init__(self, weights: DecoderWeights, data: BinaryIO, precision: str) -> None:
+        super().__init__(data)
+        self.shape, self._tensors, self._precision = weights.shape, weights.tensors, precision
         self.unused = {*weights.tensors}
         self._rotations: dict[Rotation, list[str]] = {}
-        self.nodes: list[Any] = []
-        self.initializers: list[Any] = []
-
-    def node(self, operator: str, inputs: Sequence[str], *outputs: str, **attributes: Any) -> str:
-        """Add an operator; return its first output."""
-        is_contrib = operator not in _STANDARD
-        made = helper.make_node(
-            operator, inputs, outputs, domain=_CONTRIB if is_contrib else "", **attributes
-        )
-        self.nodes.append(made)
-        return outputs[0]
-
-    def constant(self, name: str, value: Array) -> str:
-        """Add a small tensor to the graph itself."""
-        kind = helper.np_dtype_to_tensor_dtype(value.dtype)
-        self.initializers.append(
-            helper.make_tensor(name, kind, value.shape, value.tobytes(), raw=True)
-        )
-        return name
-
-    def tensor(self, name: str, value: Array) -> str:
-        """Write a tensor to the external data file."""
-        made = TensorProto(name=name, dims=value.shape, data_location=TensorProto.EXTERNAL)
-        made.data_type = helper.np_dtype_to_tensor_dtype(value.dtype)
-        self._data.write(bytes(-self._data.tell() % 64))
-        places = {"location": DATA, "offset": self._data.tell(), "length": value.nbytes}
-        for key, place in places.items():
-            made.external_data.add(key=key, value=str(place))
-        self._data.write(value.tobytes())
-        self.initializers.append(made)
-        return name
-
-    def times(self, x: str, factor: float, name: str) -> str:
-        """Multiply by a number."""
-        constant = self.constant(f"{name}.factor", np.array(factor, np.float32))
-        return self.node("Mul", [x, constant], name)
 
     def read(self, name: str) -> Array:
         """Return a weight of the model."""
@@ -97,80 +53,51 @@ class _Graph:
         return self.tensor(f"{name}.weight", found * np.float32(factor))
 
     def rotation(self, rotation: Rotation) -> list[str]:
-        """Return the tables of cosines and sines, which layers share."""
+        """Return the tables of cosines and sines, which layers share. They are computed when the graph is loaded."""
         if rotation not in self._rotations:
-            angles = np.arange(self.shape.context)[:, None] * rotation.frequencies
+            name = f"rotation{len(self._rotations)}"
+            ends = [self.constant(f"{name}.{at}", np.array(one, np.float32)) for at, one in enumerate((0, self.shape.context, 1))]  # fmt: skip
+            places = self.node("Unsqueeze", [self.node("Range", ends, f"{name}.row"), "one"], f"{name}.places")  # fmt: skip
+            frequencies = self.constant(f"{name}.frequencies", np.array(rotation.frequencies, np.float32))  # fmt: skip
+            angles = self.node("Mul", [places, frequencies], f"{name}.angles")
             self._rotations[rotation] = [
-                self.tensor(f"{name}{len(self._rotations) or ''}", (table(angles) * rotation.factor).astype(np.float32))
-                for name, table in (("cos", np.cos), ("sin", np.sin))
+                self.times(self.node(table, [angles], f"{name}.{table}"), rotation.factor, f"{name}.{table}_scaled")
+                for table in ("Cos", "Sin")
             ]  # fmt: skip
         return self._rotations[rotation]
 
-    def matrix(self, *names: str, factor: float = 1, scaled: int = 0) -> Matrix:
+    def stacked(
+        self, *names: str, factor: float = 1, scaled: int = 0, is_head: bool = False
+    ) -> Matrix:
         """Add matrices below each other, with the first ``scaled`` rows multiplied by ``factor``."""
-        found = np.concatenate([self.read(f"{name}.weight") for name in names])
-        levels, scales = quantized(found)
-        scales[:scaled] *= factor
-        first = names[0]
-        rows, columns = found.shape
-        return (
-            self.tensor(f"{first}.levels", levels), self.tensor(f"{first}.scales", scales), columns, rows,
-        )  # fmt: skip
-
-    def product(self, x: str, matrix: Matrix, name: str) -> str:
-        """Multiply by a matrix."""
-        levels, scales, columns, rows = matrix
-        return self.node(
-            "MatMulNBits", [x, levels, scales], name,
-            K=columns, N=rows, bits=4, block_size=BLOCK, accuracy_level=ACCURACY,
-        )  # fmt: skip
+        whole = np.concatenate([self.read(f"{name}.weight") for name in names])
+        factors = np.where(np.arange(len(whole)) < scaled, factor, 1) if scaled else None
+        bits = bits_of(names[0], self._precision, len(self.shape.layers), is_head=is_head)
+        return self.matrix(names[0], whole, bits, factors)
 
     def projection(
         self, x: str, *names: str, factor: float = 1, scaled: int = 0
     ) -> tuple[str, int]:
-        """Multiply by weights of the model, as ``matrix``, and add their bias; return the result and its width."""
-        matrix = self.matrix(*names, factor=factor, scaled=scaled)
-        found = self.product(x, matrix, f"{names[0]}.output")
+        """Multiply by weights of the model, as ``stacked``, and add their bias; return the result and its width."""
+        products, width = list[str](), 0
+        for _, alike in groupby(
+            names, lambda name: bits_of(name, self._precision, len(self.shape.layers))
+        ):
+            matrix = self.stacked(*alike, factor=factor, scaled=max(0, scaled - width))
+            products.append(self.product(x, matrix, f"{names[0]}.output{len(products)}"))
+            width += matrix.rows
+        found = products[0]
+        if len(products) > 1:
+            found = self.node("Concat", products, f"{names[0]}.output", axis=-1)
         if names[0].rpartition(".")[2] in self.shape.biased:
             bias = np.concatenate([self.read(f"{name}.bias") for name in names])
             bias[:scaled] *= factor
             added = [found, self.tensor(f"{names[0]}.bias", bias)]
             found = self.node("Add", added, f"{names[0]}.sum")
-        return found, matrix[3]
+        return found, width
 
 
-_STANDARD: Final = frozenset({
-    "Add", "Cast", "Gather", "Gelu", "Mul", "ReduceSum", "Relu", "Reshape", "Shape", "Sigmoid", "SimplifiedLayerNormalization",
-    "Split", "Sub", "Tanh",
-})  # fmt: skip
-DATA: Final = "model.onnx.data"
-
-
-def quantized(matrix: Array) -> tuple[Array, Array]:
-    """Round a matrix to 4 bits; return two weights in each byte, and the scales of the blocks.
-
-    Raises:
-        NotSupported: a row does not consist of whole blocks.
-    """
-    rows, columns = matrix.shape
-    if columns % BLOCK:
-        raise NotSupported(f"it has a matrix of {columns} columns")
-    levels = np.empty((rows, columns // BLOCK, BLOCK // 2), np.uint8)
-    scales = np.empty((rows, columns // BLOCK), np.float32)
-    for begin in range(0, rows, ROWS):
-        blocks = matrix[begin : begin + ROWS].reshape(-1, columns // BLOCK, BLOCK)
-        most, least = blocks.max(-1), blocks.min(-1)
-        # The largest weight of a block becomes -8, the end of the range that is farther from 0.
-        scale = np.where(most > -least, most, least) / -8
-        with np.errstate(divide="ignore"):
-            factor = np.where(scale, 1 / scale, 0).astype(np.float32)
-        found = np.minimum(blocks * factor[..., None] + np.float32(8.5), 15).astype(np.uint8)
-        levels[begin : begin + ROWS] = found[..., ::2] | found[..., 1::2] << 4
-        scales[begin : begin + ROWS] = scale
-    return levels, scales
-
-
-def write_decoder(weights: DecoderWeights, folder: Path) -> None:
+def write_decoder(weights: DecoderWeights, folder: Path, precision: str = "int8") -> None:
     """Write the graph, its weights and ``genai_config.json``.
 
     Raises:
@@ -178,7 +105,7 @@ def write_decoder(weights: DecoderWeights, folder: Path) -> None:
     """
     shape = weights.shape
     with (folder / DATA).open("wb") as data:
-        graph = _Graph(weights, data)
+        graph = _Graph(weights, data, precision)
         vocabulary, kv_heads = _layers(graph)
     if graph.unused:
         raise NotSupported(f"it has a tensor {min(graph.unused)}, for which its architecture has no use")  # fmt: skip
@@ -199,7 +126,7 @@ def write_decoder(weights: DecoderWeights, folder: Path) -> None:
         [logits, *(cache(f"present.{name}", "total") for name in past)],
         graph.initializers,
     )  # fmt: skip
-    opsets = [helper.make_opsetid("", 21), helper.make_opsetid(_CONTRIB, 1)]
+    opsets = [helper.make_opsetid("", 21), helper.make_opsetid(CONTRIB, 1)]
     model = helper.make_model(made, opset_imports=opsets, ir_version=10)
     (folder / "model.onnx").write_bytes(model.SerializeToString())
     config = {"context_length": shape.context, "decoder": {"head_size": shape.head_size}}
@@ -214,19 +141,12 @@ def _layers(graph: _Graph) -> tuple[int, int]:
     node("Cast", [node("Sub", [lengths, one], "before")], "seqlens", to=TensorProto.INT32)
     total = node("Shape", ["attention_mask"], "total_long", start=1)
     node("Cast", [total], "total", to=TensorProto.INT32)
-    graph.rotation(shape.layers[0].rotation)
-    embeddings = graph.matrix(EMBEDDINGS.removesuffix(".weight"))
     is_tied = shape.is_tied and HEAD not in graph.unused
-    head = embeddings if is_tied else graph.matrix("lm_head")
-    levels, scales, columns, rows = embeddings
-    flat = graph.constant("embedding_shape", np.array([rows, columns // 2]))
-    x = node("Reshape", [levels, flat], "embeddings")
-    x = node(
-        "GatherBlockQuantized", [x, "input_ids", scales], "x",
-        bits=4, block_size=BLOCK, gather_axis=0, quantize_axis=1,
-    )  # fmt: skip
+    embeddings = graph.stacked(EMBEDDINGS.removesuffix(".weight"), is_head=is_tied)
+    head = embeddings if is_tied else graph.stacked("lm_head", is_head=True)
+    x = graph.rows_of(embeddings, "input_ids", "x")
     if shape.is_gemma:
-        x = graph.times(x, sqrt(columns), "x_scaled")
+        x = graph.times(x, sqrt(embeddings.columns), "x_scaled")
     branch, kv_heads = "", 0
     for number in range(len(shape.layers)):
         sys.stdout.write(f"Reading layer {number} of {len(shape.layers)}\n")
@@ -247,7 +167,7 @@ def _layers(graph: _Graph) -> tuple[int, int]:
     if shape.score_cap:
         shares = node("Tanh", [graph.times(scores, 1 / shape.score_cap, "shares")], "capped")
         graph.times(shares, shape.score_cap, "logits")
-    return head[3], kv_heads
+    return head.rows, kv_heads
 
 
 def _attention(graph: _Graph, x: str, number: int) -> tuple[str, int]:
@@ -260,15 +180,15 @@ def _attention(graph: _Graph, x: str, number: int) -> tuple[str, int]:
     name, width = f"{layer}.self_attn", shape.heads * shape.head_size
     parts = [f"{name}.{kind}_proj" for kind in (["qkv"] if shape.is_fused else "qkv")]
     scaled = 0 if shape.has_head_norms else width
-    packed, rows = graph.projection(x, *parts, factor=shape.query_factor, scaled=scaled)
+    together, rows = graph.projection(x, *parts, factor=shape.query_factor, scaled=scaled)
     kv_heads, rest = divmod(rows - width, 2 * shape.head_size)
     if rest or kv_heads < 1 or shape.heads % kv_heads:
         raise NotSupported(f"{name} does not have {shape.heads} heads of {shape.head_size} numbers")
-    inputs = [packed, "", ""]
+    inputs = [together, "", ""]
     if shape.has_head_norms:
         inputs = [f"{name}.{kind}" for kind in "qkv"]
         sizes = np.array([shape.heads, kv_heads, kv_heads]) * shape.head_size
-        graph.node("Split", [packed, graph.constant(f"{name}.sizes", sizes)], *inputs, axis=-1)
+        graph.node("Split", [together, graph.constant(f"{name}.sizes", sizes)], *inputs, axis=-1)
         heads = graph.constant(f"{name}.by_head", np.array([0, 0, -1, shape.head_size]))
         flat = graph.constant(f"{name}.by_token", np.array([0, 0, -1]))
         for at, factor in enumerate((shape.query_factor, 1)):
@@ -321,11 +241,11 @@ def _added(graph: _Graph, x: str, branch: str, name: str) -> tuple[str, str]:
     return outputs[-1], normed
 
 
-def main(source: Path, folder: Path) -> None:
+def main(source: Path, folder: Path, precision: str = "int8") -> None:
     """Convert a folder, or a GGUF file."""
     folder.mkdir()
     if source.is_dir():
-        write_decoder(read_folder(source), folder)
+        write_decoder(read_folder(source), folder, precision)
         return
     from gguf import GGUFReader  # noqa: PLC0415 - optional
 
@@ -337,12 +257,12 @@ def main(source: Path, folder: Path) -> None:
         raise NotSupported(f"it is cut off or damaged, so download it again ({error})") from None
     weights = read_gguf(reader)
     write_tokenizer(reader, folder)
-    write_decoder(weights, folder)
+    write_decoder(weights, folder, precision)
 
 
 if __name__ == "__main__":
     try:
-        main(Path(sys.argv[1]), Path(sys.argv[2]))
+        main(Path(sys.argv[1]), Path(sys.argv[2]), sys.argv[3])
     except NotSupported as reason:
         sys.stdout.write(f"{reason}\n")
         sys.exit(OTHER_ARCHITECTURE if isinstance(reason, OtherArchitecture) else 1)

@@ -65,13 +65,7 @@ def read_folder(path: Path) -> DecoderWeights:
         NotSupported: the model has another form.
     """
     shape = read_shape(json.loads((path / "config.json").read_text("utf-8")))
-    tensors: dict[str, Callable[[], Array]] = {}
-    for name in weight_files(path):
-        with name.open("rb") as file:
-            found = safetensors(mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ))
-        if twice := tensors.keys() & found.keys():
-            raise NotSupported(f"{name.name} and another file both hold {min(twice)}")
-        tensors |= found
+    tensors = folder_tensors(path)
     # A model that was saved without its head has no prefix.
     tensors = {re.sub(r"^(?=(embed_tokens|layers|norm)\.)", "model.", name): one for name, one in tensors.items()}  # fmt: skip
     if shape.is_tied and HEAD in tensors:
@@ -83,6 +77,22 @@ def read_folder(path: Path) -> DecoderWeights:
         shape = replace(shape, biased=())  # transformers takes them as zeros
     used = {name: one for name, one in tensors.items() if not _is_spare(name, len(shape.layers))}
     return DecoderWeights(shape, used)
+
+
+def folder_tensors(path: Path) -> dict[str, Callable[[], Array]]:
+    """Return the tensors of all files, by their own names.
+
+    Raises:
+        NotSupported: two files hold the same one.
+    """
+    tensors: dict[str, Callable[[], Array]] = {}
+    for name in weight_files(path):
+        with name.open("rb") as file:
+            found = safetensors(mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ))
+        if twice := tensors.keys() & found.keys():
+            raise NotSupported(f"{name.name} and another file both hold {min(twice)}")
+        tensors |= found
+    return tensors
 
 
 def _is_spare(name: str, layers: int) -> bool:

@@ -46,6 +46,7 @@ from agent.workers.language.generation.language_process import LanguageProcess
 from agent.workers.language.generation.request_loop import LanguageRequests
 from agent.workers.language.generation.text_generation import TextGeneration
 from agent.workers.language.gpu_memory import GpuMemory
+from agent.workers.language.idle_cores import LOAD
 from agent.workers.language.providers import decoders_differ, encoders_differ, open_model
 from agent.workers.onnx.scheduler import end_process
 from agent.workers.runtime.control_channel import ControlChannel, refusal, unexpected
@@ -138,7 +139,7 @@ class LanguageWorker:
                 model, weights,
                 context_max=language.limits.context, head_size=language.limits.head_size,
                 rows=self._rows, threads=self._threads, cache_bytes=self._cache_bytes,
-                gpu=gpu, has_half_products=is_half,
+                gpu=gpu, has_half_products=is_half, spins=gpu is None,
             )  # fmt: skip
 
         decoder, self._passed_over = open_model(
@@ -148,7 +149,7 @@ class LanguageWorker:
             self._gpu,
             lambda gpu: build(gpu, is_half=True),
         )
-        self._provider = decoder.provider
+        self._adopt(decoder)
         limits = (
             ("context_length", str(decoder.context)),
             ("cache_bytes", str(self._cache_bytes)),
@@ -177,10 +178,16 @@ class LanguageWorker:
         # CUDA lacks this operator, and would wait for the CPU in every layer.
         wanted = () if b"DynamicQuantizeLinear" in model else message.providers
         encoder, self._passed_over = open_model(build, encoders_differ, wanted, self._gpu)
-        self._provider = encoder.provider
+        self._adopt(encoder)
         limits = (("context_length", str(settings.context)), ("dimensions", str(encoder.width)))
         signature = language_signature(message.name, message.version, limits, settings.task)
         return EncoderRequests(encoder, tokenizer, settings, signature, message.site)
+
+    def _adopt(self, model: Decoder | Encoder) -> None:
+        """Note that this is the model that answers."""
+        self._provider = model.provider
+        if model.provider == CPU_PROVIDER and self._threads > 1:
+            model.share_cores(self._threads)
 
     def _accept_gateways(self, requests: Requests) -> None:
         while True:
@@ -199,6 +206,12 @@ class LanguageWorker:
                 raise unexpected(message)
 
 
+def enter_sandbox(memory_bytes: int) -> str:
+    """Confine this process, and return what does so; ``memory_bytes``: 0 for no limit."""
+    read = [LOAD] if LOAD.exists() else []
+    return confine(read=read, devices=gpu_devices(), memory_bytes=memory_bytes or None)
+
+
 def main() -> NoReturn:
     """Run until the control process closes the channel, which ends the process."""
     channel = inherited_descriptor()
@@ -209,8 +222,8 @@ def main() -> NoReturn:
     control = ControlChannel(BlockingChannel.from_descriptor(channel))
     given = control.settings(LanguageSettings)
     # Before the first thread: Landlock confines only the calling thread and its children.
-    sandbox = confine(read=(), devices=gpu_devices(), memory_bytes=given.memory_bytes or None)
-    threads = given.threads or max(1, len(os.sched_getaffinity(0)) - 1)
+    sandbox = enter_sandbox(given.memory_bytes)
+    threads = given.threads or len(os.sched_getaffinity(0))
     control.send_ready(RUNTIME, sandbox)
     LanguageWorker(
         control, language, given.requests, threads, given.cache_bytes, given.gpu_memory_bytes

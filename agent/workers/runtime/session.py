@@ -230,6 +230,11 @@ class ModelSession:
         ]
 
     @property
+    def runtime_session(self) -> Any:
+        """ONNX Runtime's own object."""
+        return self._session
+
+    @property
     def keeps_memory(self) -> bool:
         """Whether memory for large inputs may stay for the next run: ``shrink`` can return it, or it is always the same."""
         is_fixed = all(FREE not in spec.shape for spec in self.signature.inputs)

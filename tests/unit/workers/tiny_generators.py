@@ -8,7 +8,9 @@ import numpy as np
 import torch
 from safetensors.torch import load_file, save_file
 from tokenizers import Tokenizer, decoders, models, normalizers, pre_tokenizers, processors
-from transformers import AutoConfig, AutoModelForCausalLM
+from transformers import AutoConfig
+
+from agent.workers.language.comparison.decoder_comparison import model_class
 
 SIZES = {
     "vocab_size": 288, "hidden_size": 64, "intermediate_size": 96, "num_hidden_layers": 3, "num_attention_heads": 4,
@@ -18,27 +20,29 @@ TEMPLATE = "{{ bos_token }}{% for one in messages %}{{ one.content }}{{ eos_toke
 
 
 def tiny_generator(folder: Path, kind: str = "llama", *, is_rounded: bool = True, **settings):
-    """Save a model and return it. Weights that llama.cpp's Q4_0 has rounded lose nothing in the conversion."""
+    """Save a model and return it. Weights that llama.cpp's Q8_0 has rounded lose nothing in the conversion."""
     torch.manual_seed(1)
-    model = AutoModelForCausalLM.from_config(AutoConfig.for_model(kind, **SIZES | settings))
+    model = model_class(config := AutoConfig.for_model(kind, **SIZES | settings)).from_config(
+        config
+    )
     for weight in model.parameters():
         # Large enough for attention to prefer some tokens.
         found = torch.randn(weight.shape).numpy() * 0.2
         if weight.dim() == 1:
             found += weight.detach().numpy()
         elif is_rounded:
-            found = gguf.dequantize(gguf.quantize(found, Q4), Q4)
+            found = gguf.dequantize(gguf.quantize(found, Q8), Q8)
         weight.data = torch.from_numpy(found)
     model.save_pretrained(folder)
     return model
 
 
-Q4 = gguf.GGMLQuantizationType.Q4_0
+Q8 = gguf.GGMLQuantizationType.Q8_0
 
 
 def scores_of(folder: Path):
     """Return a function that gives transformers' scores after each token."""
-    model = AutoModelForCausalLM.from_pretrained(folder, attn_implementation="eager", dtype=torch.float32)  # fmt: skip
+    model = model_class(AutoConfig.from_pretrained(folder)).from_pretrained(folder, attn_implementation="eager", dtype=torch.float32)  # fmt: skip
     return torch.no_grad()(lambda tokens: model(torch.tensor([tokens])).logits[0].numpy())
 
 

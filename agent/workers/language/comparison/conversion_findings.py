@@ -29,6 +29,8 @@ class Order:
     notes: dict[str, str]
     is_own_rounding: bool = True
     """Whether ``agent.workers.convert.decoder_export`` has rounded the weights, so that the original can be rounded in the same way."""
+    precision: str = "int8"
+    """Of a text generator's weights."""
     transformer: str = ""
     """The subfolder with the encoder and its tokenizer."""
 

@@ -1,7 +1,7 @@
 """Compares the prompts and scores of a converted text generator with those of transformers.
 
-Weights of 4 bits change the scores of a small model as much as some mistakes do. So the original also runs with weights that are
-rounded to 4 bits, and the conversion is judged by that run.
+Rounded weights change the scores of a small model as much as some mistakes do. So the original also runs with weights that are
+rounded in the same way, and the conversion is judged by that run.
 """
 
 import json
@@ -17,14 +17,20 @@ import torch
 from safetensors import safe_open
 from tokenizers import Tokenizer
 from torch.nn.utils import parametrize
-from transformers import AutoModelForCausalLM, AutoTokenizer
+from transformers import (
+    AutoConfig,
+    AutoModelForCausalLM,
+    AutoModelForImageTextToText,
+    AutoTokenizer,
+)
 
 from agent.foundation.errors import UsageError
 from agent.serving.language.text_request import read_text_request
 from agent.serving.onnx.metadata_props import encoded_notes
 from agent.serving.safetensors_files import weight_files
-from agent.workers.convert.decoder_export import BLOCK, DATA, ROWS
 from agent.workers.convert.decoder_shape import Array
+from agent.workers.convert.graph_writer import DATA
+from agent.workers.convert.weight_rounding import BITS, BLOCK, BYTE, FULL, bits_of, rounded
 from agent.workers.language.comparison.conversion_findings import (
     SAFELY,
     TEXTS,
@@ -50,6 +56,8 @@ TEXT: Final = (
 TOKENS: Final = 128
 """The converted model reads them one by one, so they take as long as an answer of this length."""
 PIECE: Final = 8
+ROWS: Final = 2048
+"""Rows of a matrix that are rounded together; more would take more memory."""
 EXACT_MAX: Final = 0.005
 """Allowed distance from the original with the same rounding. SmolLM2-135M has 0.000002, and 0.02 if its ``rope_theta`` is wrong by 30 %."""
 LOSS_FACTOR_MAX, LOSS_ADDED_MAX = 1.5, 0.05
@@ -95,22 +103,21 @@ def compare_decoder(order: Order) -> str:
     notes = order.notes
     _compare_prompts(notes, AutoTokenizer.from_pretrained(order.source, **SAFELY))
     tokens = Tokenizer.from_str(notes[PREFIX + "tokenizer"]).encode(TEXT).ids[:TOKENS]
-    original, rounded = original_scores(Path(order.source), tokens)
+    original, alike = original_scores(order, tokens)
     graph = Path(order.graph)
     served = _scores(graph, graph.read_bytes(), notes, tokens, 1)
     if served.shape != original.shape:
         raise Wrong(f"it scores {served.shape[1]} tokens, and the original {original.shape[1]}")
     if order.is_own_rounding:
         exact = _scores(graph, in_float32(graph.read_bytes()), notes, tokens, PIECE)
-        apart, most = distance(exact, rounded[PIECE - 1 :: PIECE]), EXACT_MAX
+        apart, most = distance(exact, alike[PIECE - 1 :: PIECE]), EXACT_MAX
     else:
         apart = distance(served, original)
-        most = LOSS_FACTOR_MAX * distance(rounded, original) + LOSS_ADDED_MAX
-    same, explained = ((one.argmax(1) == original.argmax(1)).mean() for one in (served, rounded))
-    agreement = (
-        f"the same next token at {same * 100:.0f} % of {len(tokens)} places, where rounding the original to 4 bits leaves"
-        f" {explained * 100:.0f} %"
-    )
+        most = LOSS_FACTOR_MAX * distance(alike, original) + LOSS_ADDED_MAX
+    same, explained = ((one.argmax(1) == original.argmax(1)).mean() for one in (served, alike))
+    agreement = f"the same next token at {same * 100:.0f} % of {len(tokens)} places"
+    if (bits := BITS[order.precision]) < FULL:
+        agreement += f", where rounding the original to {bits} bits leaves {explained * 100:.0f} %"
     if not apart <= most:  # NaN fails too
         raise Wrong(
             f"its scores differ from transformers' by {apart:.2g} of their spread, and at most {most:.2g} is due to rounding;"
@@ -129,28 +136,25 @@ def distance(found: Array, expected: Array) -> float:
 class _Widened(torch.nn.Module):
     """Gives a matrix as float32 only while it is used, so that the model takes no more memory than its files."""
 
-    is_rounded = False
+    bits = FULL
 
     def forward(self, matrix: torch.Tensor) -> torch.Tensor:
-        if not self.is_rounded or matrix.shape[1] % BLOCK:
+        if self.bits == FULL or (self.bits <= BYTE and matrix.shape[1] % BLOCK):
             return matrix.float()
-        found = matrix.to(torch.float32, copy=True, memory_format=torch.contiguous_format)
-        for rows in torch.split(found, ROWS):
-            blocks = rows.view(-1, BLOCK)
-            least, most = blocks.aminmax(dim=1, keepdim=True)
-            scale = torch.where(most > -least, most, least) / -8
-            factor = torch.where(scale == 0, 0, scale.reciprocal())
-            blocks.mul_(factor).add_(8.5).floor_().clamp_(max=15).sub_(8).mul_(scale)
+        found = torch.empty(matrix.shape, dtype=torch.float32)
+        for target, rows in zip(found.split(ROWS), matrix.split(ROWS), strict=True):
+            target.copy_(torch.from_numpy(rounded(rows.detach().float().numpy(), self.bits).values()))  # fmt: skip
         return found
 
 
-def original_scores(folder: Path, tokens: Sequence[int]) -> tuple[Array, Array]:
-    """Return transformers' scores after each token, with the weights as they are and with 4 bits.
+def original_scores(order: Order, tokens: Sequence[int]) -> tuple[Array, Array]:
+    """Return transformers' scores after each token, with the weights as they are and rounded.
 
     Raises:
         Wrong: the folder lacks weights.
         NotCompared: the original cannot be run.
     """
+    folder = Path(order.source)
     if json.loads((folder / "config.json").read_bytes()).get("quantization_config"):
         raise NotCompared("it is quantized, and transformers needs further packages to run it")
     kinds, sizes = set[str](), list[int]()
@@ -163,7 +167,7 @@ def original_scores(folder: Path, tokens: Sequence[int]) -> tuple[Array, Array]:
     # Not the type that config.json names, which may round the weights.
     dtype = _TYPES.get("".join(kinds), torch.float32)
     require_memory(dtype.itemsize * sum(sizes) + 4 * max(sizes))
-    model, loaded = AutoModelForCausalLM.from_pretrained(
+    model, loaded = model_class(AutoConfig.from_pretrained(folder, **SAFELY)).from_pretrained(
         folder, **SAFELY, use_safetensors=True, output_loading_info=True,
         dtype=dtype, ignore_mismatched_sizes=True,
         attn_implementation="eager",  # the others ignore Gemma 2's bound
@@ -173,19 +177,35 @@ def original_scores(folder: Path, tokens: Sequence[int]) -> tuple[Array, Array]:
     if loaded["mismatched_keys"]:
         name = min(name for name, *_ in loaded["mismatched_keys"])
         raise NotCompared(f"by its config.json, transformers expects another shape of {name}")
-    widened = _Widened()
     with torch.no_grad():
-        for module in [*model.modules()]:
-            if hasattr(module, "scalar_embed_scale"):  # Gemma has rounded it to the weights' type
-                module.embed_scale = torch.tensor(module.scalar_embed_scale)
-            for name, weight in [*module.named_parameters(recurse=False)]:
-                if weight.dim() == 2:  # noqa: PLR2004 - a matrix
-                    parametrize.register_parametrization(module, name, widened, unsafe=True)
-                else:
-                    weight.data = weight.data.float()
+        wanted = _widen(model, order)
         original = model(torch.tensor([tokens]), use_cache=False).logits[0].numpy()
-        widened.is_rounded = True
+        for widened, bits in wanted.items():
+            widened.bits = bits
         return original, model(torch.tensor([tokens]), use_cache=False).logits[0].numpy()
+
+
+def model_class(config: Any) -> Any:
+    """Return the class with which transformers loads a text generator, which may also take pictures."""
+    return AutoModelForImageTextToText if hasattr(config, "vision_config") else AutoModelForCausalLM
+
+
+def _widen(model: Any, order: Order) -> dict[_Widened, int]:
+    """Let the model compute in float32; return the bits that the conversion has given each matrix."""
+    head, wanted = model.get_output_embeddings().weight, dict[_Widened, int]()
+    layers = model.config.get_text_config().num_hidden_layers
+    for place, module in [*model.named_modules()]:
+        if hasattr(module, "scalar_embed_scale"):  # Gemma has rounded it to the weights' type
+            module.embed_scale = torch.tensor(module.scalar_embed_scale)
+        for name, weight in [*module.named_parameters(recurse=False)]:
+            if weight.dim() == 2:  # noqa: PLR2004 - a matrix
+                widened = _Widened()
+                bits = bits_of(place, order.precision, layers, is_head=weight is head)
+                wanted[widened] = bits if order.is_own_rounding else BITS[order.precision]
+                parametrize.register_parametrization(module, name, widened, unsafe=True)
+            else:
+                weight.data = weight.data.float()
+    return wanted
 
 
 def in_float32(graph: bytes) -> bytes:

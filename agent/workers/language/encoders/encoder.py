@@ -11,6 +11,7 @@ import json
 import math
 from base64 import b64decode
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
@@ -21,6 +22,7 @@ from agent.foundation.errors import UsageError
 from agent.serving.language.tasks import EMBED, RERANK
 from agent.workers.convert.decoder_weights import safetensors
 from agent.workers.language.gpu_memory import GpuMemory
+from agent.workers.language.idle_cores import IdleCores
 from agent.workers.runtime.exceptions import LoadRefused, RunFailed
 from agent.workers.runtime.session import ModelSession, run_options
 
@@ -112,6 +114,7 @@ class Encoder:
             LoadRefused: it does not; says why.
         """
         self._session, self._settings, self._gpu = session, settings, gpu
+        self._with_cores: Callable[[], AbstractContextManager[None]] = nullcontext
         self.provider = session.providers[0]
         if gpu is not None and self.provider != gpu.provider:
             raise LoadRefused(f"ONNX Runtime fell back to {self.provider} silently")
@@ -132,6 +135,10 @@ class Encoder:
             raise LoadRefused("the encoder's Dense layers do not fit", why=str(error)) from None
         """Length of the vectors."""
 
+    def share_cores(self, threads: int) -> None:
+        """As ``Decoder.share_cores``."""
+        self._with_cores = IdleCores(self._session.runtime_session, threads, keeps_spinning=False).run  # fmt: skip
+
     def run(self, texts: Sequence[Tokens], options: Any = None) -> Floats:
         """Return a vector for each text, or its score as a vector of one number.
 
@@ -147,12 +154,13 @@ class Encoder:
         given = {"input_ids": ids, "attention_mask": mask, "token_type_ids": types}
         feeds = {name: given[name] for name in self._inputs}
         try:
-            (output,) = self._session.run_named([self._output], feeds, options or run_options())
+            with self._with_cores():
+                (output,) = self._session.run_named([self._output], feeds, options or run_options())
+                return self.answers(output.astype(np.float32, copy=False), texts)
         except (RunFailed, UsageError):
             if self._gpu is not None:
                 self._gpu.check()
             raise
-        return self.answers(output.astype(np.float32, copy=False), texts)
 
     def answers(self, output: Floats, texts: Sequence[Tokens]) -> Floats:
         """Return what ``run`` makes of the model's output."""

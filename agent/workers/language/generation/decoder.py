@@ -11,7 +11,8 @@ import math
 import mmap
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 # ONNX Runtime's other attention takes twice as long for a single query. It would need less memory for many at once, which
@@ -32,6 +33,7 @@ from agent.workers.language.generation.gpu_cache import GpuCache
 from agent.workers.language.generation.kv_cache_storage import CacheMemory, page_tokens
 from agent.workers.language.generation.schedule import GPU_PIECE_MAX, PIECE_MAX
 from agent.workers.language.gpu_memory import GpuMemory
+from agent.workers.language.idle_cores import IdleCores
 from agent.workers.runtime.exceptions import LoadRefused, RunFailed
 from agent.workers.runtime.session import CPU_PROVIDER, add_weights, session_providers
 
@@ -39,6 +41,10 @@ CONTEXT_MIN = 512
 """Fewer tokens for prompt and answer together are of no use."""
 ROW_TOKENS = 16_384
 """On a GPU, where each request has room for the longest text, fewer are answered at once rather than having less."""
+SPIN_US = 1000
+"""Threads wait so long for more work before they sleep: longer than it takes to choose a token."""
+FOLDED_BYTES_MAX = 16 << 30
+"""Of a matrix that is widened when it is loaded. Beyond ONNX Runtime's own limit of 1 GiB, that would happen for each token."""
 
 _PAST = re.compile(r"past_key_values\.\d+\.(key|value)")
 _TYPES: dict[str, np.dtype[Any]] = {
@@ -46,7 +52,7 @@ _TYPES: dict[str, np.dtype[Any]] = {
     "tensor(float16)": np.dtype(np.float16),
 }
 _OTHER_INPUTS = frozenset({"input_ids", "attention_mask", "position_ids"})
-_LARGE = frozenset({ATTENTION, "Gemm", "MatMul", "MatMulNBits"})
+_LARGE = frozenset({ATTENTION, "FusedMatMul", "Gemm", "MatMul", "MatMulNBits"})
 """Operators that must run on the GPU if any does: the others take no time, wherever they run."""
 
 Tensor = npt.NDArray[Any]
@@ -67,6 +73,7 @@ class Decoder:
         cache_bytes: int,
         gpu: GpuMemory | None = None,
         has_half_products: bool = False,
+        spins: bool = False,
     ) -> None:
         """Load the model.
 
@@ -80,16 +87,18 @@ class Decoder:
             cache_bytes: memory for all texts together, which limits the longest one, too.
             gpu: where to run it; None: on the CPU.
             has_half_products: whether a GPU multiplies by the weights in float16, which is faster and has a smaller range.
+            spins: whether its threads spin between operators, which is faster but needs ``share_cores`` on a busy machine.
 
         Raises:
             LoadRefused: this loop cannot run the model; says why.
         """
         window = _attention_window(model)
         self._gpu = gpu
+        self._with_cores: Callable[[], AbstractContextManager[None]] = nullcontext
         self.provider = CPU_PROVIDER if gpu is None else gpu.provider
         if gpu is not None:
             model = _for_gpu(model, has_half_products=has_half_products)
-        self._session = _session(model, weights, threads, gpu)
+        self._session = _session(model, weights, threads, gpu, spins=spins)
         if gpu is not None:
             model_bytes = len(model) + (0 if weights is None else len(weights))
             cache_bytes = min(cache_bytes, gpu.text_bytes(model_bytes))
@@ -145,6 +154,10 @@ class Decoder:
         self._bindings: dict[tuple[int, int], Any] = {}
         self._options = ort.RunOptions()
 
+    def share_cores(self, threads: int) -> None:
+        """From now on, use only those of its ``threads`` that have a core. It must last as long as its process."""
+        self._with_cores = IdleCores(self._session, threads).run
+
     def _memory(self, heads: int, head_size: int) -> CacheMemory:
         """Reserve the cache, with fewer ``rows`` if the address space is too small."""
         while True:
@@ -191,7 +204,8 @@ class Decoder:
         # Asking the binding for its outputs would make an object for each layer's cache.
         binding.bind_output("logits", "cpu", 0, scores.dtype, scores.shape, scores.ctypes.data)
         try:
-            self._session.run_with_iobinding(binding, self._options)
+            with self._with_cores():
+                self._session.run_with_iobinding(binding, self._options)
         except Exception:
             if self._gpu is not None:
                 self._gpu.check()
@@ -256,11 +270,16 @@ def _check_gpu(session: Any, provider: str) -> None:
         raise LoadRefused(f"it has no {' and no '.join(missing)} for this model")
 
 
-def _session(model: bytes, weights: mmap.mmap | None, threads: int, gpu: GpuMemory | None) -> Any:
+def _session(
+    model: bytes, weights: mmap.mmap | None, threads: int, gpu: GpuMemory | None, *, spins: bool
+) -> Any:
     options = ort.SessionOptions()
     options.intra_op_num_threads = threads
     options.log_severity_level = 4
-    options.add_session_config_entry("session.intra_op.allow_spinning", "0")
+    options.add_session_config_entry("session.intra_op.allow_spinning", str(int(spins)))
+    options.add_session_config_entry("session.intra_op.spin_duration_us", str(SPIN_US))
+    folded = "optimization.constant_folding_max_output_size_in_bytes"
+    options.add_session_config_entry(folded, str(FOLDED_BYTES_MAX))
     add_weights(options, model, weights)
     providers: Sequence[Any] = [CPU_PROVIDER]
     if gpu is not None:

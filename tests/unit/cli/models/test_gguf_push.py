@@ -36,6 +36,7 @@ def convert(path: Path):
         ("llama.gguf", Sites(("a",), (), True, LANGUAGE), LANGUAGE),
         ("llama.gguf", Sites(("a",), ("b",), True, GGUF), GGUF),
         ("llama.gguf --convert", ALL, LANGUAGE),
+        ("llama.gguf --precision int4", ALL, LANGUAGE),
         ("llama.gguf --golden question.json", ALL, LANGUAGE),
         ("llama.gguf --as-is", NONE, GGUF),
         ("llama.gguf --projector p.gguf", SOME, GGUF),

@@ -37,6 +37,8 @@ def test_a_converted_folder_gets_what_a_site_needs(tmp_path: Path) -> None:
         content = graph.content.read()
         assert (len(content), weights.content.read()) == (graph.bytes, b"weights")
     assert "the model is not compared" in said[0]
+    with pytest.raises(UsageError, match="has converted it already"), converted(folder, None, "int4"):  # fmt: skip
+        pass
     notes = read_notes(content)
     assert notes["atoll.language.chat_template"] == TEMPLATE
     settings = json.loads(notes["atoll.language.settings"])
@@ -89,6 +91,9 @@ def test_texts_are_limited_to_what_the_builders_graph_answers_rightly(
 
 def test_only_text_generators_are_converted(original: Path) -> None:
     assert is_language_model(original)
+    for name, is_translator in (("Gemma3ForConditionalGeneration", False), ("T5ForConditionalGeneration", True)):  # fmt: skip
+        (original / "config.json").write_text(json.dumps({"architectures": [name], "is_encoder_decoder": is_translator}))  # fmt: skip
+        assert is_language_model(original) != is_translator
     (original / "config.json").write_text('{"architectures": ["BertModel"]}')
     assert not is_language_model(original)
     assert not is_language_model(original / "config.json")

@@ -218,7 +218,7 @@ def test_a_language_model_keeps_the_golden_question_that_older_sites_cannot_answ
     canned: "CannedSite", push: Push, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(model_push, "is_language_model", lambda _: True)
-    monkeypatch.setattr(model_push, "converted", lambda path, _: model_push.opened(path))
+    monkeypatch.setattr(model_push, "converted", lambda path, *_: model_push.opened(path))
     known(canned, golden='{"inputs": [], "outputs": []}')
     canned.trial_error = UsageError("no", why="it answers its golden question wrongly")
     canned.refused_golden = '{"inputs": [], "outputs": []}'
@@ -382,3 +382,7 @@ def test_wheels_for_a_language_model_are_refused_before_it_is_converted(
     (tmp_path / "genai_config.json").write_text("not read")
     words = ("--name", "a", "--wheels", tmp_path, "--config", founded)
     assert "--wheels does nothing" in atoll("model", "push", tmp_path, *words).err
+
+
+def test_a_precision_for_a_model_that_is_not_converted_is_refused(push: Push) -> None:
+    assert "--precision does nothing" in push("--precision", "int4").err

@@ -11,9 +11,10 @@ from agent.serving.onnx.attention_window import BEYOND_WINDOW
 from agent.serving.onnx.graph import read_graph
 from agent.serving.onnx.half_attention import with_half_attention
 from agent.serving.onnx.metadata_props import encoded_notes
-from agent.workers.convert.decoder_export import BLOCK, main, quantized, write_decoder
+from agent.workers.convert.decoder_export import main, write_decoder
 from agent.workers.convert.decoder_shape import ARCHITECTURES, NotSupported
 from agent.workers.convert.decoder_weights import read_gguf
+from agent.workers.convert.weight_rounding import BITS
 from agent.workers.language.comparison.decoder_comparison import distance, in_float32
 from agent.workers.language.generation.decoder import ATTENTION, Decoder
 from agent.workers.language.generation.text_generation import TextGeneration
@@ -55,24 +56,6 @@ MODELS = {
     "gemma3": ("gemma3_text", {**GEMMA, "layer_types": [SLIDING, FULL, SLIDING]}),
 }  # fmt: skip
 TOKENS = np.random.default_rng(2).integers(3, 288, 150).tolist()
-
-
-def rounded(matrix: np.ndarray) -> np.ndarray:
-    levels, scales = quantized(matrix)
-    both = np.stack([levels & 15, levels >> 4], -1).reshape(len(matrix), -1, BLOCK)
-    return ((both.astype(np.float64) - 8) * scales[..., None]).reshape(matrix.shape)
-
-
-def test_weights_are_rounded_to_the_nearest_of_sixteen_levels() -> None:
-    matrix = np.random.default_rng(1).normal(0, 1, (3000, 64)).astype(np.float32)
-    matrix[7] = 0
-    error = np.abs(rounded(matrix) - matrix).reshape(3000, -1, BLOCK).max(-1)
-    steps = np.abs(matrix).reshape(3000, -1, BLOCK).max(-1) / 8
-    assert (error <= steps * 1.0001).all(), "only the smallest and largest may be a step apart"
-    assert np.abs(rounded(matrix) - matrix).mean() < steps.mean() / 3
-    np.testing.assert_allclose(rounded(rounded(matrix).astype(np.float32)), rounded(matrix), atol=1e-6)  # fmt: skip
-    with pytest.raises(NotSupported, match="a matrix of 48 columns"):
-        quantized(matrix[:, :48])
 
 
 def load(folder: Path, *, is_exact: bool = True, **more) -> Decoder:
@@ -123,6 +106,24 @@ def test_scores_are_those_of_transformers(tmp_path: Path, name: str) -> None:
     nodes = read_graph((tmp_path / "made/model.onnx").read_bytes()).nodes
     factors = {one.attributes["scale"] for one in nodes if one.operator == ATTENTION}
     assert factors == {1.0}, "ONNX Runtime is slower with one"
+
+
+@pytest.mark.parametrize("name", ["llama, tied, with biases", "gemma3", "phi3"])
+def test_each_precision_is_larger_and_closer_to_the_original_than_the_one_before(
+    tmp_path: Path, name: str
+) -> None:
+    kind, settings = MODELS[name]
+    tiny_generator(tmp_path, kind, is_rounded=False, **settings)
+    expected, sizes, distances = scores_of(tmp_path)(TOKENS[:60])[2::3], [], []
+    for precision in BITS:
+        main(tmp_path, tmp_path / precision, precision)
+        decoder = load(tmp_path / precision, is_exact=False)
+        found = [decoder.run(np.array([TOKENS[at : at + 3]]), 0, [at]).copy() for at in range(0, 60, 3)]  # fmt: skip
+        distances.append(distance(np.concatenate(found), expected))
+        sizes.append((tmp_path / precision / "model.onnx.data").stat().st_size)
+    assert (np.array(distances) < [0.7, 0.1, 0.004, 1e-4]).all(), distances
+    assert distances == sorted(distances, reverse=True)
+    assert np.divide(sizes, sizes[-1] / 32) == pytest.approx([6.4, 8.7, 16.2, 32], abs=0.6)
 
 
 @pytest.mark.parametrize(
@@ -247,19 +248,19 @@ def test_a_gguf_file_is_converted_with_its_tokenizer(tmp_path: Path) -> None:
     assert (tmp_path / "made/tokenizer.json").is_file()
 
 
-@pytest.mark.parametrize("name", ["qwen2", "gemma3"])
+@pytest.mark.parametrize(("name", "precision"), [("qwen2", "int8"), ("gemma3", "fp16")])
 def test_the_graph_for_a_gpu_multiplies_in_float16_and_reads_longer_pieces(
-    tmp_path: Path, name: str
+    tmp_path: Path, name: str, precision: str
 ) -> None:
     kind, settings = MODELS[name]
     tiny_generator(tmp_path, kind, **settings)
-    main(tmp_path, tmp_path / "made")
+    main(tmp_path, tmp_path / "made", precision)
     graph = (tmp_path / "made/model.onnx").read_bytes()
     nodes = read_graph(with_half_attention(graph, has_half_products=True)).nodes
     halves = {one.outputs[0] for one in nodes if one.attributes.get("to") == 10}
-    products = [one for one in nodes if one.operator == "MatMulNBits"]
+    products = [one for one in nodes if "MatMul" in one.operator]
     assert len(products) == 16
-    assert all({one.inputs[0], one.inputs[2]} <= halves or "attention" in one.inputs[0] for one in products)  # fmt: skip
+    assert all({one.inputs[0], one.inputs[-1]} <= halves or "attention" in one.inputs[0] for one in products)  # fmt: skip
     decoder = load(tmp_path / "made", gpu=HostMemory(), has_half_products=True)
     check(decoder, scores_of(tmp_path), 0.02)
     for model, first in ((decoder, 100), (load(tmp_path / "made"), 64)):
@@ -267,6 +268,13 @@ def test_the_graph_for_a_gpu_multiplies_in_float16_and_reads_longer_pieces(
         sequence = generation.join(TOKENS[:100])
         generation.step()
         assert sequence.cached == first
+
+
+def test_weights_in_float32_stay_so_on_a_gpu(tmp_path: Path) -> None:
+    tiny_generator(tmp_path)
+    main(tmp_path, tmp_path / "made", "fp32")
+    graph = (tmp_path / "made/model.onnx").read_bytes()
+    assert with_half_attention(graph, has_half_products=True) == with_half_attention(graph)
 
 
 def test_numbers_beyond_float16_fail_the_request_on_a_gpu(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""The comparison at a push tells a wrong conversion from the loss of 4 bits."""
+"""The comparison at a push tells a wrong conversion from the loss of rounding."""
 
 import json
 import re
@@ -14,6 +14,7 @@ from agent.cli.models.language_conversion import converted
 from agent.serving.onnx.attention_window import BEYOND_WINDOW
 from agent.serving.onnx.metadata_props import read_notes
 from agent.workers.convert.decoder_export import main
+from agent.workers.convert.weight_rounding import BITS
 from agent.workers.language.comparison.conversion_check import verdict
 from agent.workers.language.comparison.conversion_findings import Order
 from tests.unit.workers.tiny_generators import (
@@ -26,17 +27,17 @@ from tests.unit.workers.tiny_generators import (
 pytestmark = pytest.mark.slow
 
 
-def order_of(folder: Path, **notes: str) -> Order:
+def order_of(folder: Path, precision: str = "int4", **notes: str) -> Order:
     """Convert the folder as it is now."""
     add_tokenizer(folder)
-    main(folder, folder / "made")
+    main(folder, folder / "made", precision)
     special = {"bos_token": "<s>", "eos_token": "</s>"}
     given = {
         "settings": json.dumps({"context": 1024, "head_size": 16, "eos": [2], "special": special}),
         "tokenizer": (folder / "tokenizer.json").read_text(), "chat_template": TEMPLATE, **notes,
     }  # fmt: skip
     named = {f"atoll.language.{name}": text for name, text in given.items()}
-    return Order(str(folder), str(folder / "made/model.onnx"), named | {BEYOND_WINDOW: "yes"})
+    return Order(str(folder), str(folder / "made/model.onnx"), named | {BEYOND_WINDOW: "yes"}, precision=precision)  # fmt: skip
 
 
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
@@ -50,6 +51,15 @@ def test_a_model_that_loses_much_by_rounding_is_right(tmp_path: Path, kind: str,
         word, text = verdict(one)
         assert word == "right", text
         assert all(20 < int(share) < 90 for share in re.findall(r"(\d+) %", text)), text
+
+
+@pytest.mark.parametrize("precision", BITS)
+def test_each_precision_is_compared_with_its_own_rounding(tmp_path: Path, precision: str) -> None:
+    tiny_generator(tmp_path, is_rounded=False, tie_word_embeddings=True)
+    order = order_of(tmp_path, precision)
+    word, text = verdict(order)
+    assert (word, f"to {BITS[precision]} bits" in text) == ("right", precision != "fp32"), text
+    assert verdict(replace(order, precision="fp32" if precision == "int8" else "int8"))[0] == "wrong"  # fmt: skip
 
 
 @pytest.mark.parametrize(
