@@ -1,7 +1,7 @@
 """Writes Debian packages into ``dist``: ``python packaging/debian_package.py`` (``make package``).
 
 ``atoll`` has the agent. The others add libraries for all versions of it, as those are large and rarely change:
-``atoll-train`` PyTorch, ``atoll-gpu`` ONNX Runtime for NVIDIA's graphics cards, ``atoll-train-gpu`` PyTorch for them.
+``atoll-audio`` FFmpeg, ``atoll-train`` PyTorch, ``atoll-gpu`` ONNX Runtime for NVIDIA's graphics cards, ``atoll-train-gpu`` PyTorch for them.
 """
 
 import argparse
@@ -16,6 +16,7 @@ from pathlib import Path
 
 import command_line_files
 from python_environment import (
+    AUDIO,
     BUILD,
     GPU,
     HERE,
@@ -45,6 +46,11 @@ SITE = {
     "Recommends": "ca-certificates",
     "Description": "agent that makes many small sites work as one AI cluster\n"
     " It serves models, trains them together with other sites, and keeps data where it may be.",
+}
+HEAR = {
+    "Package": "atoll-audio",
+    "Depends": "atoll",
+    "Description": "FFmpeg's libraries, with which a site of Atoll reads recordings for speech to text",
 }
 TRAIN = {
     "Package": "atoll-train",
@@ -124,6 +130,8 @@ def library_packages(
     extras = project["optional-dependencies"]
     site = build()
     own = _names(site / PACKAGES)
+    tree, _ = _libraries(site, AUDIO, extras["audio"], own)
+    yield write(tree, folder, HEAR, restart, *compression)
     tree, trained = _libraries(site, TRAINING, extras["train"], own, *_torch_for_cpu())
     if any(name.startswith("nvidia") for name in trained):
         sys.exit("PIP_FIND_LINKS names no PyTorch for the CPU; without it, pytorch.org's is taken")

@@ -21,6 +21,8 @@ VERSIONS = Path("/opt/atoll/versions")
 CURRENT = VERSIONS.with_name("current")
 TRAINING = Path("/opt/atoll/extras/train/site-packages")
 """PyTorch, which is a package of its own for all versions of the agent."""
+AUDIO = Path("/opt/atoll/extras/audio/site-packages")
+"""FFmpeg's libraries, likewise."""
 GPU = Path("/opt/atoll/extras/gpu/site-packages")
 """ONNX Runtime and PyTorch for NVIDIA's graphics cards, also for all versions. A link, which exists while their files do."""
 PYTHON = "python3.11"
@@ -33,13 +35,13 @@ BASE = "python"
 PACKAGES = Path("lib", PYTHON, "site-packages")
 CPU_RUNTIME = PACKAGES / "onnxruntime-cpu"
 """ONNX Runtime without graphics cards. Of the two builds, Python's path may have only one."""
-SMALL_EXTRAS = ("extensions", "tracing")
+SMALL_EXTRAS = ("extensions", "images", "tracing")
 """Extras of ``pyproject.toml`` that are worth their few megabytes."""
 MADE_AT = 315_532_800
 """Time of every file: 1 January 1980, as in wheels."""
 
-_NOT_INSTALLED = ("huggingface-hub",)
-"""Needed by a function of ``tokenizers`` that the agent does not call."""
+_NOT_INSTALLED = ("hf-xet",)
+"""Without it, Hugging Face's client downloads over plain HTTP."""
 _UNUSED = (
     "__pycache__", "config-*", "idlelib", "lib2to3", "pydoc_data", "sitecustomize.py", "test", "tests", "tkinter", "turtledemo",
     "EXTERNALLY-MANAGED", "_curses*", "_dbm*", "_tkinter*", "nis.*", "readline*", "_test*", "_xx*",
@@ -48,6 +50,7 @@ _UNUSED = (
 _PATHS = f"""\
 import os, sys; sys.path += {{"{GPU}" if os.path.isdir("{GPU}") else f"{{sitedir}}/{CPU_RUNTIME.name}"}}.difference(sys.path)
 {TRAINING}
+{AUDIO}
 """
 """Read by Python's module ``site``, which sets ``sitedir`` and may do so twice."""
 _ONLY_FOR_PROGRAMS_IN_C = "onnxruntime/capi/libonnxruntime.so.*"

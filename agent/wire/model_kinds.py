@@ -56,6 +56,8 @@ class ModelKind:
     """A model server answers, which gets all parameters of a request and judges them itself."""
     may_transcribe: bool = False
     """It is listed in ``/v1/models`` if its signature is that of speech to text."""
+    hears_long: bool = False
+    """With such a signature, it has ``text_max_s`` for a recording that is sent to ``ask``, as all have below ``/v1``."""
 
 
 ONNX: Final = ModelKind(
@@ -79,8 +81,12 @@ GGUF: Final = ModelKind(
     is_concurrent=True, keeps_trying=True, needs_llama_server=True, takes_golden=False,
     streams=True, takes_text=True, passes_through=True,
 )  # fmt: skip
+PIPELINE: Final = ModelKind(
+    name="pipeline", mark="@pipeline", worker="agent.workers.pipelines.pipeline_worker", settings="language",
+    is_concurrent=True, tries_gpu=True, streams=True, may_transcribe=True, hears_long=True,
+)  # fmt: skip
 
-KINDS: Final = {kind.name: kind for kind in (ONNX, CODE, LANGUAGE, UPSTREAM, GGUF)}
+KINDS: Final = {kind.name: kind for kind in (ONNX, CODE, LANGUAGE, UPSTREAM, GGUF, PIPELINE)}
 
 
 def stored_kind(*, is_code: bool, is_language: bool, upstream: str) -> ModelKind:

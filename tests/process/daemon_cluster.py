@@ -136,7 +136,7 @@ class Daemon:
         return self.admin.get(path, **query)
 
     def cli(
-        self, *arguments: str, ok: bool = True, text: str = ""
+        self, *arguments: str, ok: bool = True, text: str = "", timeout_s: float = CLI_S_MAX
     ) -> subprocess.CompletedProcess[str]:
         """Run a verb of the command line against this site."""
         self.wait_for_orphans()
@@ -144,10 +144,10 @@ class Daemon:
         if Daemon.program:
             done = subprocess.run(
                 [*self.within, *ATOLL, *words],
-                cwd=ROOT, capture_output=True, text=True, timeout=CLI_S_MAX, input=text, check=False,
+                cwd=ROOT, capture_output=True, text=True, timeout=timeout_s, input=text, check=False,
             )  # fmt: skip
         else:
-            done = preloaded().run(words, self.space, text, CLI_S_MAX)
+            done = preloaded().run(words, self.space, text, timeout_s)
         if ok:
             assert done.returncode == 0, f"{arguments}: {done.stdout}{done.stderr}\n{self.log()}"
         return done

@@ -73,8 +73,7 @@ def opened(path: Path) -> Iterator[tuple[ModelFile, ...]]:
     if _HUB_NAME.fullmatch(str(path)) and not path.parent.exists():
         raise UsageError(
             f"there is no folder {path}",
-            why="a model is pushed from this machine's disk",
-            mend=f"hf download {path} --local-dir {path.name}, then push {path.name}",
+            mend=f"to download it from Hugging Face, push hf:{path}",
         )
     with ExitStack() as stack:
         given = _opened(_in_cache(path), stack)

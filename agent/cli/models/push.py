@@ -17,6 +17,8 @@ from agent.cli.models.code_bundling import bundled, is_code
 from agent.cli.models.encoder_conversion import converted_encoder, encoder_task, golden_of
 from agent.cli.models.gguf_files import is_gguf
 from agent.cli.models.gguf_push import check_no_gguf_options, gguf_model
+from agent.cli.models.hugging_face.download import downloaded, is_on_hub
+from agent.cli.models.hugging_face.pipeline_conversion import converted_pipeline, pipeline_task
 from agent.cli.models.language_conversion import GOLDEN as GENERATES
 from agent.cli.models.language_conversion import converted, is_language_model
 from agent.cli.models.model_files import ModelFile, opened
@@ -28,7 +30,7 @@ from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size, span
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.wire.catalog_documents import Deployment, ModelVersion
-from agent.wire.model_kinds import CODE, LANGUAGE, ONNX, UPSTREAM, ModelKind
+from agent.wire.model_kinds import CODE, LANGUAGE, ONNX, PIPELINE, UPSTREAM, ModelKind
 
 POLL_S = 0.2
 """Loading takes seconds; a person waits."""
@@ -86,6 +88,13 @@ class Readiness:
 
 def push(args: argparse.Namespace) -> int:
     """Publish FILE as ``name:version`` and have it served."""
+    if args.upstream is None and is_on_hub(args.file):
+        _check_no_wheels(args)
+        wants_projector = not (args.projector or args.convert or args.golden)
+        with downloaded(str(args.file), wants_projector=wants_projector) as found:
+            args.file, args.source = found.path, found.source
+            args.projector = args.projector or found.projector
+            return push(args)
     if args.upstream is None and is_gguf(args.file):
         return _push_gguf(args)
     check_no_gguf_options(args)
@@ -95,13 +104,20 @@ def push(args: argparse.Namespace) -> int:
         content = upstream.encode()
         file = ModelFile(upstream, BytesIO(content), len(content))
         return _push(args, UPSTREAM, (file,), upstream=upstream)
-    task = encoder_task(args.file)
-    if task or is_language_model(args.file):
+    return _push_path(args)
+
+
+def _push_path(args: argparse.Namespace) -> int:
+    task, pipeline = encoder_task(args.file), pipeline_task(args.file)
+    if task or pipeline or is_language_model(args.file):
         _check_no_wheels(args)  # before it is converted
     report = None if args.no_check else partial(print, file=sys.stderr if args.json else sys.stdout)
     if task:
         with converted_encoder(args.file, task, report) as files:
             return _push(args, LANGUAGE, files, golden=golden_of(task))
+    if pipeline:
+        with converted_pipeline(args.file, pipeline, report) as files:
+            return _push(args, PIPELINE, files)
     if is_language_model(args.file):
         with converted(args.file, report, args.precision) as files:
             return _push(args, LANGUAGE, files, golden=GENERATES)

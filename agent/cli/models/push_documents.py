@@ -103,7 +103,8 @@ class PushPlan:
         former = self._old_version
         if former is None:
             like = self._placed if known is None else {**known, "golden": ""}
-            source = args.file.name[:SOURCE_CHARS_MAX] if known is None else known["source"]
+            source = getattr(args, "source", args.file.name)  # only a download has one
+            source = source[:SOURCE_CHARS_MAX] if known is None else known["source"]
             published_ms = int(self._client.get("/1/stamp")["wall_ms"]) if known is None else 0
             former = ModelVersion(
                 args.name, args.version, blobs[0], length, "onnx", tuple(like["residency"]), source,

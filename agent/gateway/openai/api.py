@@ -29,7 +29,6 @@ from agent.gateway.openai.several_prompts import answer_each, has_several_prompt
 from agent.gateway.openai.text_exchange import (
     content_of,
     headers_of,
-    last_answer,
     response_of,
     text_of,
     upstream_body,
@@ -39,7 +38,7 @@ from agent.gateway.openai.translated_routes import answer_translated
 from agent.gateway.requests.authorization import APPLICATION, Authorizer
 from agent.gateway.requests.bodies import BodyReader
 from agent.gateway.requests.headers import priority_of, read_request_id, text_until
-from agent.gateway.requests.inference import InferenceHandler, takes_no_key
+from agent.gateway.requests.inference import InferenceHandler, last_answer, takes_no_key
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.rest.answer_streams import EVENTS, Encoding, send_answers
 from agent.gateway.rest.open_inference_http import Endpoints, errors_as_json, json_response

@@ -19,13 +19,12 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.openai.text_exchange import (
     content_of,
-    last_answer,
     not_passed_on,
     response_of,
     text_of,
     with_content,
 )
-from agent.gateway.requests.inference import InferenceHandler
+from agent.gateway.requests.inference import InferenceHandler, last_answer
 from agent.serving.error_responses import OK
 from agent.serving.language.openai_response_bodies import TextResponse, joined_answers
 

@@ -1,6 +1,5 @@
 """Puts a request's JSON into the tensor that language models take, and gets the JSON of their answers."""
 
-from contextlib import aclosing
 from dataclasses import replace
 from typing import Any
 
@@ -12,17 +11,7 @@ from agent.foundation.errors import AtollError, UsageError
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.peer_calls import ID_HEADER, SERVED_BY_HEADER
 from agent.gateway.requests.headers import priority_of
-from agent.gateway.requests.inference import InferenceHandler
 from agent.serving.plain_output_conversion import JSON
-
-
-async def last_answer(inference: InferenceHandler, asked: InferenceRequest) -> InferenceResponse:
-    """Wait for the last answer; those before it only say that the model is at work."""
-    async with aclosing(inference.stream(replace(asked, wants_last_only=True))) as answers:
-        answer = await anext(answers)
-        while not answer.is_last:
-            answer = await anext(answers)
-    return answer
 
 
 def with_content(

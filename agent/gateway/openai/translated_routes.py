@@ -14,13 +14,12 @@ from agent.gateway.core.shared_state import SiteState
 from agent.gateway.openai.text_exchange import (
     content_of,
     headers_of,
-    last_answer,
     not_passed_on,
     response_of,
     text_of,
     with_content,
 )
-from agent.gateway.requests.inference import InferenceHandler, takes_no_key
+from agent.gateway.requests.inference import InferenceHandler, last_answer, takes_no_key
 from agent.gateway.rest.answer_streams import EVENTS, Encoding, send_answers
 from agent.serving.error_responses import OK
 from agent.serving.language.translation.answer_blocks import AnswerBlocks

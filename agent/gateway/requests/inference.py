@@ -331,3 +331,12 @@ async def _first(
 def _was_declined(answer: InferenceResponse) -> bool:
     """Whether the model did not start the request, for a reason that may not apply at other sites."""
     return answer.status in TRY_ELSEWHERE and not answer.ran.run_us
+
+
+async def last_answer(inference: InferenceHandler, asked: InferenceRequest) -> InferenceResponse:
+    """Wait for the last answer; those before it only say that the model is at work."""
+    async with aclosing(inference.stream(replace(asked, wants_last_only=True))) as answers:
+        answer = await anext(answers)
+        while not answer.is_last:
+            answer = await anext(answers)
+    return answer

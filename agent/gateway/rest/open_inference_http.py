@@ -49,7 +49,7 @@ from agent.gateway.requests.headers import (
     text_until,
     timeout_of,
 )
-from agent.gateway.requests.inference import InferenceHandler
+from agent.gateway.requests.inference import InferenceHandler, last_answer
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_repository import (
     PUSH,
@@ -73,6 +73,7 @@ from agent.serving.error_responses import (
     error_body,
     status_of,
 )
+from agent.serving.language.transcription_request import is_transcriber
 from agent.serving.model_signature import Signature
 from agent.serving.plain_input_conversion import infer_request
 from agent.serving.plain_output_conversion import JSON, plain_response
@@ -419,7 +420,11 @@ class Endpoints:
             asked.priority = priority_of(headers, None, b"")
             if kinds_of(signature).is_stream:
                 return await self._stream(request, asked, events(signature), outcome)
-            answered = await self._inference.answer(asked)
+            if asked.model.kind.hears_long and is_transcriber(signature):
+                asked.text_until = text_until(self._state, headers)
+                answered = await last_answer(self._inference, asked)
+            else:
+                answered = await self._inference.answer(asked)
         outcome.answered(answered)
         response = _response(answered)
         if answered.status == OK:

@@ -1,4 +1,4 @@
-"""Reads the form of OpenAI's API for transcriptions, for models whose code turns a sound file into text.
+"""Reads the form of OpenAI's API for transcriptions, for pipelines and Python models that turn a sound file into text.
 
 Source: OpenAI API reference, "Create transcription".
 """
@@ -15,10 +15,14 @@ from agent.serving.model_signature import Signature
 from agent.serving.plain_output_conversion import JSON, Converted
 from agent.serving.python_function_signature import kinds_of
 
-FORMATS: Final = ("json", "text", "verbose_json")
+FORMATS: Final = ("json", "text", "verbose_json", "srt", "vtt")
+VERBOSE: Final = "verbose_json"
+"""A model with a parameter of this name gets ``true``, and answers in that format; the others are made of it."""
 OPTIONS: Final = ("language", "prompt", "temperature")
 """Fields that a model's code gets if it has a parameter of that name."""
-_NEUTRAL: Final = {"temperature": (b"0", b"0.0"), "stream": (b"false", b"False")}
+_NEUTRAL: Final = {
+    "temperature": (b"0", b"0.0"), "stream": (b"false", b"False"), "timestamp_granularities[]": (b"segment",),
+}  # fmt: skip
 """Values that clients send although they want nothing."""
 _TEXT: Final = "text/plain; charset=utf-8"
 
@@ -51,6 +55,8 @@ class TranscriptionRequest:
                 f"model {signature.name!r} does not take {min(missing)}", mend="leave it out"
             )
         fields = [FormField(_audio_input(signature), self.file)]
+        if kinds.inputs.get(VERBOSE) == "json":
+            fields.append(FormField(VERBOSE, b"true"))
         return fields + [FormField(name, value) for name, value in self.options.items()]
 
     def response(self, answer: Converted) -> tuple[str, bytes]:
@@ -66,7 +72,35 @@ class TranscriptionRequest:
             content = {"text": text}
         if self.format == "text":
             return _TEXT, f"{text}\n".encode()
-        return JSON, orjson.dumps(content if self.format == "verbose_json" else {"text": text})
+        if self.format in ("srt", "vtt"):
+            return _TEXT, _subtitles(content, is_srt=self.format == "srt").encode()
+        return JSON, orjson.dumps(content if self.format == VERBOSE else {"text": text})
+
+
+def _subtitles(content: Mapping[str, Any], *, is_srt: bool) -> str:
+    """Return the segments of an answer as SubRip or WebVTT.
+
+    Raises:
+        UsageError: it has none.
+    """
+
+    def clock(seconds: float) -> str:
+        whole, part = divmod(round(seconds * 1000), 1000)
+        return f"{whole // 3600:02}:{whole // 60 % 60:02}:{whole % 60:02}{',' if is_srt else '.'}{part:03}"  # fmt: skip
+
+    try:
+        cues = [
+            f"{clock(one['start'])} --> {clock(one['end'])}\n{' '.join(one['text'].split()).replace('-->', '->')}\n\n"
+            for one in content["segments"]
+        ]
+    except (LookupError, TypeError, AttributeError):
+        raise UsageError(
+            "the model's answer has no segments with start, end and text",
+            mend="ask for the response_format json or text",
+        ) from None
+    if is_srt:
+        return "".join(f"{number}\n{cue}" for number, cue in enumerate(cues, 1))
+    return "WEBVTT\n\n" + "".join(cues)
 
 
 def is_transcriber(signature: Signature) -> bool:
@@ -95,7 +129,11 @@ def read_transcription(body: bytes, content_type: str) -> TranscriptionRequest:
             f"the request is not {MULTIPART}",
             mend="curl -F file=@speech.wav -F model=NAME sends it",
         )
-    given = {field.name: field.content for field in read_multipart(body, content_type)}
+    given = {
+        field.name: field.content
+        for field in read_multipart(body, content_type)
+        if field.content not in _NEUTRAL.get(field.name, ())
+    }
     for name in ("file", "model"):
         if name not in given:
             raise UsageError(f"the form has no field {name}")
@@ -105,9 +143,7 @@ def read_transcription(body: bytes, content_type: str) -> TranscriptionRequest:
         raise UsageError(
             f"response_format is none of {', '.join(FORMATS)}", why=f"given {wanted!r:.40}"
         )
-    options = {
-        name: value for name, value in given.items() if value not in _NEUTRAL.get(name, (b"",))
-    }
+    options = {name: value for name, value in given.items() if value}
     if others := options.keys() - {*OPTIONS}:
         raise UsageError(f"{min(others)!r:.80} is not supported", mend="leave it out")
     return TranscriptionRequest(model, wanted, file, options)

@@ -56,7 +56,7 @@ def export(task: str, folder: Path, file: Path) -> None:
         dynamic_shapes=((dimensions,) * len(names),), dynamo=True, verbose=False,
     )  # fmt: skip
     assert program is not None, "the exporter returns a program when it is given no file"
-    _strip(program.model)
+    strip_debug_information(program.model)
     program.save(file)
     session = onnxruntime.InferenceSession(file, providers=["CPUExecutionProvider"])
     for texts, tokens in TRIALS:
@@ -80,7 +80,7 @@ def _inputs(names: list[str], texts: int, tokens: int) -> tuple[Tensor, ...]:
     return tuple(given[name] for name in names)
 
 
-def _strip(model: Any) -> None:
+def strip_debug_information(model: Any) -> None:
     """Remove the exporter's debug information, which contains paths of this machine."""
     model.doc_string = None
     model.metadata_props.clear()

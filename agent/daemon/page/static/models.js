@@ -8,7 +8,7 @@ import { legend, siteMap } from "./site_map.js";
 
 const ROWS = 60;
 const LINES = 8;
-const KINDS = { onnx: "ONNX", code: "Python", language: "language model", upstream: "other server", gguf: "GGUF" };
+const KINDS = { onnx: "ONNX", code: "Python", language: "language model", upstream: "other server", gguf: "GGUF", pipeline: "pipeline" };
 const STATES = { ready: "good", loading: "off", fetching: "off", waiting: "off", unloaded: "off", refused: "bad" };
 
 export const mount = (root, site) => mountItems(root, site, showAll, showModel);

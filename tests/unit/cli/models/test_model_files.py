@@ -119,7 +119,7 @@ def test_a_damaged_archive_is_told(folder: Path) -> None:
 
 
 def test_whoever_names_a_model_of_hugging_face_is_told_how_to_download_it() -> None:
-    with pytest.raises(UsageError, match="hf download Qwen/Qwen2-0 --local-dir Qwen2-0"):
+    with pytest.raises(UsageError, match="push hf:Qwen/Qwen2-0"):
         opened(Path("Qwen/Qwen2-0")).__enter__()
     with pytest.raises(UsageError, match=r"models/double\.onnx cannot be read"):
         opened(Path("models/double.onnx")).__enter__()

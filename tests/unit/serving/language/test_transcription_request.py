@@ -71,12 +71,39 @@ def test_answers_have_the_form_that_the_client_wants(wanted: str, expected: Any)
     assert asked.response(plain)[1] in (b'{"text":"Hi"}', b"Hi\n")
 
 
+def test_subtitles_are_made_of_the_segments() -> None:
+    def times(audio: bytes, *, verbose_json: bool = False) -> dict: ...
+
+    srt, vtt = (
+        read_transcription(form(file="a", model="m", response_format=one), TYPE)
+        for one in ("srt", "vtt")
+    )
+    assert srt.fields(signature(times))[1:] == [FormField("verbose_json", b"true")]
+    segments = [{"start": 0, "end": 1.5, "text": " Hi"}, {"start": 3599.9996, "end": 3661.02, "text": "a\n\n--> b"}]  # fmt: skip
+    answer = Converted(JSON, json.dumps({"text": "", "segments": segments}).encode())
+    assert srt.response(answer)[1] == (
+        b"1\n00:00:00,000 --> 00:00:01,500\nHi\n\n2\n01:00:00,000 --> 01:01:01,020\na -> b\n\n"
+    )
+    assert vtt.response(answer)[1].startswith(b"WEBVTT\n\n00:00:00.000 --> 00:00:01.500\nHi\n\n01")
+    with pytest.raises(UsageError, match="has no segments"):
+        srt.response(Converted(JSON, b'{"text": "Hi"}'))
+
+
+def test_times_of_segments_may_be_asked_for_and_those_of_words_not() -> None:
+    word, segment = (
+        form(file="a", model="m", **{"timestamp_granularities[]": one}) for one in ("word", "segment")
+    )  # fmt: skip
+    assert not read_transcription(segment, TYPE).options
+    with pytest.raises(UsageError, match="timestamp_granularities"):
+        read_transcription(word.removesuffix(b"--x--\r\n") + segment, TYPE)
+
+
 @pytest.mark.parametrize(
     ("fields", "told"),
     [
         ({"model": "m"}, "has no field file"),
         ({"file": "a"}, "has no field model"),
-        ({"file": "a", "model": "m", "response_format": "srt"}, "response_format is none of json"),
+        ({"file": "a", "model": "m", "response_format": "doc"}, "response_format is none of json"),
         ({"file": "a", "model": "m", "stream": "true"}, "'stream' is not supported"),
     ],
 )

@@ -1,0 +1,122 @@
+"""Downloads ``hf:OWNER/NAME[@REVISION][/FILE]`` with Hugging Face's client, which has the cache, the token and the progress bars."""
+
+import contextlib
+import os
+import re
+import shutil
+import tempfile
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from agent.cli.models.hugging_face.needed_files import fetch_needed, projector_for
+from agent.cli.shared.output import clean
+from agent.foundation.errors import AtollError, NotFound, UsageError
+
+FORM: Final = "hf:OWNER/NAME[@REVISION][/FILE]"
+TIMEOUT_S: Final = 60.0
+"""For the list of files."""
+REASON_CHARS_MAX: Final = 300
+_REFERENCE: Final = re.compile(
+    r"hf:/*(\w[\w.-]*/\w[\w.-]*)(?:@(refs/(?:pr|convert)/[^/]+|[^/]+))?(?:/(.+))?"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Download:
+    """A model on this machine's disk."""
+
+    path: Path
+    source: str
+    """Its name with the commit, which always gives the same files."""
+    projector: Path | None = None
+    """Of a GGUF model that reads pictures."""
+
+
+def is_on_hub(path: Path) -> bool:
+    """Whether an argument names a model at Hugging Face."""
+    return str(path).startswith("hf:") and not os.path.lexists(path)
+
+
+@contextlib.contextmanager
+def downloaded(reference: str, *, wants_projector: bool = False) -> Iterator[Download]:
+    """Download the files that a push needs, unless the client's cache has them.
+
+    The folder holds only these, since others that the cache happens to have would change what is pushed.
+
+    Raises:
+        UsageError: the name is wrong, or the repository has no model that can be pushed.
+        AtollError: the download has failed.
+    """
+    if (parts := _REFERENCE.fullmatch(reference)) is None:
+        raise UsageError(
+            f"{clean(reference)} is not of the form {FORM}",
+            mend="such as hf:google/vit-base-patch16-224",
+        )
+    repository, revision, wanted = parts[1], parts[2], parts[3] or ""
+    os.environ.setdefault("HF_HUB_DISABLE_TELEMETRY", "1")
+    import huggingface_hub as hub  # noqa: PLC0415 - it takes half a second
+
+    with contextlib.ExitStack() as stack:
+        with _explained(reference):
+            client = hub.HfApi()
+            about = client.model_info(repository, revision=revision, timeout=TIMEOUT_S)
+            cache = Path(hub.constants.HF_HUB_CACHE)
+            cache.mkdir(parents=True, exist_ok=True)
+            # On the disk of the cache, so that hard links can replace copies.
+            made = stack.enter_context(tempfile.TemporaryDirectory(prefix=".atoll-", dir=cache))
+        folder = Path(made, repository.partition("/")[2])
+        folder.mkdir()
+
+        def fetch(names: Iterable[str]) -> None:
+            for name in sorted({name for name in names if not (folder / name).exists()}):
+                with _explained(reference):
+                    cached = client.hf_hub_download(repository, name, revision=about.sha)
+                    _link(Path(cached).resolve(), folder / name)
+
+        listed = (one.rfilename for one in about.siblings or ())
+        names = {name for name in listed if not {"", ".."} & {*name.split("/")}}
+        try:
+            path = fetch_needed(names, wanted, fetch, folder)
+            source = f"hf:{repository}@{about.sha}" + (f"/{wanted}" if wanted else "")
+            if wants_projector and (name := projector_for(str(path.relative_to(folder)), names)):
+                fetch([name])
+                yield Download(path, source, folder / name)
+            else:
+                yield Download(path, source)
+        except UsageError as error:  # the folder means nothing to the user
+            shown = f"hf:{repository}" + (f"@{revision}" if revision else "")
+            what, why, mend = (one.replace(str(folder), shown) for one in (error.what, error.why, error.mend))  # fmt: skip
+            raise type(error)(what, why=why, mend=mend) from None
+
+
+def _link(source: Path, target: Path) -> None:
+    target.parent.mkdir(parents=True, exist_ok=True)
+    try:
+        os.link(source, target)
+    except OSError:  # the file system has no hard links
+        shutil.copyfile(source, target)
+
+
+@contextlib.contextmanager
+def _explained(reference: str) -> Iterator[None]:
+    """Turn the client's errors into ours."""
+    try:
+        yield
+    except Exception as error:  # noqa: BLE001 - those of its HTTP library share no base with its own
+        response: Any = getattr(error, "response", None)
+        status, kind = getattr(response, "status_code", 0), type(error).__name__
+        if kind == "RevisionNotFoundError":
+            raise NotFound(f"there is no {reference}", why="the model has no such branch, tag or commit") from None  # fmt: skip
+        if status in (401, 403, 404):
+            raise NotFound(
+                f"Hugging Face does not give out {reference}",
+                why="it is gated" if kind == "GatedRepoError" else f"it does not exist, or is private (status {status})",
+                mend="check the name; for a gated or private model, get access on its page and set HF_TOKEN",
+            ) from None  # fmt: skip
+        raise AtollError(
+            f"{reference} cannot be downloaded",
+            why=clean(f"{kind}: {' '.join(str(error).split()):.{REASON_CHARS_MAX}}"),
+            mend="try again, which keeps the finished files; or download it elsewhere, and push the folder",
+        ) from None

@@ -1,0 +1,125 @@
+"""Chooses the files of a repository that a push needs: many hold the same weights in several formats."""
+
+import re
+from collections.abc import Callable, Collection, Iterable
+from fnmatch import fnmatch
+from pathlib import Path, PurePosixPath
+from typing import Final
+
+from agent.cli.models.encoder_conversion import OWN_GRAPH, encoder_task
+from agent.cli.models.encoder_settings import read_modules
+from agent.cli.models.folder_files import architecture_of, config_if_any, read_json
+from agent.cli.models.hugging_face.pipeline_conversion import pipeline_task
+from agent.cli.shared.output import abridged, clean
+from agent.foundation.errors import UsageError
+from agent.serving.onnx.non_onnx_file_detection import GENERATORS
+
+NAMES_SHOWN_MAX: Final = 30
+_SETTINGS: Final = (
+    "config.json", "*_config.json", "config_*.json", "modules.json", "model.safetensors.index.json", "tokenizer.json",
+    "vocab.*", "merges.txt", "added_tokens.json", "special_tokens_map.json", "normalizer.json", "*.model", "*.jinja",
+)  # fmt: skip
+"""The small files that transformers and sentence-transformers read. Python code is never among them."""
+_PART: Final = re.compile(r"-\d{5}-of-(\d{5}\.gguf)$")
+
+
+def fetch_needed(
+    names: Collection[str], wanted: str, fetch: Callable[[Iterable[str]], None], folder: Path
+) -> Path:
+    """Fetch what is needed, and return the file or folder to push.
+
+    Args:
+        names: of all files in the repository.
+        wanted: a file or folder among them; empty for the repository's model.
+        fetch: puts files into ``folder``.
+        folder: empty at first.
+
+    Raises:
+        UsageError: there is no model that can be pushed, or there are several.
+    """
+    if wanted in names:
+        if not wanted.endswith((".gguf", ".onnx", ".zip")):
+            raise UsageError(
+                f"{folder / wanted} is no GGUF, ONNX or ZIP file",
+                mend="leave the file out to push the whole model; download Python code yourself, and read it before you push it",
+            )
+        files = _with_companions(wanted, names)
+        fetch(files)
+        return folder / files[0]
+    inside = [name for name in names if PurePosixPath(name).is_relative_to(wanted)]
+    if not inside:
+        raise UsageError(f"there is no {folder / wanted}", why=_offered(names))
+    if _fetch_folder(names, wanted, fetch, folder):
+        return folder / wanted
+    if len(single := _single_files(inside)) == 1:
+        return fetch_needed(names, single[0], fetch, folder)
+    if single:
+        raise UsageError(
+            f"{folder / wanted} has several models",
+            why=_offered(inside),
+            mend=f"name one, such as {folder / single[0]}",
+        )
+    architecture = clean(architecture_of(config_if_any(folder / wanted)))
+    why = "it has no ONNX or GGUF file, and no model.safetensors"
+    if any(name.endswith(".safetensors") for name in inside):
+        why = f"its architecture {architecture} is not converted" if architecture else "its config.json names no architecture"  # fmt: skip
+    raise UsageError(
+        f"{folder / wanted} has no model that can be pushed", why=why, mend="docs/serve.md lists what can"
+    )  # fmt: skip
+
+
+def _fetch_folder(
+    names: Collection[str], wanted: str, fetch: Callable[[Iterable[str]], None], folder: Path
+) -> bool:
+    """Fetch the settings; if they are those of a folder that can be pushed, fetch its weights and return True."""
+
+    def within(place: Path, *patterns: str) -> list[str]:
+        paths = ((name, folder / name) for name in names)
+        return [name for name, path in paths if path.parent == place and any(fnmatch(path.name, one) for one in patterns)]  # fmt: skip
+
+    root = folder / wanted
+    fetch(within(root, *_SETTINGS) + within(root / "additional_chat_templates", "*.jinja"))
+    if (root / "genai_config.json").is_file():
+        fetch(within(root, "model.onnx", "model.onnx.data"))
+        return True
+    places = [root, *(one.folder for one in read_modules(root))]
+    fetch(name for place in places for name in within(place, *_SETTINGS))
+    weights = []
+    for place in places:
+        shards = read_json(place / "model.safetensors.index.json").get("weight_map") or {}
+        weights += within(place, "model.safetensors") or within(place, *{*map(str, shards.values())})  # fmt: skip
+    if encoder_task(root):
+        for place in places[:2]:
+            weights += within(place / OWN_GRAPH.parent, OWN_GRAPH.name, f"{OWN_GRAPH.name}?data")
+    elif not pipeline_task(root) and not architecture_of(config_if_any(root)).endswith(GENERATORS):
+        return False
+    fetch(weights)
+    return bool(weights)
+
+
+def projector_for(name: str, names: Collection[str]) -> str:
+    """Return the file with which a GGUF model reads pictures: beside it or above, and in float16 if there is a choice."""
+    places = PurePosixPath(name).parents
+    found = [
+        (places.index(path.parent), not re.search(r"(?<!b)f16", path.name.lower()), str(path))
+        for path in map(PurePosixPath, names)
+        if fnmatch(path.name.lower(), "*mmproj*.gguf") and path.parent in places
+    ]
+    return min(found)[2] if found and name.endswith(".gguf") else ""
+
+
+def _with_companions(name: str, names: Collection[str]) -> list[str]:
+    """Return a file with its external data, or all parts of a GGUF file in their order."""
+    if _PART.search(name):
+        return sorted(one for one in names if _PART.sub(r"-\1", one) == _PART.sub(r"-\1", name))
+    return [name, *(one for one in (f"{name}.data", f"{name}_data") if one in names)]
+
+
+def _single_files(names: Collection[str]) -> list[str]:
+    """Return the files that can be named in a push: no later parts, and no projectors."""
+    found = (one for one in names if one.endswith((".gguf", ".onnx")) and "mmproj" not in one.lower())  # fmt: skip
+    return sorted(one for one in found if not _PART.search(one) or "-00001-of-" in one)
+
+
+def _offered(names: Collection[str]) -> str:
+    return f"it has {clean(abridged(_single_files(names) or sorted(names), NAMES_SHOWN_MAX))}"

@@ -1,0 +1,101 @@
+"""Recognizes the folder of a model for one of transformers' pipelines; ``agent.workers.pipelines.export`` converts it."""
+
+import contextlib
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Iterator
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Final
+
+from agent.cli.models.code_bundling import is_code
+from agent.cli.models.conversion_check import ENVIRONMENT, TIMEOUT_S
+from agent.cli.models.encoder_conversion import encoder_task
+from agent.cli.models.folder_files import architecture_of, checked_weights, config_if_any
+from agent.cli.models.model_files import ModelFile, opened
+from agent.cli.shared.output import clean, span
+from agent.drivers.system.python_command import module_command, without_python_settings
+from agent.foundation.errors import UsageError
+
+EXPORTER: Final = "agent.workers.pipelines.export"
+TASKS: Final = {
+    "ForSequenceClassification": ("text-classification", ()),
+    "ForTokenClassification": ("token-classification", ()),
+    "ForQuestionAnswering": ("question-answering", ()),
+    "ForImageClassification": ("image-classification", ("PIL",)),
+    "ForImageClassificationWithTeacher": ("image-classification", ("PIL",)),
+    "ForObjectDetection": ("object-detection", ("PIL",)),
+    "WhisperForConditionalGeneration": ("automatic-speech-recognition", ("av",)),
+}
+"""The task, and the packages that it needs besides ``PACKAGES``, by the end of the architecture's name."""
+PACKAGES: Final = ("onnxscript", "torch", "transformers")
+
+
+def pipeline_task(path: Path) -> str:
+    """Return the task of the model in a folder; empty for anything else.
+
+    A folder for embeddings or reranking, or with an ONNX file or Python code beside ``config.json``, is pushed as that.
+    """
+    if not path.is_dir() or any(path.glob("[!.]*.onnx")) or is_code(path) or encoder_task(path):
+        return ""
+    architecture = architecture_of(config_if_any(path))
+    return next((task for end, (task, _) in TASKS.items() if architecture.endswith(end)), "")
+
+
+@contextlib.contextmanager
+def converted_pipeline(
+    path: Path, task: str, report: Callable[[str], None] | None = None
+) -> Iterator[tuple[ModelFile, ...]]:
+    """Convert the folder, and open the files to publish.
+
+    With ``report``, the result is compared with the original, and it gets a line about that.
+
+    Raises:
+        UsageError: the packages for that are missing, or sites would not answer as transformers does; says why.
+    """
+    if not checked_weights(path):
+        raise UsageError(
+            f"{path} cannot be converted",
+            why="it has no model.safetensors",
+            mend="download that too; if the model has only pytorch_model.bin, load it with transformers and save it again",
+        )
+    needed = (*PACKAGES, *dict(TASKS.values())[task])
+    if missing := [name for name in needed if find_spec(name) is None]:
+        raise UsageError(
+            f"{path} has to be converted first, which is not possible here",
+            why=f"packages are missing: {', '.join(missing)}",
+            mend="install atoll-agent with its extra `language` into this environment, from the wheel or in a"
+            " checkout: pip install '.[language]'; sites that only serve the model do not need it",
+        )
+    if sys.stderr.isatty():
+        print(f"atoll: converting the model for {task}, which takes about a minute", file=sys.stderr)  # fmt: skip
+    with tempfile.TemporaryDirectory(prefix="atoll-") as made:
+        is_done, line = _export(made, task, str(path.resolve()), *(["compare"] if report else []))
+        if not is_done:
+            raise UsageError(
+                f"{path} cannot be converted for {task}",
+                why=clean(line),
+                mend="export it to ONNX yourself, and prepare its input in a Python model",
+            )  # fmt: skip
+        if report is not None:
+            report(clean(line))
+        with opened(Path(made, "model.onnx")) as files:
+            yield files
+
+
+def _export(folder: str, *arguments: str) -> tuple[bool, str]:
+    """Run the exporter in ``folder``; return whether it has succeeded, and what it says."""
+    try:
+        done = subprocess.run(
+            module_command(EXPORTER, *arguments), cwd=folder, timeout=TIMEOUT_S, check=False,
+            env={**without_python_settings(), **ENVIRONMENT, "TMPDIR": folder}, stdin=subprocess.DEVNULL,
+            capture_output=True, text=True, errors="replace",
+        )  # fmt: skip
+    except subprocess.TimeoutExpired:
+        return False, f"that takes longer than {span(TIMEOUT_S)}"
+    if done.returncode == -signal.SIGKILL:
+        return False, "the exporter was killed, probably for lack of memory"
+    last = done.stderr.strip().rpartition("\n")[2] if done.returncode > 0 else ""
+    return not done.returncode, done.stdout or last or f"the exporter ended with status {done.returncode}"  # fmt: skip

@@ -1,0 +1,4 @@
+"""Serves models for the tasks of transformers' pipelines: an ONNX graph between pre- and postprocessing that ships with Atoll.
+
+Only ``export``, which runs where a model is pushed, imports PyTorch and transformers.
+"""

@@ -1,0 +1,122 @@
+"""Exports models that classify images or find objects in them."""
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final
+
+import numpy as np
+import torch
+from PIL import Image
+from transformers import AutoModelForImageClassification, AutoModelForObjectDetection
+from transformers.models.auto.image_processing_auto import AutoImageProcessor
+
+from agent.workers.pipelines.export.original import (
+    NamedOutputs,
+    Original,
+    Pair,
+    Unsupported,
+    label_settings,
+    load_model,
+    traced,
+)
+from agent.workers.pipelines.export.timm_backbone import load_without_timm
+from agent.workers.pipelines.images import pixel_values
+from agent.workers.pipelines.pipeline import Pipeline
+
+PROCESSORS: Final = {
+    "image-classification": (
+        "Beit", "Bit", "CLIP", "ConvNext", "DeiT", "MobileNetV1", "MobileNetV2", "Pvt", "Segformer", "Siglip", "ViT",
+    ),
+    "object-detection": ("Detr", "Yolos"),
+}  # fmt: skip
+"""The image processors of transformers whose steps sites have; for detectors, also those after the model."""
+CROPPED_BELOW: Final = 384
+"""ConvNeXt's processor crops images of a smaller size, and squeezes others."""
+YOLOS_MULTIPLE: Final = 16
+TRIED_SIZES: Final = ((333, 250), (97, 203))
+
+
+def image_settings(task: str, processor: Any) -> dict[str, Any]:
+    """Return the steps of an image processor, for ``pixel_values``.
+
+    Raises:
+        Unsupported: it has other steps.
+    """
+    name = type(processor).__name__.removesuffix("ImageProcessorPil")
+    if name not in PROCESSORS[task]:
+        known = ", ".join(PROCESSORS[task])
+        raise Unsupported(f"its image processor is {name}, and sites have those of {known}")
+    if processor.do_pad and processor.pad_size:
+        raise Unsupported("its image processor has a pad_size")
+    size = {key: value for key, value in dict(processor.size or {}).items() if value}
+    known_sizes = ({"height", "width"}, {"shortest_edge"}, {"shortest_edge", "longest_edge"})
+    if not processor.do_resize or size.keys() not in known_sizes:
+        wrong = f"the size {size}" if processor.do_resize else "no do_resize"
+        raise Unsupported(f"its image processor has {wrong}")
+    crops = []
+    if name == "ConvNext":
+        edge = size["shortest_edge"]
+        size = {"width": edge, "height": edge}
+        if edge < CROPPED_BELOW:
+            size, crops = {"shortest_edge": int(edge / processor.crop_pct)}, [(edge, edge)]
+    if processor.do_center_crop and task == "image-classification":
+        crops.append((processor.crop_size.width, processor.crop_size.height))
+    if not crops and size.keys() == {"shortest_edge"}:
+        raise Unsupported("its image processor neither crops images nor has a longest_edge")
+    return {
+        "size": size, "multiple": YOLOS_MULTIPLE if name == "Yolos" else 1, "crops": crops,
+        "resample": int(Image.Resampling.BILINEAR if processor.resample is None else processor.resample),
+        "scale": processor.rescale_factor if processor.do_rescale else 1,
+        "mean": processor.image_mean if processor.do_normalize else 0,
+        "deviation": processor.image_std if processor.do_normalize else 1,
+    }  # fmt: skip
+
+
+class ImageModel(Original):
+    """A model with an image processor."""
+
+    def __init__(self, task: str, folder: Path) -> None:
+        """Load it.
+
+        Raises:
+            Unsupported: its images are prepared in a way that sites do not have.
+        """
+        self._processor = AutoImageProcessor.from_pretrained(
+            folder, local_files_only=True, trust_remote_code=False, backend="pil"
+        )
+        self.settings = image_settings(task, self._processor)
+        if task == "object-detection":
+            self._outputs = ["logits", "pred_boxes"]
+            self._model = load_without_timm(folder) or load_model(AutoModelForObjectDetection, folder)  # fmt: skip
+        else:
+            self._outputs = ["logits"]
+            self._model = load_model(AutoModelForImageClassification, folder)
+        if (channels := getattr(self._model.config, "num_channels", len("RGB"))) != len("RGB"):
+            raise Unsupported(f"its num_channels is {channels}, and images are read as RGB")
+        self.settings |= label_settings(self._model.config)
+
+    def graphs(self) -> list[Any]:
+        """Export it for one image."""
+        example = torch.from_numpy(pixel_values(_picture(400, 300), self.settings))
+        is_fixed = self.settings["crops"] or "width" in self.settings["size"]
+        free = {} if is_fixed else {"pixel_values": {2: "height", 3: "width"}}
+        module = NamedOutputs(self._model, ["pixel_values"], self._outputs)
+        return [traced(module, {"pixel_values": example}, self._outputs, free)]
+
+    def pairs(self, pipeline: Pipeline) -> Iterator[Pair]:
+        """Compare a wide and a tall image."""
+        for size in TRIED_SIZES:
+            image = _picture(*size)
+            given = self._processor(images=[image], return_tensors="pt")
+            values = pixel_values(image, pipeline.settings)
+            yield "pixels", values, given["pixel_values"]
+            with torch.inference_mode():
+                wanted = self._model(**given)
+            for name, found in zip(self._outputs, pipeline.run({"pixel_values": values}), strict=True):  # fmt: skip
+                yield "scores", found, wanted[name]
+
+
+def _picture(width: int, height: int) -> Image.Image:
+    """Return patches of color, whose sharp edges tell the ways of resizing apart."""
+    colors = np.random.default_rng(21).integers(0, 256, (7, 9, 3), np.uint8)
+    return Image.fromarray(colors).resize((width, height), Image.Resampling.NEAREST)

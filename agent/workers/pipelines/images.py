@@ -1,0 +1,91 @@
+"""Classifies images, and finds objects in them.
+
+Source: huggingface/transformers ``image_processing_backends.py`` (``PilBackend``), ``image_transforms.py``,
+``models/detr/image_processing_pil_detr.py`` and ``pipelines/object_detection.py``.
+"""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+import numpy as np
+from PIL import Image
+
+from agent.foundation.errors import UsageError
+from agent.workers.pipelines.classification import best_labels
+from agent.workers.pipelines.pipeline import Pipeline, check_range, softmax
+from agent.workers.runtime.tensors import Array
+
+PIXELS_MAX: Final = 64_000_000
+"""Of an image, also after resizing. A small file can unpack to any size, and a pixel takes 4 bytes."""
+
+_CORNERS: Final = ("xmin", "ymin", "xmax", "ymax")
+
+
+def pixel_values(image: Image.Image, settings: Mapping[str, Any]) -> Array:
+    """Return the input of the graph; ``settings`` are those of ``export.image_models``.
+
+    Raises:
+        UsageError: the image is too narrow to be resized.
+    """
+    width, height = _resized(image.width, image.height, settings)
+    if not 0 < width * height <= PIXELS_MAX:
+        raise UsageError(
+            f"an image of {image.width} x {image.height} pixels is too narrow for this model",
+            why=f"it would be resized to {width} x {height}",
+        )
+    image = image.convert("RGB").resize((width, height), settings["resample"])
+    for width, height in settings["crops"]:
+        left, top = (image.width - width) // 2, (image.height - height) // 2
+        image = image.crop((left, top, left + width, top + height))
+    mean, deviation = (np.array(settings[name], np.float32) for name in ("mean", "deviation"))
+    values = (np.asarray(image, np.float32) * np.float32(settings["scale"]) - mean) / deviation
+    return np.ascontiguousarray(values.transpose(2, 0, 1)[None])
+
+
+def _resized(width: int, height: int, settings: Mapping[str, Any]) -> tuple[int, int]:
+    """Return the new width and height, rounded as transformers does."""
+    size, multiple = settings["size"], settings["multiple"]
+    if "width" in size:
+        return size["width"], size["height"]
+    short, long = sorted((width, height))
+    edge = size["shortest_edge"]
+    if long / short * edge > size.get("longest_edge", float("inf")):
+        edge = size["longest_edge"] * short / long
+    if round(edge) != short or (multiple > 1 and width < height):
+        short, long = round(edge), int(edge * long / short)
+    short, long = short - short % multiple, long - long % multiple
+    return (short, long) if width < height else (long, short)
+
+
+class ImageClassification(Pipeline):
+    """Says what an image shows."""
+
+    def answer(
+        self, image: Image.Image, *, top_k: int | None = 5, function_to_apply: str = ""
+    ) -> list[dict[str, Any]]:
+        """Return ``label`` and ``score`` of the best classes."""
+        (logits,) = self.run({"pixel_values": pixel_values(image, self.settings)})
+        return best_labels(logits[0], self.settings, top_k, function_to_apply)
+
+
+class ObjectDetection(Pipeline):
+    """Says where in an image which objects are."""
+
+    def answer(self, image: Image.Image, *, threshold: float = 0.5) -> list[dict[str, Any]]:
+        """Return ``score``, ``label`` and ``box`` of each object whose score is above the threshold."""
+        check_range("threshold", threshold, 0, 1)
+        logits, boxes = self.run({"pixel_values": pixel_values(image, self.settings)})
+        scores = softmax(logits[0])[:, :-1]  # the last class is "no object"
+        centers, halves = boxes[0, :, :2], boxes[0, :, 2:] / 2
+        corners = np.hstack([centers - halves, centers + halves]) * np.array(image.size * 2, np.float32)  # fmt: skip
+        return [
+            {
+                "score": float(row.max()), "label": self.settings["labels"][row.argmax()],
+                "box": dict(zip(_CORNERS, map(int, box), strict=True)),
+            }
+            for row, box in zip(scores, corners, strict=True)
+            if row.max() > threshold
+        ]  # fmt: skip
+
+
+Image.MAX_IMAGE_PIXELS = PIXELS_MAX // 2  # Pillow refuses files with twice as many

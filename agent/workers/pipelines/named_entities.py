@@ -1,0 +1,134 @@
+"""Finds named entities: a label for each token, and groups of tokens with the same label.
+
+Source: huggingface/transformers ``pipelines/token_classification.py``.
+"""
+
+from dataclasses import dataclass
+from typing import Any, Final
+
+import numpy as np
+
+from agent.workers.pipelines.pipeline import check_choice, check_range, softmax
+from agent.workers.pipelines.texts import TextPipeline, Token, windows
+from agent.workers.runtime.tensors import Array
+
+STRATEGIES: Final = ("none", "simple", "first", "average", "max")
+
+Entity = dict[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class _Scored:
+    word: str
+    scores: Array
+    index: int
+    start: int
+    end: int
+    continues_word: bool
+
+
+class NamedEntities(TextPipeline):
+    """Labels the tokens of a text."""
+
+    def answer(
+        self,
+        text: str,
+        *,
+        aggregation_strategy: str = "none",
+        ignore_labels: list[str] | None = None,
+        stride: int | None = None,
+    ) -> list[Entity]:
+        """Return the entities. With ``stride``, a long text is read in parts that overlap by so many tokens."""
+        strategy = aggregation_strategy.lower()
+        check_choice("aggregation_strategy", strategy, STRATEGIES)
+        parts = [tokens := self.tokens(text)]
+        if stride is None:
+            self.check_length(tokens, f"send stride={self.context // 4} to have it read in overlapping parts")  # fmt: skip
+        else:
+            check_range("stride", stride, 0, self.context // 2)
+            parts = windows(tokens, 0, self.context, stride)
+        ignored = ["O"] if ignore_labels is None else ignore_labels
+        label = "entity" if strategy == "none" else "entity_group"
+        found = [
+            entity
+            for window in parts
+            for entity in self._entities(self._scored(text, window), strategy)
+            if entity[label] not in ignored
+        ]
+        return _without_overlaps(found) if len(parts) > 1 else found
+
+    def _scored(self, text: str, window: list[Token]) -> list[_Scored]:
+        (logits,) = self.run(self.feeds(window))
+        marks_subwords = getattr(self.tokenizer.model, "continuing_subword_prefix", None)
+        found = []
+        for index, (token, scores) in enumerate(zip(window, softmax(logits[0]), strict=True)):
+            if token.text is None:
+                continue
+            word, (start, end) = self.tokenizer.id_to_token(token.id) or "", token.span
+            if token.id == self.settings["unknown"]:
+                word, continues = text[start:end], False
+            elif marks_subwords:
+                continues = len(word) != end - start
+            else:
+                continues = start > 0 and " " not in text[start - 1 : start + 1]
+            found.append(_Scored(word, scores, index, start, end, continues))
+        return found
+
+    def _entities(self, tokens: list[_Scored], strategy: str) -> list[Entity]:
+        if strategy in ("none", "simple"):
+            entities = [self._entity(one.scores, one.word, one, one) | {"index": one.index} for one in tokens]  # fmt: skip
+        else:
+            words: list[list[_Scored]] = []
+            for token in tokens:
+                if not (words and token.continues_word):
+                    words.append([])
+                words[-1].append(token)
+            entities = [self._word(word, strategy) for word in words]
+        if strategy == "none":
+            return entities
+        groups: list[list[Entity]] = []
+        for entity in entities:
+            label = entity["entity"]
+            if not groups or label.startswith("B-") or _tag(label) != _tag(groups[-1][-1]["entity"]):  # fmt: skip
+                groups.append([])
+            groups[-1].append(entity)
+        return [
+            {
+                "entity_group": group[0]["entity"].split("-", 1)[-1],
+                "score": float(np.mean([one["score"] for one in group])),
+                "word": self._joined([one["word"] for one in group]),
+                "start": group[0]["start"], "end": group[-1]["end"],
+            }
+            for group in groups
+        ]  # fmt: skip
+
+    def _word(self, tokens: list[_Scored], strategy: str) -> Entity:
+        """Return the one label of a word, whose tokens may disagree."""
+        rows = np.stack([one.scores for one in tokens])
+        scores = {"first": rows[0], "average": rows.mean(0), "max": rows[rows.max(1).argmax()]}
+        word = self._joined([one.word for one in tokens])
+        return self._entity(scores[strategy], word, tokens[0], tokens[-1])
+
+    def _entity(self, scores: Array, word: str, first: _Scored, last: _Scored) -> Entity:
+        label = self.settings["labels"][scores.argmax()]
+        return {"entity": label, "score": float(scores.max()), "word": word, "start": first.start, "end": last.end}  # fmt: skip
+
+    def _joined(self, words: list[str]) -> str:
+        decoder = self.tokenizer.decoder
+        return " ".join(words) if decoder is None else str(decoder.decode(words))
+
+
+def _tag(label: str) -> str:
+    """Return the label without the mark of an entity's beginning or inside."""
+    return label[2:] if label.startswith(("B-", "I-")) else label
+
+
+def _without_overlaps(entities: list[Entity]) -> list[Entity]:
+    """Of entities that several parts of the text have found, keep the longest, and then the surest."""
+    found: list[Entity] = []
+    for entity in sorted(entities, key=lambda one: one["start"]):
+        if found and entity["start"] < found[-1]["end"]:
+            found[-1] = max(found[-1], entity, key=lambda one: (one["end"] - one["start"], one["score"]))  # fmt: skip
+        else:
+            found.append(entity)
+    return found

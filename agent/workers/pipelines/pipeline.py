@@ -1,0 +1,106 @@
+"""What all pipelines have in common: the model's graphs, the settings stored beside them, and checks of parameters."""
+
+import importlib
+import json
+import threading
+from base64 import b64decode
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+import numpy as np
+
+from agent.foundation.errors import UsageError
+from agent.workers.runtime.exceptions import LoadRefused
+from agent.workers.runtime.session import ModelSession, run_options
+from agent.workers.runtime.tensors import Array
+
+SETTINGS: Final = "atoll.pipeline.settings"
+TOKENIZER: Final = "atoll.pipeline.tokenizer"
+DECODER: Final = "atoll.pipeline.decoder"
+"""Notes in the model's file. The last is a second graph in base64, whose weights are in the same data file as the first's."""
+
+TASKS: Final = {
+    "text-classification": ("classification", "TextClassification"),
+    "token-classification": ("named_entities", "NamedEntities"),
+    "question-answering": ("question_answering", "QuestionAnswering"),
+    "image-classification": ("images", "ImageClassification"),
+    "object-detection": ("images", "ObjectDetection"),
+    "automatic-speech-recognition": ("whisper", "Whisper"),
+}
+"""Module and class by transformers' name of the task. They are imported when needed, since some need optional packages."""
+_PACKAGES: Final = {
+    "PIL": ("pillow", "the extra `images`"),
+    "av": ("av", "`atoll-audio` beside the Debian package, or the extra `audio`"),
+}
+
+
+class Request(threading.local):
+    """The request that the calling thread answers."""
+
+    check: Callable[[], None] = staticmethod(lambda: None)
+    """Raises ``Terminated`` if nobody waits for the answer any longer; long work calls it between its steps."""
+
+
+class Pipeline:
+    """A loaded model. Each task adds a method ``answer``, which is annotated like that of a Python model and is thread-safe."""
+
+    answer: Callable[..., Any]
+
+    def __init__(self, notes: Mapping[str, str], sessions: list[ModelSession]) -> None:
+        """``sessions``: of the model's graph, and of its decoder if it has one."""
+        self.settings: dict[str, Any] = json.loads(notes[SETTINGS])
+        self.sessions, self.request = sessions, Request()
+
+    def run(self, feeds: dict[str, Array], graph: int = 0) -> list[Array]:
+        """Return all outputs of a graph.
+
+        Raises:
+            UsageError, RunFailed, Terminated: as ``ModelSession.run``.
+        """
+        self.request.check()
+        session = self.sessions[graph]
+        names = [spec.name for spec in session.signature.outputs]
+        return session.run_named(names, feeds, run_options())
+
+
+def open_pipeline(
+    model: bytes, notes: Mapping[str, str], open_graph: Callable[[bytes], ModelSession]
+) -> Pipeline:
+    """Load the file that ``export`` has written.
+
+    Raises:
+        LoadRefused: it is another file, or this site lacks the task or a package for it.
+    """
+    try:
+        task = json.loads(notes[SETTINGS])["task"]
+        if task not in TASKS:
+            raise LoadRefused(f"this site does not have the task {task!r:.80}", mend="upgrade it")
+        module, name = TASKS[task]
+        kind: type[Pipeline] = getattr(importlib.import_module(f"{__package__}.{module}"), name)
+        graphs = [model, b64decode(notes[DECODER])] if DECODER in notes else [model]
+        return kind(notes, [open_graph(one) for one in graphs])
+    except ModuleNotFoundError as error:
+        package, source = _PACKAGES[str(error.name)]
+        raise LoadRefused(f"this site lacks the package {package}", why=f"it comes with {source}") from None  # fmt: skip
+    except (LookupError, TypeError, ValueError) as error:
+        why = f"{type(error).__name__}: {error}"
+        raise LoadRefused("the file is not that of a pipeline", why=why) from None
+
+
+def softmax(scores: Array) -> Array:
+    """Return the probabilities along the last dimension."""
+    raised = np.exp(scores - scores.max(-1, keepdims=True))
+    found: Array = raised / raised.sum(-1, keepdims=True)
+    return found
+
+
+def check_range(name: str, value: float | None, least: float, most: float) -> None:
+    """Raise ``UsageError`` unless a request's number is within these bounds."""
+    if value is None or not least <= value <= most:
+        raise UsageError(f"{name} is not from {least} to {most}", why=f"given {value!r:.40}")
+
+
+def check_choice(name: str, value: str, choices: tuple[str, ...]) -> None:
+    """Raise ``UsageError`` unless a request's word is one of these."""
+    if value not in choices:
+        raise UsageError(f"{name} is none of {', '.join(choices)}", why=f"given {value!r:.40}")

@@ -1,0 +1,86 @@
+"""Finds the passage of a text that answers a question.
+
+Source: huggingface/transformers 4.57 ``pipelines/question_answering.py``; version 5 has the models, but not this pipeline.
+"""
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+import numpy as np
+
+from agent.foundation.errors import UsageError
+from agent.workers.pipelines.pipeline import check_range, softmax
+from agent.workers.pipelines.texts import TextPipeline, Token, windows
+from agent.workers.runtime.tensors import Array
+
+WINDOW_TOKENS, OVERLAP_TOKENS = 384, 128
+"""A long context is read in parts, as these models were trained."""
+ANSWERS_MAX: Final = 100
+"""Each part of the context adds twice as many candidates."""
+
+
+class QuestionAnswering(TextPipeline):
+    """Answers a question with words of its context."""
+
+    def answer(
+        self,
+        question: str,
+        context: str,
+        *,
+        top_k: int = 1,
+        max_answer_len: int = 15,
+        handle_impossible_answer: bool = False,
+    ) -> Any:
+        """Return ``answer``, ``score``, ``start`` and ``end``; a list of these if there are several."""
+        check_range("top_k", top_k, 1, ANSWERS_MAX)
+        check_range("max_answer_len", max_answer_len, 1, WINDOW_TOKENS)
+        answers: dict[str, dict[str, Any]] = {}
+        impossible = 1.0
+        for window in self.parts(question, context):
+            starts, ends = self._probabilities(window)
+            impossible = min(impossible, float(starts[0] * ends[0]))
+            # More than are wanted, since several may be widened to the same words.
+            for score, start, end in _spans(window, starts, ends, 2 * top_k + 10, max_answer_len):
+                new = {"score": 0.0, "start": start, "end": end, "answer": context[start:end]}
+                answers.setdefault(context[start:end].lower(), new)["score"] += score
+        found = [*answers.values()]
+        if handle_impossible_answer:
+            found.append({"score": impossible, "start": 0, "end": 0, "answer": ""})
+        found = sorted(found, key=lambda one: -one["score"])[:top_k]
+        return found[0] if len(found) == 1 else found
+
+    def parts(self, question: str, context: str) -> list[list[Token]]:
+        """Return the question with each part of the context.
+
+        Raises:
+            UsageError: one of them is empty, or the question leaves too little room.
+        """
+        for name, text in (("question", question), ("context", context)):
+            if not text.strip():
+                raise UsageError(f"the {name} is empty")
+        length = min(self.context, WINDOW_TOKENS)
+        stride = min(length // 2, OVERLAP_TOKENS)
+        tokens = self.tokens(question, context)
+        if (asked := sum(one.text != 1 for one in tokens)) > (most := (length - stride) // 2):
+            raise UsageError(f"the question has {asked} tokens, and the limit is {most}")
+        return windows(tokens, 1, length, stride)
+
+    def _probabilities(self, window: list[Token]) -> list[Array]:
+        """Return for each token how likely the answer begins there, and ends there; the class token stands for no answer."""
+        is_possible = [one.text == 1 or one.id == self.settings["class_token"] for one in window]
+        return [softmax(np.where(is_possible, one[0], -10_000.0)) for one in self.run(self.feeds(window))]  # fmt: skip
+
+
+def _spans(
+    window: list[Token], starts: Array, ends: Array, count: int, tokens_max: int
+) -> Iterator[tuple[float, int, int]]:
+    """Yield the score and the characters of the best passages, widened to whole words."""
+    is_context = np.array([one.text == 1 for one in window])
+    words = [one for one in window if one.text == 1]
+    scores = np.tril(np.triu(np.outer(starts * is_context, ends * is_context)), tokens_max - 1)
+    firsts, lasts = scores.nonzero()
+    for at in np.argsort(-scores[firsts, lasts], kind="stable")[:count]:
+        first, last = int(firsts[at]), int(lasts[at])
+        start = min(one.span[0] for one in words if one.word == window[first].word)
+        end = max(one.span[1] for one in words if one.word == window[last].word)
+        yield float(scores[first, last]), start, end

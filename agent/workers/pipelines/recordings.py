@@ -1,0 +1,69 @@
+"""Decodes a sound file with FFmpeg's libraries, and computes the spectrogram that Whisper reads.
+
+Source: huggingface/transformers ``pipelines/audio_utils.py`` and ``models/whisper/feature_extraction_whisper.py``.
+"""
+
+import io
+from collections.abc import Callable
+from itertools import chain
+from typing import Final
+
+import av
+import numpy as np
+
+from agent.foundation.errors import UsageError
+from agent.workers.runtime.tensors import Array
+
+RATE: Final = 16_000
+"""Samples a second."""
+WINDOW, HOP = 400, 160
+"""Samples of a spectrogram's frame, and from one frame to the next."""
+RECORDING_S_MAX: Final = 7200
+"""A small file can hold days of silence, and an hour takes 0.6 GB while it is prepared."""
+FRAMES_AT_ONCE: Final = 3000
+_CONTAINERS: Final = "aac,aiff,amr,asf,au,avi,caf,flac,matroska,mov,mp3,mpeg,mpegts,ogg,w64,wav"
+"""FFmpeg knows hundreds more, among them playlists, which name other files."""
+
+
+def read_recording(file: bytes, check: Callable[[], None]) -> Array:
+    """Return the samples of the first sound track, mixed to one channel; ``check`` is called now and then.
+
+    Raises:
+        UsageError: it is no recording, or an empty or too long one.
+    """
+    samples = bytearray()
+    try:
+        with av.open(io.BytesIO(file), "r", options={"format_whitelist": _CONTAINERS}, metadata_errors="ignore") as opened:  # fmt: skip
+            mono = av.AudioResampler("flt", "mono", RATE)
+            for frame in chain(opened.decode(audio=0), [None]):  # None: what the resampler holds
+                check()
+                for part in mono.resample(frame):
+                    samples += part.to_ndarray().tobytes()
+                if len(samples) > RECORDING_S_MAX * RATE * 4:
+                    raise UsageError(
+                        f"the recording is longer than {RECORDING_S_MAX} s", mend="send it in parts"
+                    )
+    except (av.FFmpegError, IndexError, ValueError):
+        raise UsageError(
+            "the file is no recording, or is damaged",
+            mend="send WAV, MP3, M4A, FLAC, Ogg or WebM, as in curl -F audio=@speech.mp3",
+        ) from None
+    if not samples:
+        raise UsageError("the recording is empty")
+    return np.nan_to_num(np.frombuffer(samples, np.float32), copy=False, posinf=1, neginf=-1)
+
+
+def spectrogram(samples: Array, filters: Array, check: Callable[[], None]) -> Array:
+    """Return the log-mel spectrogram, with a row for each of the ``filters`` and a column for each frame."""
+    padded = np.pad(samples, WINDOW // 2, "reflect")
+    frames = np.lib.stride_tricks.sliding_window_view(padded, WINDOW)[::HOP][:-1]
+    taper = np.hanning(WINDOW + 1)[:-1]
+    levels = np.empty((len(filters), len(frames)), np.float32)
+    for at in range(0, len(frames), FRAMES_AT_ONCE):
+        check()
+        power = np.abs(np.fft.rfft(frames[at : at + FRAMES_AT_ONCE] * taper)) ** 2
+        levels[:, at : at + FRAMES_AT_ONCE] = np.log10(np.maximum(filters @ power.T, 1e-10))
+    np.maximum(levels, levels.max() - 8, out=levels)
+    levels += 4
+    levels /= 4
+    return levels

@@ -1,0 +1,99 @@
+"""Turns texts into the inputs of a model, for all pipelines that read text.
+
+Long texts are cut here: the truncation of ``tokenizers`` is a setting that all threads share, and some of its versions lose
+the parts after the first.
+"""
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+import numpy as np
+from tokenizers import Tokenizer
+
+from agent.foundation.errors import UsageError
+from agent.workers.pipelines.pipeline import TOKENIZER, Pipeline
+from agent.workers.runtime.session import ModelSession
+from agent.workers.runtime.tensors import Array
+
+TEXT_CHARS_MAX: Final = 200_000
+"""Of a request. Tokenizing cannot be interrupted, and takes a fraction of a second for these."""
+
+
+class Token(NamedTuple):
+    """One token of the model's input."""
+
+    id: int
+    type: int
+    text: int | None
+    """0 or 1 for the first or second text; None for a special token around them."""
+    word: int | None
+    span: tuple[int, int]
+    """Its characters in its text."""
+
+
+class TextPipeline(Pipeline):
+    """A pipeline with a tokenizer."""
+
+    def __init__(self, notes: Mapping[str, str], sessions: list[ModelSession]) -> None:
+        super().__init__(notes, sessions)
+        self.tokenizer = Tokenizer.from_str(notes[TOKENIZER])
+        self.tokenizer.no_padding()
+        self.tokenizer.no_truncation()
+        self.context: int = self.settings["context"]
+        """Most tokens that the model reads at once."""
+
+    def tokens(self, text: str, pair: str | None = None) -> list[Token]:
+        """Return all tokens.
+
+        Raises:
+            UsageError: the texts are too long to be tokenized.
+        """
+        if (chars := len(text) + len(pair or "")) > TEXT_CHARS_MAX:
+            raise UsageError(
+                f"the text has {chars} characters, and the limit is {TEXT_CHARS_MAX}",
+                mend="send it in parts",
+            )
+        found = self.tokenizer.encode(text, pair)
+        return [*map(Token, found.ids, found.type_ids, found.sequence_ids, found.word_ids, found.offsets)]  # fmt: skip
+
+    def check_length(self, tokens: list[Token], mend: str) -> None:
+        """Raise ``UsageError`` if the model cannot read so many at once."""
+        if len(tokens) > self.context:
+            raise UsageError(
+                f"the text has {len(tokens)} tokens, and the model takes {self.context}", mend=mend
+            )
+
+    def truncated(self, tokens: list[Token], length: int) -> list[Token]:
+        """Return at most ``length`` tokens; of two texts, the longer one is cut first."""
+        counts = [sum(one.text == text for one in tokens) for text in (0, 1)]
+        room = length - (len(tokens) - sum(counts))
+        shorter = int(counts[1] < counts[0])
+        kept = min(counts[shorter], room // 2)
+        for text, count in ((shorter, kept), (1 - shorter, room - kept)):
+            before, inside, after = _split(tokens, text)
+            first = (
+                0 if self.settings["truncation_side"] == "right" else max(len(inside) - count, 0)
+            )
+            tokens = before + inside[first : first + count] + after
+        return tokens
+
+    def feeds(self, tokens: list[Token]) -> dict[str, Array]:
+        """Return the inputs of the graph."""
+        given = {"input_ids": [one.id for one in tokens], "token_type_ids": [one.type for one in tokens]}  # fmt: skip
+        inputs = self.sessions[0].signature.inputs
+        return {spec.name: np.array([given[spec.name]], np.int64) for spec in inputs}
+
+
+def windows(tokens: list[Token], text: int, length: int, overlap: int) -> list[list[Token]]:
+    """Cut one of the texts into overlapping parts, so that each has ``length`` tokens together with all others."""
+    before, inside, after = _split(tokens, text)
+    room = length - len(before) - len(after)
+    starts = range(0, max(len(inside) - overlap, 1), room - overlap)
+    return [before + inside[at : at + room] + after for at in starts]
+
+
+def _split(tokens: list[Token], text: int) -> tuple[list[Token], list[Token], list[Token]]:
+    """Return the tokens before a text, its own, and those after it."""
+    places = [at for at, one in enumerate(tokens) if one.text == text]
+    first, end = (places[0], places[-1] + 1) if places else (0, 0)
+    return tokens[:first], tokens[first:end], tokens[end:]

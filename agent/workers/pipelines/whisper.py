@@ -1,0 +1,224 @@
+"""Turns speech into text with Whisper.
+
+The model hears 30 s at once. It writes a time before and after each segment, and the next window of a longer recording begins
+where the last complete segment has ended.
+
+Source: Radford et al. 2022, "Robust speech recognition via large-scale weak supervision"; huggingface/transformers
+``models/whisper/generation_whisper.py`` and ``generation/logits_process.py``.
+"""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from functools import partial
+from itertools import pairwise
+from typing import Any, Final
+
+import numpy as np
+from tokenizers import Tokenizer
+
+from agent.foundation.errors import UsageError
+from agent.workers.pipelines.beam_search import best_tokens
+from agent.workers.pipelines.pipeline import TOKENIZER, Pipeline, check_choice, check_range
+from agent.workers.pipelines.recordings import HOP, RATE, read_recording, spectrogram
+from agent.workers.runtime.session import ModelSession
+from agent.workers.runtime.tensors import Array
+
+FRAMES: Final = 3000
+"""Of the spectrogram, in one window."""
+FRAMES_PER_TIME: Final = 2
+"""From one token for a time to the next."""
+BEAMS_MAX: Final = 8
+"""Each has its own cache, and more hardly improve the text."""
+PROMPT_CHARS_MAX: Final = 10_000
+"""The end of a prompt that is tokenized; the model takes some 200 tokens."""
+
+
+class Decoder:
+    """Scores the next tokens of some texts for one window."""
+
+    def __init__(self, pipeline: Pipeline, features: Array) -> None:
+        """Run the encoder, which gives keys and values of the window for each layer."""
+        self._pipeline = pipeline
+        self._heard = pipeline.run({"features": np.ascontiguousarray(features[None])})
+        self._written: list[Array] = []
+
+    def begin(self, tokens: list[int]) -> Array:
+        """Begin one new text with these tokens; return the log-probabilities of the next one."""
+        heads, _, width = self._heard[1].shape
+        self._written = [np.zeros((1, heads, 0, width), np.float32)] * len(self._heard)
+        for token in tokens[:-1]:
+            self.step([token], [0])
+        return self.step(tokens[-1:], [0])
+
+    def step(self, tokens: list[int], rows: list[int]) -> Array:
+        """Continue the texts of these rows, each with its token."""
+        feeds = {
+            "tokens": np.array(tokens, np.int64),
+            "position": np.array([self._written[0].shape[2]], np.int64),
+            **{f"heard_{at}": one for at, one in enumerate(self._heard)},
+            **{f"written_{at}": one[rows] for at, one in enumerate(self._written)},
+        }
+        scores, *self._written = self._pipeline.run(feeds, graph=1)
+        return scores
+
+
+@dataclass(frozen=True, slots=True)
+class _Segment:
+    start: float
+    end: float
+    """Seconds from the beginning of the recording."""
+    tokens: list[int]
+
+
+class Whisper(Pipeline):
+    """Transcribes a recording, or translates it into English."""
+
+    def __init__(self, notes: Mapping[str, str], sessions: list[ModelSession]) -> None:
+        super().__init__(notes, sessions)
+        self._tokenizer = Tokenizer.from_str(notes[TOKENIZER])
+        self._filters = np.array(self.settings["filters"])
+        self._end: int = self.settings["end"]
+        """The tokens of text are below it."""
+        self._zero: int = self.settings["no_timestamps"] + 1
+        """The token for the beginning of the window; later times follow it."""
+
+    def answer(
+        self,
+        audio: bytes,
+        *,
+        return_timestamps: bool = False,
+        language: str = "",
+        task: str = "",
+        prompt: str = "",
+        num_beams: int | None = None,
+        verbose_json: bool = False,
+    ) -> dict[str, Any]:
+        """Return ``text``, and ``chunks`` with their times if wanted; with ``verbose_json``, the answer of OpenAI's API."""
+        beams = self.settings["beams"] if num_beams is None else num_beams
+        check_range("num_beams", beams, 1, BEAMS_MAX)
+        if task:
+            check_choice("task", task, (*self.settings["tasks"],) or ("transcribe",))
+        language = self._language(language)
+        samples = read_recording(audio, self.request.check)
+        duration, frames = len(samples) / RATE, max(len(samples) // HOP, 1)
+        features = self.features(samples)
+        del samples
+        return_timestamps = return_timestamps or self.settings["return_timestamps"]
+        has_times = return_timestamps or verbose_json or frames > FRAMES
+        segments: list[_Segment] = []
+        start: list[int] = []
+        at = 0
+        while at < frames:
+            window = features[:, at : at + FRAMES]
+            decoder = Decoder(self, np.pad(window, ((0, 0), (0, FRAMES - window.shape[1]))))
+            if not start:
+                language, start = self._start(decoder, language, task, has_times=has_times)
+                start = self._prompt(prompt) + start
+            tokens = best_tokens(
+                decoder.begin(start), decoder.step, partial(self._restrict, has_times=has_times),
+                beams=beams, end=self._end, tokens_max=self._tokens_max(len(start)),
+            )  # fmt: skip
+            cuts, heard = self._cuts(tokens) if has_times else ([0, len(tokens)], FRAMES)
+            segments += self._segments(tokens, cuts, at, min(at + FRAMES, frames))
+            at += heard
+        if verbose_json:
+            name = self.settings["language_names"].get(language, "english")
+            task = task or self.settings["usual_task"] or "transcribe"
+            return {"task": task, "language": name, "duration": duration, **self._verbose(segments)}
+        chunks = [{"timestamp": [one.start, one.end], "text": self._text(one)} for one in segments]
+        text = "".join(map(self._text, segments))
+        return {"text": text, "chunks": chunks} if return_timestamps else {"text": text}
+
+    def features(self, samples: Array) -> Array:
+        """Return the spectrogram of at least one window."""
+        if len(samples) < FRAMES * HOP:
+            samples = np.pad(samples, (0, FRAMES * HOP - len(samples)))
+        return spectrogram(samples, self._filters, self.request.check)
+
+    def _language(self, given: str) -> str:
+        """Return the code of the language that a request or the model names; empty if it is to be detected."""
+        names: dict[str, str] = self.settings["language_names"]
+        given = given.lower() or self.settings["language"]
+        code = next((code for code, name in names.items() if name == given), given)
+        if code:
+            check_choice("language", code, (*names,) or ("en", "english"))
+        return code if names else ""
+
+    def _start(
+        self, decoder: Decoder, language: str, task: str, *, has_times: bool
+    ) -> tuple[str, list[int]]:
+        """Return the language, and the tokens that tell the model what to do."""
+        settings = self.settings
+        tokens = [settings["start"]]
+        if languages := settings["languages"]:
+            task = task or settings["usual_task"] or ("transcribe" if language else "")
+            if not language:
+                scores = decoder.begin(tokens)[0]
+                language = max(languages, key=lambda code: scores[languages[code]])
+            tokens += [languages[language], *([settings["tasks"][task]] if task else [])]
+        return language, tokens if has_times else [*tokens, settings["no_timestamps"]]
+
+    def _prompt(self, text: str) -> list[int]:
+        """Return the tokens that present a text as what was said before."""
+        if not (text := text.strip()[-PROMPT_CHARS_MAX:]):
+            return []
+        tokens = self._tokenizer.encode(f" {text}", add_special_tokens=False).ids
+        if max(tokens) >= self._end:
+            raise UsageError("the prompt has a special token", mend="leave out <|...|>")
+        return [self.settings["previous"], *tokens[1 - self.settings["positions"] // 2 :]]
+
+    def _tokens_max(self, given: int) -> int:
+        return int(min(self.settings["tokens_max"], self.settings["positions"] - given))
+
+    def _restrict(self, scores: Array, tokens: list[int], *, has_times: bool) -> None:
+        """Rule out what may not follow the tokens."""
+        scores[self.settings["suppressed"]] = -np.inf
+        if not tokens:
+            scores[self.settings["suppressed_first"]] = -np.inf
+        if not has_times:
+            return
+        zero = self._zero
+        scores[self.settings["no_timestamps"]] = -np.inf
+        if not tokens:
+            scores[:zero] = scores[zero + self.settings["first_time_max"] + 1 :] = -np.inf
+            return
+        last = max(tokens)  # times never go back, and the first token is one
+        if tokens[-1] < zero:
+            scores[zero : last + 1] = -np.inf
+        elif len(tokens) == 1 or tokens[-2] >= zero:  # a segment has begun
+            scores[zero:] = -np.inf
+        else:  # it has ended
+            scores[: self._end] = scores[zero:last] = -np.inf
+        if np.logaddexp.reduce(scores[zero:]) > scores[:zero].max():
+            scores[:zero] = -np.inf
+
+    def _cuts(self, tokens: list[int]) -> tuple[list[int], int]:
+        """Return the bounds of the complete segments among the tokens, and the number of frames that they cover."""
+        is_time = [token >= self._zero for token in tokens]
+        cuts = [at for at in range(1, len(tokens)) if is_time[at - 1] and is_time[at]]
+        if not cuts or is_time[-2:] == [False, True]:  # nothing more is said in this window
+            return [0, *cuts, len(tokens)], FRAMES
+        return [0, *cuts], (tokens[cuts[-1] - 1] - self._zero) * FRAMES_PER_TIME
+
+    def _segments(
+        self, tokens: list[int], cuts: list[int], first: int, last: int
+    ) -> Iterator[_Segment]:
+        """Yield the segments of the window from the frame ``first`` to ``last``."""
+        for begin, stop in pairwise(cuts):
+            part = tokens[begin:stop]
+            start, end = (
+                first + (one[0] - self._zero) * FRAMES_PER_TIME if one and one[0] >= self._zero else usual
+                for one, usual in ((part[:1], first), (part[-1:], last))
+            )  # fmt: skip
+            if text := [token for token in part if token < self._end]:
+                yield _Segment(start * HOP / RATE, max(start, end) * HOP / RATE, text)
+
+    def _text(self, segment: _Segment) -> str:
+        return str(self._tokenizer.decode(segment.tokens))
+
+    def _verbose(self, segments: list[_Segment]) -> dict[str, Any]:
+        listed = [
+            {"id": at, "start": one.start, "end": one.end, "text": self._text(one), "tokens": one.tokens}
+            for at, one in enumerate(segments)
+        ]  # fmt: skip
+        return {"text": "".join(map(self._text, segments)).strip(), "segments": listed}

@@ -1,0 +1,241 @@
+"""Real models are pushed from Hugging Face by their names, and answer as transformers' pipelines do.
+
+``make test`` pushes Whisper, and ``make prove`` all. The speech is that with which ALSA tests loudspeakers.
+"""
+
+import io
+import json
+import wave
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import httpx
+import numpy as np
+import pytest
+import sklearn.datasets
+import transformers
+from daemon_cluster import Daemon, admit, found, running, scratch, wait_for
+from openai import OpenAI
+from released_sites import released_program
+
+from agent.workers.pipelines.recordings import RATE, read_recording
+from tests.effort import PROVES
+from tests.unit.workers.small_pipelines import like
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(1200)]
+
+WHISPER = "openai/whisper-tiny"
+TRIES = 4
+"""Of a download."""
+SOUNDS = Path("/usr/share/sounds/alsa")
+SPEECH = SOUNDS / "Front_Center.wav"
+PHOTOGRAPHS = sorted(Path(sklearn.datasets.__file__).with_name("images").glob("*.jpg"))
+TEXT = (
+    "Angela Merkel met engineers of Siemens in São Paulo, and nobody regretted the wonderful trip."
+)
+
+
+@pytest.fixture(scope="module")
+def site() -> Iterator[Daemon]:
+    with scratch() as folder:
+        made = found(folder, "new", extra='[serving.code]\nallowed = "none"')
+        with running(made):
+            made.start().wait_ready()
+            yield made
+
+
+@pytest.fixture(scope="module")
+def whisper(site: Daemon) -> None:
+    push(site, WHISPER, "whisper")
+
+
+def push(site: Daemon, model: str, name: str, *options: str) -> None:
+    for _ in range(TRIES):
+        said = site.cli("model", "push", f"hf:{model}", "--name", name, "--timeout", "10m", *options, ok=False, timeout_s=1000)  # fmt: skip
+        if "cannot be downloaded" not in said.stderr:
+            break
+    print(said.stdout)  # noqa: T201 - shown with a failure
+    assert said.returncode == 0, said.stderr + site.log()
+    assert ("compared with transformers: the same" in said.stdout) != ("--no-check" in options)
+    assert site.get("/1/models", model=name)["models"][0]["source"].startswith(
+        f"hf:{model.partition('@')[0]}@"
+    )
+
+
+def post(site: Daemon, name: str, **fields: Any) -> httpx.Response:
+    """Send a form, as ``curl -F`` does."""
+    parts = {
+        key: (None, value if isinstance(value, bytes | str) else json.dumps(value))
+        for key, value in fields.items()
+    }
+    return httpx.post(f"http://{site.http}/v2/models/{name}/ask", files=parts, timeout=600, trust_env=False)  # fmt: skip
+
+
+def ask(site: Daemon, name: str, **fields: Any) -> Any:
+    answer = post(site, name, **fields)
+    assert answer.is_success, answer.text
+    return answer.json()
+
+
+def long_speech(times: int = 1) -> bytes:
+    """Return so many times 40 s, in which every five seconds a loudspeaker is named."""
+    file = io.BytesIO()
+    with wave.open(file, "wb") as written:
+        written.setparams((1, 2, RATE, 0, "NONE", ""))
+        for path in sorted(SOUNDS.glob("*_*.wav")) * times:
+            samples = read_recording(path.read_bytes(), lambda: None)
+            written.writeframes((np.pad(samples, (0, 5 * RATE - len(samples))) * 32767).astype("<i2"))  # fmt: skip
+    return file.getvalue()
+
+
+@pytest.fixture(scope="module")
+def hears() -> Any:
+    pipeline = transformers.pipeline("automatic-speech-recognition", WHISPER)
+    return lambda file, **options: pipeline(read_recording(file, lambda: None), **options)
+
+
+@pytest.mark.usefixtures("whisper")
+def test_speech_is_transcribed_as_by_transformers(site: Daemon, hears: Any) -> None:
+    speech = SPEECH.read_bytes()
+    assert "front" in (wanted := hears(speech))["text"].lower()
+    assert ask(site, "whisper", audio=speech) == wanted
+    if PROVES:
+        prompt = transformers.AutoTokenizer.from_pretrained(WHISPER).get_prompt_ids("FRONT LEFT!", "pt")  # fmt: skip
+        assert ask(site, "whisper", audio=speech, prompt="FRONT LEFT!") == hears(speech, prompt_ids=prompt)  # fmt: skip
+        for options in ({"return_timestamps": True}, {"language": "german"}, {"language": "fr", "task": "translate", "num_beams": 1}):  # fmt: skip
+            assert ask(site, "whisper", audio=speech, **options) == like(hears(speech, **options))
+
+
+@pytest.mark.parametrize("beams", [1, 5] if PROVES else [1])
+@pytest.mark.usefixtures("whisper")
+def test_a_long_recording_gets_the_times_of_transformers(
+    site: Daemon, hears: Any, beams: int
+) -> None:
+    speech, options = long_speech(), {"return_timestamps": True, "num_beams": beams}
+    answer = ask(site, "whisper", audio=speech, **options)
+    assert answer == like(hears(speech, **options))
+    assert answer["chunks"][-1]["timestamp"][1] > 35
+
+
+@pytest.mark.usefixtures("whisper")
+def test_openais_client_gets_text_segments_and_subtitles(site: Daemon) -> None:
+    with OpenAI(base_url=f"http://{site.http}/v1", api_key="none", max_retries=0) as client:
+        assert [one.id for one in client.models.list()] == ["whisper"]
+
+        def transcribe(options: dict[str, Any]) -> Any:
+            return client.audio.transcriptions.create(model="whisper", file=SPEECH, **options)
+
+        with ThreadPoolExecutor() as threads:
+            verbose, subtitles = threads.map(transcribe, (
+                {"response_format": "verbose_json", "timestamp_granularities": ["segment"]},
+                {"response_format": "srt", "language": "en"},
+            ))  # fmt: skip
+    assert verbose.text.lower().startswith("front center")
+    assert (verbose.language, round(verbose.duration, 1)) == ("english", 1.4)
+    assert [(one.start, one.text.strip()) for one in verbose.segments] == [(0, verbose.text)]
+    assert subtitles.startswith("1\n00:00:00,000 --> 00:00:0")
+    assert subtitles.endswith(f"\n{verbose.text}\n\n")
+
+
+@pytest.mark.parametrize(
+    ("fields", "told"),
+    [
+        ({"audio": b"Hello"}, "the file is no recording"),
+        ({"audio": b"", "language": "xx"}, "language is none of"),
+        ({"audio": b"", "num_beams": 99}, "num_beams is not from 1 to 8"),
+        ({"audio": b"", "return_timestamps": "word"}, "is not true or false"),
+        ({"file": b""}, "whisper takes audio, return_timestamps"),
+    ],
+)
+@pytest.mark.usefixtures("whisper")
+def test_wrong_input_is_explained(site: Daemon, fields: dict, told: str) -> None:
+    answer = post(site, "whisper", **fields)
+    assert (answer.status_code, told in answer.text) == (400, True), answer.text
+
+
+@pytest.mark.usefixtures("whisper")
+def test_a_deadline_ends_the_work_on_a_recording(site: Daemon) -> None:
+    (worker,) = (one for one in site.children() if "pipeline_worker" in " ".join(one.cmdline()))
+    answer = httpx.post(
+        f"http://{site.http}/v2/models/whisper/ask", content=long_speech(12), headers={"Atoll-Deadline-Ms": "1500"},
+        timeout=600, trust_env=False,
+    )  # fmt: skip
+    assert answer.status_code == 504, answer.text
+    before_s = worker.cpu_times().user
+    wait_for(lambda: worker.cpu_percent(0.5) < 2, 300, "the worker is idle", (site,))
+    assert worker.cpu_times().user - before_s < 5, "all of the recording takes 20 s"
+
+
+@pytest.mark.usefixtures("whisper")
+def test_the_worker_is_confined_and_has_no_pytorch(site: Daemon) -> None:
+    (worker,) = (one for one in site.children() if "pipeline_worker" in " ".join(one.cmdline()))
+    libraries = " ".join(one.path for one in worker.memory_maps())
+    assert "onnxruntime" in libraries
+    assert "torch" not in libraries
+    assert "Seccomp:\t2" in Path(f"/proc/{worker.pid}/status").read_text()
+
+
+@pytest.mark.usefixtures("whisper")
+def test_a_released_site_forwards_requests_and_never_loads_the_model(site: Daemon) -> None:
+    old = admit(site, "old", extra=f'[discovery]\nseeds = ["{site.host}:7411"]\n')
+    old.program = released_program(old.folder / "released")
+    with running(old):
+        old.start().wait_ready(120)
+        ready = f"http://{old.http}/v2/models/whisper"
+        wait_for(lambda: httpx.get(ready, trust_env=False, timeout=60).is_success, 120, "it knows the model", (site, old))  # fmt: skip
+        answer = post(old, "whisper", audio=SPEECH.read_bytes(), num_beams=1, language="en")
+        assert answer.headers["Atoll-Served-By"] == "new", answer.text
+        assert "front" in answer.json()["text"].lower()
+
+
+def test_models_of_other_kinds_are_pushed_by_their_names(site: Daemon) -> None:
+    models = {"file": "Xenova/all-MiniLM-L6-v2@main/onnx/model_quantized.onnx"}
+    if PROVES:
+        models |= {"vectors": "sentence-transformers/all-MiniLM-L6-v2", "chat": "HuggingFaceTB/SmolLM2-135M-Instruct"}  # fmt: skip
+    for name, model in models.items():
+        push(site, model, name, "--no-check")
+
+
+if PROVES:
+
+    @pytest.mark.parametrize(
+        ("task", "model", "options"),
+        [
+            ("text-classification", "distilbert/distilbert-base-uncased-finetuned-sst-2-english", {"top_k": None}),
+            ("token-classification", "dslim/bert-base-NER", {"aggregation_strategy": "first"}),
+            ("image-classification", "microsoft/resnet-50", {"top_k": 2}),
+            ("image-classification", "google/vit-base-patch16-224", {"top_k": 2}),
+        ],
+    )  # fmt: skip
+    def test_a_real_model_answers_as_its_pipeline(
+        site: Daemon, task: str, model: str, options: dict
+    ) -> None:
+        push(site, model, name := model.partition("/")[2][:20])
+        theirs = transformers.pipeline(task, model)
+        for given in PHOTOGRAPHS if task.startswith("image") else (TEXT, "Dull, said Tom."):
+            field = {"image": given.read_bytes()} if isinstance(given, Path) else {"text": given}
+            for more in ({}, options):
+                assert ask(site, name, **field, **more) == like(theirs(str(given), **more))
+
+    def test_questions_are_answered_as_by_the_pipeline_of_transformers_4(site: Daemon) -> None:
+        """The expected answers are those of version 4.57.6; version 5 has no such pipeline."""
+        push(site, "distilbert/distilbert-base-cased-distilled-squad", "squad")
+        answer = ask(site, "squad", question="Where did Merkel meet the engineers?", context=TEXT)
+        assert answer == like({"score": 0.719805, "start": 42, "end": 51, "answer": "São Paulo"})
+        context = "The truck brings parcels on Thursday. " * 90 + TEXT
+        assert ask(site, "squad", question="Whom did Merkel meet?", context=context, top_k=2) == like([
+            {"score": 0.542016, "start": 3438, "end": 3458, "answer": "engineers of Siemens"},
+            {"score": 0.332423, "start": 3438, "end": 3471, "answer": "engineers of Siemens in São Paulo"},
+        ])  # fmt: skip
+
+    def test_detr_finds_what_it_finds_with_the_backbone_of_timm(site: Daemon) -> None:
+        """The expected answer is that of the pipeline of transformers 5.27.1 with timm 1.0.32, which tests do not have."""
+        push(site, "facebook/detr-resnet-50", "detr")
+        assert ask(site, "detr", image=PHOTOGRAPHS[0].read_bytes(), threshold=0.85) == like([
+            {"score": 0.872211, "label": "boat", "box": {"xmin": 13, "ymin": 280, "xmax": 20, "ymax": 285}},
+            {"score": 0.856683, "label": "bird", "box": {"xmin": 422, "ymin": 276, "xmax": 426, "ymax": 281}},
+            {"score": 0.975916, "label": "boat", "box": {"xmin": 67, "ymin": 295, "xmax": 75, "ymax": 302}},
+        ])  # fmt: skip
+        assert ask(site, "detr", image=PHOTOGRAPHS[1].read_bytes()) == []

@@ -1,0 +1,63 @@
+"""Hugging Face's client fetches a model by its name, and its errors are explained."""
+
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+
+import pytest
+from huggingface_hub import constants
+
+from agent.cli.models.hugging_face.download import downloaded
+from agent.foundation.errors import AtollError, UsageError
+
+pytestmark = pytest.mark.slow
+
+MODEL, FILE = "hf:Xenova/all-MiniLM-L6-v2", "onnx/model_quantized.onnx"
+
+
+def test_the_source_of_a_download_names_the_same_file_again() -> None:
+    with downloaded(f"{MODEL}/{FILE}") as first, downloaded(first.source) as second:
+        assert first.source == second.source != f"{MODEL}/{FILE}"
+        assert first.path.read_bytes() == second.path.read_bytes()
+        assert [*first.path.parents[1].rglob("*.*")] == [first.path]
+    assert not first.path.exists()
+    told = f"there is no {MODEL}@main/other.onnx; it has onnx/model"
+    with pytest.raises(UsageError, match=told), downloaded(f"{MODEL}@main/other.onnx"):
+        pass
+
+
+@pytest.mark.parametrize("reference", ["hf:", "hf:gpt2", "hf:../x", "hf:a/b@"])
+def test_a_wrong_name_is_shown_the_form(reference: str) -> None:
+    with pytest.raises(UsageError, match="hf:OWNER/NAME"), downloaded(reference):
+        pass
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "told"),
+    [
+        (401, "RepoNotFound", "does not exist, or is private .*HF_TOKEN"),
+        (403, "GatedRepo", "it is gated; .*HF_TOKEN"),
+        (404, "RevisionNotFound", "no such branch, tag or commit"),
+        (400, "", "cannot be downloaded"),
+    ],
+)
+def test_a_refusal_of_the_hub_is_explained(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, status: int, code: str, told: str
+) -> None:
+    asked = []
+
+    class Hub(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            asked.append(self.path)
+            self.send_response(status)
+            self.send_header("X-Error-Code", code)
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Hub) as hub:
+        threading.Thread(target=hub.serve_forever, args=(0.01,), daemon=True).start()
+        monkeypatch.setattr(constants, "ENDPOINT", f"http://127.0.0.1:{hub.server_port}")
+        monkeypatch.setattr(constants, "HF_HUB_CACHE", str(tmp_path))
+        with pytest.raises(AtollError, match=told), downloaded("hf:a/b@refs/pr/3/m.gguf"):
+            pass
+        hub.shutdown()
+    assert "/api/models/a/b/revision/refs%2Fpr%2F3" in asked

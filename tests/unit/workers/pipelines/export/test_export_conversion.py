@@ -1,0 +1,80 @@
+"""A model is refused if a site would answer differently than transformers."""
+
+import json
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import numpy as np
+import pytest
+import transformers
+
+from agent.workers.pipelines.export.conversion import compare, convert
+from agent.workers.pipelines.export.original import Unsupported
+from agent.workers.pipelines.export.text_models import TextModel
+from agent.workers.pipelines.export.whisper_model import generation_settings
+from tests.unit.workers.small_pipelines import CONTEXT, converted, text_folder
+
+pytestmark = pytest.mark.slow
+
+WHISPER = {
+    "decoder_start_token_id": 10, "eos_token_id": 9, "no_timestamps_token_id": 20, "is_multilingual": True,
+    "lang_to_id": {"<|en|>": 11, "<|de|>": 12}, "task_to_id": {"transcribe": 13, "translate": 14},
+}  # fmt: skip
+
+
+def whisper_settings(**more: Any) -> dict[str, Any]:
+    generation = transformers.GenerationConfig(**{**WHISPER, **more})
+    return generation_settings(SimpleNamespace(generation_config=generation, config=transformers.WhisperConfig()))  # fmt: skip
+
+
+def test_a_head_that_was_never_trained_is_refused(tmp_path: Path) -> None:
+    with pytest.raises(Unsupported, match=r"it has no classifier\.bias"):
+        convert("text-classification", text_folder(tmp_path, "BertModel"), tmp_path)
+
+
+def test_robertas_first_two_positions_are_not_for_tokens(tmp_path: Path) -> None:
+    file = text_folder(tmp_path, "RobertaForTokenClassification") / "tokenizer_config.json"
+    file.write_text(json.dumps(json.loads(file.read_text()) | {"model_max_length": 10**30}))
+    assert TextModel("token-classification", tmp_path).settings["context"] == CONTEXT
+
+
+def test_a_tokenizer_that_does_more_than_its_file_is_refused(tmp_path: Path) -> None:
+    file = text_folder(tmp_path, "BertForSequenceClassification") / "tokenizer_config.json"
+    file.write_text(json.dumps(json.loads(file.read_text()) | {"split_special_tokens": True}))
+    with pytest.raises(Unsupported, match="other token ids than transformers"):
+        converted("text-classification", tmp_path)
+
+
+@pytest.mark.parametrize("found", [[1.0, 2.01], [1.0, np.nan], [1.0]])
+def test_other_scores_are_refused(found: list[float]) -> None:
+    original = SimpleNamespace(pairs=lambda _: [("scores", found, [1.0, 2.0])])
+    with pytest.raises(Unsupported, match="scores"):
+        compare(original, None)
+
+
+@pytest.mark.parametrize(
+    ("given", "told"),
+    [
+        ({"no_repeat_ngram_size": 3}, "sets no_repeat_ngram_size"),
+        ({"condition_on_prev_tokens": True}, "sets condition_on_prev_tokens"),
+        ({"length_penalty": 0.0}, "sets length_penalty"),
+        ({"lang_to_id": {}}, "is missing or outdated"),
+    ],
+)
+def test_ways_to_choose_tokens_that_sites_lack_are_refused(given: dict, told: str) -> None:
+    with pytest.raises(Unsupported, match=told):
+        whisper_settings(**given)
+
+
+@pytest.mark.parametrize(
+    ("given", "wanted"),
+    [
+        ({"forced_decoder_ids": [[1, None], [2, 13]]}, ("", "transcribe")),
+        ({"forced_decoder_ids": [[1, 12], [2, 14]]}, ("de", "translate")),
+        ({"forced_decoder_ids": [[1, 11], [2, 14]], "language": "<|de|>"}, ("de", "")),
+    ],
+)
+def test_a_whisper_keeps_the_language_that_it_was_trained_for(given: dict, wanted: tuple) -> None:
+    settings = whisper_settings(**given)
+    assert (settings["language"], settings["usual_task"]) == wanted

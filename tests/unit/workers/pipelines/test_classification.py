@@ -1,0 +1,67 @@
+"""Texts get the labels and scores that transformers' pipeline gives them."""
+
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+import transformers
+
+from agent.foundation.errors import UsageError
+from agent.workers.pipelines.classification import best_labels
+from agent.workers.pipelines.export.original import label_settings
+from agent.workers.pipelines.texts import TEXT_CHARS_MAX
+from tests.unit.workers.small_pipelines import CONTEXT, TEXT, converted, labels, like, text_folder
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def both(tmp_path_factory: pytest.TempPathFactory) -> tuple[Any, Any]:
+    path: Path = tmp_path_factory.mktemp("mood")
+    folder = text_folder(path, "BertForSequenceClassification", **labels("sad", "calm", "glad"))
+    return converted("text-classification", folder), transformers.pipeline("text-classification", str(folder))  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{}, {"top_k": 2}, {"top_k": None}, {"function_to_apply": "sigmoid"}, {"function_to_apply": "none"}],
+)  # fmt: skip
+@pytest.mark.parametrize("text", [TEXT, ""])
+def test_a_text_is_classified_as_by_transformers(both: Any, text: str, options: dict) -> None:
+    ours, theirs = both
+    assert ours.answer(text, **options) == like(theirs(text, **options))
+
+
+@pytest.mark.parametrize(("first", "second"), [(1, 1), (9, 0), (30, 1), (1, 30), (20, 30), (30, 20)])  # fmt: skip
+def test_long_texts_and_pairs_are_truncated_as_by_transformers(
+    both: Any, first: int, second: int
+) -> None:
+    ours, theirs = both
+    texts = {"text": TEXT * first} | ({"text_pair": f"Who? {TEXT}" * second} if second else {})
+    options = {"truncation": True, "top_k": None}
+    assert ours.answer(**texts, **options) == like(theirs(texts, **options))
+
+
+@pytest.mark.parametrize(
+    ("given", "told"),
+    [
+        ({"text": TEXT * 9}, f"the model takes {CONTEXT}; send truncation=true"),
+        ({"text": "a" * (TEXT_CHARS_MAX + 1), "truncation": True}, "send it in parts"),
+        ({"text": "a", "top_k": 0}, "top_k is not from 1"),
+        ({"text": "a", "function_to_apply": "tanh"}, "function_to_apply is none of softmax"),
+    ],
+)
+def test_what_cannot_be_answered_is_refused(both: Any, given: dict, told: str) -> None:
+    with pytest.raises(UsageError, match=told):
+        both[0].answer(**given)
+
+
+@pytest.mark.parametrize(
+    ("problem", "score"),
+    [(None, 0.7311), ("multi_label_classification", 0.8808), ("regression", 2.0)],
+)
+def test_scores_are_those_that_the_model_was_trained_for(problem: str | None, score: float) -> None:
+    settings = label_settings(transformers.BertConfig(problem_type=problem))
+    found = best_labels(np.array([1.0, 2.0]), settings, 1, "")
+    assert found == like([{"label": "LABEL_1", "score": score}])

@@ -1,0 +1,105 @@
+"""Images are prepared, classified and searched as by transformers."""
+
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+import transformers
+from PIL import Image
+
+from agent.foundation.errors import UsageError
+from agent.workers.pipelines.export.image_models import PROCESSORS, image_settings
+from agent.workers.pipelines.export.original import Unsupported
+from agent.workers.pipelines.images import pixel_values
+from tests.effort import PROVES
+from tests.unit.workers.small_pipelines import (
+    SIZES,
+    converted,
+    image_folder,
+    labels,
+    like,
+    photograph,
+)
+
+pytestmark = pytest.mark.slow
+
+CLASSIFY, DETECT = "image-classification", "object-detection"
+BOUNDED = {"size": {"shortest_edge": 64, "longest_edge": 100}}
+STEPS = [
+    *((CLASSIFY, name, {}) for name in PROCESSORS[CLASSIFY]),
+    *((DETECT, name, BOUNDED) for name in PROCESSORS[DETECT]),
+    (CLASSIFY, "ConvNext", {"size": {"shortest_edge": 224}, "crop_pct": 0.9}),
+    (CLASSIFY, "ViT", {"size": {"height": 30, "width": 50}, "do_normalize": False, "resample": 0}),
+    (CLASSIFY, "DeiT", {"size": {"height": 21, "width": 50}, "crop_size": {"height": 32, "width": 35}, "do_rescale": False}),
+    (DETECT, "Detr", {"size": 64, "max_size": 100}),
+]  # fmt: skip
+DETECTORS = {
+    "Yolos": {**SIZES, "image_size": [64, 96], "num_detection_tokens": 12},
+    "Detr": {
+        "d_model": 16, "encoder_layers": 1, "decoder_layers": 1, "encoder_attention_heads": 2, "decoder_attention_heads": 2,
+        "encoder_ffn_dim": 16, "decoder_ffn_dim": 16, "num_queries": 12, "init_std": 0.4,
+        "backbone_config": transformers.ResNetConfig(embedding_size=4, hidden_sizes=[8], depths=[1], layer_type="basic"),
+    },
+}  # fmt: skip
+
+
+def processor(name: str, **options: Any) -> Any:
+    return getattr(transformers, f"{name}ImageProcessorPil")(**options)
+
+
+@pytest.mark.parametrize(("task", "name", "options"), STEPS)
+def test_the_pixels_are_those_of_the_image_processor(task: str, name: str, options: dict) -> None:
+    theirs = processor(name, **options)
+    settings, picture = image_settings(task, theirs), photograph()
+    drawn = np.random.default_rng(7).integers(50, 130, (60 if task == DETECT else 2, 2)).tolist()
+    for size in ((64, 64), (64, 101), (101, 64), (51, 200), *drawn):
+        image = picture.crop((200, 200, 200 + size[0], 200 + size[1]))
+        wanted = theirs(images=image, return_tensors="np")["pixel_values"]
+        np.testing.assert_allclose(pixel_values(image, settings), wanted, atol=1e-4, rtol=1e-6)
+
+
+@pytest.mark.parametrize(
+    ("task", "name", "options", "told"),
+    [
+        (CLASSIFY, "MobileViT", {}, "its image processor is MobileViT, and sites have those of Beit"),
+        (DETECT, "RTDetr", {}, "its image processor is RTDetr"),
+        (DETECT, "Detr", {"pad_size": {"height": 9, "width": 9}}, "has a pad_size"),
+        (DETECT, "Detr", {"size": {"max_height": 9, "max_width": 9}}, "has the size"),
+        (CLASSIFY, "ViT", {"do_resize": False}, "has no do_resize"),
+        (CLASSIFY, "CLIP", {"do_center_crop": False}, "neither crops"),
+    ],
+)  # fmt: skip
+def test_other_steps_are_refused(task: str, name: str, options: dict, told: str) -> None:
+    with pytest.raises(Unsupported, match=told):
+        image_settings(task, processor(name, **options))
+
+
+@pytest.mark.parametrize(("task", "name"), [(CLASSIFY, "CLIP"), (DETECT, "Detr")])
+def test_a_thread_of_an_image_is_refused(task: str, name: str) -> None:
+    with pytest.raises(UsageError, match="too narrow"):
+        pixel_values(Image.new("L", (1, 60_000)), image_settings(task, processor(name)))
+
+
+def test_an_image_is_classified_as_by_transformers(tmp_path: Path) -> None:
+    folder = image_folder(
+        tmp_path, "ViTForImageClassification", processor("ViT", size={"height": 32, "width": 32}),
+        image_size=32, **SIZES, **labels(*"abcdefg"),
+    )  # fmt: skip
+    ours, theirs = converted(CLASSIFY, folder), transformers.pipeline(CLASSIFY, str(folder))
+    for mode, options in (("RGB", {}), ("P", {"top_k": 99}), ("LA", {"function_to_apply": "none"})):
+        image = photograph().convert(mode)
+        assert ours.answer(image, **options) == like(theirs(image, **options))
+
+
+@pytest.mark.parametrize("name", [*DETECTORS][: 2 if PROVES else 1])
+def test_objects_are_found_as_by_transformers(tmp_path: Path, name: str) -> None:
+    folder = image_folder(
+        tmp_path, f"{name}ForObjectDetection", processor(name, **BOUNDED), **DETECTORS[name], **labels(*"abc")
+    )  # fmt: skip
+    ours, theirs = converted(DETECT, folder), transformers.pipeline(DETECT, str(folder))
+    for image in (photograph(), photograph("flower.jpg").crop((0, 0, 200, 400))):
+        every = theirs(image, threshold=0.0)
+        assert ours.answer(image, threshold=0.0) == like(every)
+        threshold = float(np.mean([one["score"] for one in every]))
+        assert ours.answer(image, threshold=threshold) == like(theirs(image, threshold=threshold))

@@ -1,0 +1,57 @@
+"""Sound files of the usual formats become the same samples, and the spectrogram is that of transformers."""
+
+import io
+
+import av
+import numpy as np
+import pytest
+from transformers import WhisperFeatureExtractor
+
+from agent.foundation.errors import UsageError
+from agent.workers.pipelines import recordings
+from agent.workers.pipelines.recordings import RATE, read_recording, spectrogram
+
+pytestmark = pytest.mark.slow
+
+
+def go_on() -> None: ...
+
+
+def tone(container: str, codec: str, seconds: float = 1) -> bytes:
+    """Return 440 Hz in stereo."""
+    wave = (np.sin(np.arange(48_000 * seconds) * 2 * np.pi * 440 / 48_000) / 2).astype(np.float32)
+    file = io.BytesIO()
+    with av.open(file, "w", container) as written:
+        stream = written.add_stream(codec, 48_000)
+        frame = av.AudioFrame.from_ndarray(np.stack([wave, wave]), "fltp", "stereo")
+        frame.sample_rate, frame.pts = 48_000, 0
+        written.mux(stream.encode(frame) + stream.encode(None))
+    return file.getvalue()
+
+
+@pytest.mark.parametrize(
+    ("container", "codec"),
+    [("wav", "pcm_s16le"), ("mp3", "mp3"), ("mp4", "aac"), ("flac", "flac"), ("ogg", "libopus"), ("webm", "libopus")],
+)  # fmt: skip
+def test_the_usual_formats_are_read(container: str, codec: str) -> None:
+    samples = read_recording(tone(container, codec), go_on)
+    assert len(samples) == pytest.approx(RATE, rel=0.05)
+    assert np.abs(np.fft.rfft(samples, RATE)).argmax() == 440
+
+
+def test_other_files_and_endless_recordings_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    for file in (b"", b"Hello", b"RIFF" + bytes(99), tone("wv", "wavpack")):
+        with pytest.raises(UsageError, match="is no recording"):
+            read_recording(file, go_on)
+    monkeypatch.setattr(recordings, "RECORDING_S_MAX", 1)
+    with pytest.raises(UsageError, match="longer than 1 s"):
+        read_recording(tone("flac", "flac", 2), go_on)
+
+
+def test_the_spectrogram_of_a_long_recording_is_that_of_transformers() -> None:
+    samples = np.random.default_rng(7).normal(0, 0.1, 31 * RATE + 77).astype(np.float32)
+    samples[RATE : 2 * RATE] = 0
+    theirs = WhisperFeatureExtractor()
+    wanted = theirs(samples, sampling_rate=RATE, truncation=False, padding="longest")
+    found = spectrogram(samples, theirs.mel_filters.T, go_on)
+    np.testing.assert_allclose(found, wanted["input_features"][0], atol=1e-4)

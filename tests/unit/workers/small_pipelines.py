@@ -1,0 +1,84 @@
+"""Tiny models of real architectures with random weights, saved by transformers, and the comparison of answers with its own."""
+
+import string
+import warnings
+from pathlib import Path
+from typing import Any
+
+import pytest
+import torch
+import transformers
+from PIL import Image
+from sklearn.datasets import load_sample_image
+
+from agent.workers.pipelines.export.conversion import compare, convert, load_converted
+from agent.workers.pipelines.pipeline import Pipeline
+
+CONTEXT = 48
+WORDS = ("the", "truck", "brings", "parcel", "##s", "to", "who", "on", "thursday", ".", "?", ",")
+TEXT = "The truck brings parcels to Zoe Miller, € on Thursday."
+SIZES = {"hidden_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2, "intermediate_size": 32, "initializer_range": 0.4}  # fmt: skip
+
+
+def labels(*names: str) -> dict[str, Any]:
+    return {"id2label": dict(enumerate(names)), "label2id": {name: at for at, name in enumerate(names)}}  # fmt: skip
+
+
+def text_folder(path: Path, architecture: str, **settings: Any) -> Path:
+    """Save a BERT with WordPiece, or a RoBERTa with byte-level BPE."""
+    letters = string.ascii_lowercase
+    if architecture.startswith("Bert"):
+        tokens = ("[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", *WORDS, *letters, *(f"##{one}" for one in letters))  # fmt: skip
+        tokenizer = transformers.BertTokenizer(vocab={one: at for at, one in enumerate(dict.fromkeys(tokens))}, model_max_length=CONTEXT)  # fmt: skip
+        positions = CONTEXT
+    else:
+        from tokenizers import ByteLevelBPETokenizer  # noqa: PLC0415
+
+        learned = ByteLevelBPETokenizer()
+        learned.train_from_iterator([TEXT], 290, 1, False, ["<s>", "<pad>", "</s>", "<unk>", "<mask>"])  # fmt: skip
+        path.mkdir(exist_ok=True)
+        learned.save_model(str(path))
+        tokenizer = transformers.RobertaTokenizer.from_pretrained(path, model_max_length=CONTEXT)
+        positions = CONTEXT + 2
+    tokenizer.save_pretrained(path)
+    return _saved(path, architecture, vocab_size=len(tokenizer), max_position_embeddings=positions, **SIZES, **settings)  # fmt: skip
+
+
+def image_folder(path: Path, architecture: str, processor: Any, **settings: Any) -> Path:
+    processor.save_pretrained(path)
+    return _saved(path, architecture, **settings)
+
+
+def _saved(path: Path, architecture: str, **settings: Any) -> Path:
+    torch.manual_seed(7)
+    kind = getattr(transformers, architecture)
+    model = kind(kind.config_class(**settings))
+    for weights in model.parameters():
+        if not weights.any():  # biases, and the tokens that tell YOLOS's boxes apart
+            torch.nn.init.normal_(weights, std=0.2)
+    model.save_pretrained(path)
+    return path
+
+
+def converted(task: str, folder: Path) -> Pipeline:
+    """Convert and compare as a push does, and load the files as a site does."""
+    (target := folder / "converted").mkdir()
+    with warnings.catch_warnings(action="ignore"):  # the exporter warns about its own code
+        original = convert(task, folder, target)
+    pipeline = load_converted(target)
+    assert compare(original, pipeline).startswith("compared with transformers: the same")
+    return pipeline
+
+
+def photograph(name: str = "china.jpg") -> Image.Image:
+    return Image.fromarray(load_sample_image(name))
+
+
+def like(wanted: Any) -> Any:
+    """Return what equals an answer of transformers as JSON, but for the last digits of scores."""
+    if isinstance(wanted, dict):
+        return {name: like(one) for name, one in wanted.items()}
+    if isinstance(wanted, list | tuple):
+        return [*map(like, wanted)]
+    wanted = wanted.item() if hasattr(wanted, "item") else wanted
+    return pytest.approx(wanted, abs=2e-4) if isinstance(wanted, float) else wanted
