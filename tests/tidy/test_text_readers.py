@@ -93,7 +93,7 @@ MACHINES = {
     "workers/language/comparison/encoder_comparison.py": {"_weights", "compare_encoder"},
     "serving/onnx/non_onnx_file_detection.py": {"_of_transformers"},
     "serving/onnx/editable_model.py": {"_schema"},
-    "cli/models/language_conversion.py": {"_notes", "_opened", "is_language_model"},
+    "cli/models/language_conversion.py": {"_notes", "_opened"},
     "workers/convert/decoder_weights.py": {"folder_tensors", "read_folder"},
     "workers/convert/model_builder.py": {"_round_rest"},
     "cli/models/code_bundling.py": {"is_code"},

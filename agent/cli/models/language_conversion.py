@@ -44,8 +44,6 @@ OTHER_ARCHITECTURE = 3
 _ELSEWHERE = "run it in vLLM, Ollama or llama.cpp, and push it with --upstream"
 ERROR_LINES = 3
 BAR_CHARS = 20
-GGUF = b"GGUF"
-"""How files of llama.cpp begin."""
 _GOLDEN_REQUEST = {
     "prompt": "Is it so?", "temperature": 0, "response_format": {
         "type": "json_schema", "json_schema": {"name": "answer", "schema": {"const": "yes"}}
@@ -68,13 +66,7 @@ _SHARE = re.compile(r"Progress: \[.*\] +(\d+)")
 
 
 def is_language_model(path: Path) -> bool:
-    """Whether this is a GGUF file, or a folder with a text generator in Hugging Face's format or from the model builder."""
-    if path.is_file():
-        try:
-            with path.open("rb") as file:
-                return file.read(len(GGUF)) == GGUF
-        except OSError:  # ``model_files.opened`` says why
-            return False
+    """Whether this is a folder with a text generator, in Hugging Face's format or from the model builder."""
     if not path.is_dir():
         return False
     if (path / "genai_config.json").is_file():

@@ -90,7 +90,7 @@ def push(args: argparse.Namespace) -> int:
     """Publish FILE as ``name:version`` and have it served."""
     if args.upstream is None and is_on_hub(args.file):
         _check_no_wheels(args)
-        wants_projector = not (args.projector or args.convert or args.golden)
+        wants_projector = not (args.projector or args.convert or args.golden or args.precision)
         with downloaded(str(args.file), wants_projector=wants_projector) as found:
             args.file, args.source = found.path, found.source
             args.projector = args.projector or found.projector

@@ -10,9 +10,9 @@ from agent.cli.models.encoder_conversion import OWN_GRAPH, encoder_task
 from agent.cli.models.encoder_settings import read_modules
 from agent.cli.models.folder_files import architecture_of, config_if_any, read_json
 from agent.cli.models.hugging_face.pipeline_conversion import pipeline_task
+from agent.cli.models.language_conversion import is_generator
 from agent.cli.shared.output import abridged, clean
 from agent.foundation.errors import UsageError
-from agent.serving.onnx.non_onnx_file_detection import GENERATORS
 
 NAMES_SHOWN_MAX: Final = 30
 _SETTINGS: Final = (
@@ -91,7 +91,7 @@ def _fetch_folder(
     if encoder_task(root):
         for place in places[:2]:
             weights += within(place / OWN_GRAPH.parent, OWN_GRAPH.name, f"{OWN_GRAPH.name}?data")
-    elif not pipeline_task(root) and not architecture_of(config_if_any(root)).endswith(GENERATORS):
+    elif not pipeline_task(root) and not is_generator(config_if_any(root)):
         return False
     fetch(weights)
     return bool(weights)

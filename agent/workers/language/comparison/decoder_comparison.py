@@ -142,7 +142,7 @@ class _Widened(torch.nn.Module):
         if self.bits == FULL or (self.bits <= BYTE and matrix.shape[1] % BLOCK):
             return matrix.float()
         found = torch.empty(matrix.shape, dtype=torch.float32)
-        for target, rows in zip(found.split(ROWS), matrix.split(ROWS), strict=True):
+        for target, rows in zip(torch.split(found, ROWS), torch.split(matrix, ROWS), strict=True):
             target.copy_(torch.from_numpy(rounded(rows.detach().float().numpy(), self.bits).values()))  # fmt: skip
         return found
 

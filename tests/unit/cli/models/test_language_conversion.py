@@ -98,7 +98,6 @@ def test_only_text_generators_are_converted(original: Path) -> None:
     assert not is_language_model(original)
     assert not is_language_model(original / "config.json")
     (original / "small.gguf").write_bytes(b"GGUF")
-    assert is_language_model(original / "small.gguf")
     with pytest.raises(UsageError, match=r"small\.gguf cannot be converted; it is cut off"), converted(original / "small.gguf"):  # fmt: skip
         pass
 

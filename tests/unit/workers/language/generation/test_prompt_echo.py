@@ -34,7 +34,7 @@ def echoed(**request):
 
 def test_the_probabilities_are_those_of_transformers(tmp_path) -> None:
     tiny_generator(tmp_path / "model")
-    main(tmp_path / "model", tmp_path / "made")
+    main(tmp_path / "model", tmp_path / "made", "fp32")
     with (tmp_path / "made/model.onnx.data").open("rb") as file:
         weights = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY)
     generation = TextGeneration(Decoder(
