@@ -30,6 +30,8 @@ CLASSES_MAX: Final = 10_000
 TYPED_COLUMNS_MAX: Final = 1000
 NEEDS_TYPES: Final = "a version of Atoll that knows types in job files"
 """Stands among the packed ``needs`` of a bundle with ``types``. Versions that would ignore them refuse the job for it."""
+NEEDS_GROUPS: Final = "a version of Atoll that knows group_column in job files"
+"""As ``NEEDS_TYPES``."""
 PROCESSES_MAX: Final = 16
 """The most GPUs that a machine usually has."""
 
@@ -85,10 +87,13 @@ class CodeBundle:
     """Packages for sites that lack some of ``needs``, in the order of the blob that holds them."""
     types: Annotated[tuple[tuple[Text, Text], ...], AtMost(TYPED_COLUMNS_MAX)] = omitted(())
     """Columns that do not get their default type, each with one of ``TYPES``."""
+    group_column: Text = omitted("")
+    """Rows with one value in this column are all held out, or none; empty: each row is a group."""
 
     def packed(self) -> bytes:
         """The blob's bytes."""
-        return pack(replace(self, needs=(*self.needs, NEEDS_TYPES)) if self.types else self)
+        used = {NEEDS_TYPES: self.types, NEEDS_GROUPS: self.group_column}
+        return pack(replace(self, needs=(*self.needs, *filter(used.get, used))))
 
 
 def parse_bundle(content: bytes) -> CodeBundle:
@@ -114,7 +119,9 @@ def parse_bundle(content: bytes) -> CodeBundle:
         raise Malformed(
             f"the code names the type {min(unknown)!r}", why="a newer version may know it"
         )
-    return replace(bundle, needs=tuple(one for one in bundle.needs if one != NEEDS_TYPES))
+    return replace(
+        bundle, needs=tuple(one for one in bundle.needs if one not in (NEEDS_TYPES, NEEDS_GROUPS))
+    )
 
 
 def _is_utf8(source: SourceFile) -> bool:

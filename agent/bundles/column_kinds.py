@@ -15,9 +15,11 @@ EMPTY: Final = "empty cells"
 """No cell has a value, so it may be numbers or dates."""
 GREY, COLOUR, IDX = "grey images", "colour images", "IDX images"
 IMAGES: Final = (GREY, COLOUR, IDX)
+DEEP, BOXES, BOX_CLASSES = "16-bit images", "boxes", "box classes"
 
 DIGITS, FRACTIONS, TIMES, CODES = "digits", "fractions", "times", "codes"
 SERIAL_DATES, SPELLINGS, OTHER_FILES = "serial dates", "spellings", "other files"
+DAMAGED_FILES: Final = "damaged files"
 _CAVEATS: Final[Mapping[str, tuple[str, str]]] = {
     DIGITS: ("different whole numbers become equal, because they have too many digits", '"int64", or "text"'),
     FRACTIONS: ("different numbers become equal, because float32 keeps only seven digits", '"float64"'),
@@ -26,6 +28,7 @@ _CAVEATS: Final[Mapping[str, tuple[str, str]]] = {
     SERIAL_DATES: ("its numbers may be Excel's serial dates, which count from 1900", '"excel_date", or "float32"'),
     SPELLINGS: ("cells that differ only in zeros become one class; if they mean two, list both in classes", ""),
     OTHER_FILES: ("files of other formats in its folder are left out; convert those that are samples", ""),
+    DAMAGED_FILES: ("damaged files are left out; at the site, atoll doctor and the job's log name them", ""),
 }  # fmt: skip
 """What each caveat means, and the types that avoid it."""
 GpuState = Literal["", "no cuda", "unavailable", "unused"]

@@ -99,6 +99,8 @@ class JobSpec:
     """Processes that train together at a site that allows so many (``torch.distributed``)."""
     time_column: Annotated[str, IS_COLUMN] = ""
     """For time series: the column by which rows are sorted, and the last ones held out."""
+    group_column: Annotated[str, IS_COLUMN] = ""
+    """Rows with one value in this column, such as a patient's, are all held out, or none."""
     best: Annotated[str, IS_METRIC] = ""
     """The metric that selects the best round; ``-mae``: the lowest."""
     proximal: float = 0.0
@@ -192,6 +194,7 @@ class JobSpec:
             share=(),
             processes=1,
             time_column="",
+            group_column="",
         )
 
     def bundle(self, main: str, files: tuple[SourceFile, ...]) -> CodeBundle:
@@ -208,6 +211,7 @@ class JobSpec:
             self.processes,
             self.time_column,
             types=tuple(self.types.items()),
+            group_column=self.group_column,
         )
 
     def dated(self, job: Job, now_s: float) -> Job:

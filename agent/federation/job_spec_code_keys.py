@@ -12,7 +12,16 @@ from agent.bundles.code_bundle import ARGUMENTS_CHARS_MAX, CLASSES_MAX, TEXT_CHA
 from agent.bundles.column_kinds import TYPES
 from agent.foundation.toml_reading import Matches, Problem
 
-BUNDLED = ("needs", "classes", "types", "arguments", "share", "processes", "time_column")
+BUNDLED = (
+    "needs",
+    "classes",
+    "types",
+    "arguments",
+    "share",
+    "processes",
+    "time_column",
+    "group_column",
+)
 """Keys that travel in the code's bundle, not in the job."""
 LOWER_IS_BETTER = ("loss", "mae", "mse", "rmse")
 OF_RECIPES = ("accuracy", "precision", "recall", "f1", "auc", "-loss")

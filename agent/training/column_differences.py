@@ -15,6 +15,7 @@ from dataclasses import dataclass
 
 from agent.bundles.column_kinds import (
     DATES,
+    DEEP,
     EMPTY,
     IMAGES,
     NUMBERS,
@@ -102,6 +103,8 @@ def _of_kinds(own: ColumnInfo, usual: ColumnInfo) -> Difference | None:
     text = f"has {own.kind} in column {own.name!r} where other sites have {usual.kind}"
     if EMPTY in kinds:
         return Difference(text, is_harmful=TEXT in kinds)
+    if DEEP in kinds:
+        return Difference(f"{text}; save them with equally many bits", is_harmful=True)
     are_images = kinds <= {*IMAGES}
     wanted = "rgb" if are_images else "excel_date" if kinds == {DATES, NUMBERS} else "text"
     remedy = f'correct the data, or set types = {{ {toml_key(own.name)} = "{wanted}" }}'

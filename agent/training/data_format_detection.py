@@ -8,15 +8,18 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from enum import StrEnum
 from pathlib import Path
+from zipfile import BadZipFile, ZipFile
 
 from agent.foundation.errors import ConfigError
 from agent.foundation.magic_numbers import SQLITE, ZIP
 from agent.foundation.text_file_encoding import HEAD_BYTES as TEXT_HEAD_BYTES
 from agent.foundation.text_file_encoding import encoding_of
+from agent.training.folder_layouts import coco_files, is_yolo
 from agent.training.idx_file_names import TRAINED_ON, find
 
 HEAD_BYTES = 4096
-LABEL = "label"
+IMAGE, LABEL, BOXES, LABELS = "image", "label", "boxes", "labels"
+"""Columns of folders."""
 GZIP_MAGIC = b"\x1f\x8b"
 
 
@@ -25,18 +28,24 @@ class Format(StrEnum):
 
     IDX = "IDX images"
     IMAGES = "images"
+    YOLO = "images with YOLO boxes"
+    COCO = "images with COCO boxes"
     TEXTS = "text files"
     FILES = "files"
     SQLITE = "SQLite"
     PARQUET = "Parquet"
+    WORKBOOK = "a workbook"
     JSON = "JSON"
     DELIMITED = "delimited text"
 
 
+WITH_BOXES = (Format.YOLO, Format.COCO)
+_OLD_OFFICE = b"\xd0\xcf\x11\xe0"
+_WORKBOOK_PARTS = {"xl/workbook.xml", "xl/workbook.bin", "content.xml"}
 _STARTS = {SQLITE: Format.SQLITE, b"PAR1": Format.PARQUET}
 _UNSUPPORTED = {
-    ZIP: "an Excel or OpenDocument workbook, or another archive",
-    b"\xd0\xcf\x11\xe0": "an old Excel workbook",
+    ZIP: "an archive, or a damaged workbook",
+    _OLD_OFFICE: "a workbook with a password, or another file of Microsoft Office",
     b"\x89HDF": "an HDF5 file",
     b"ARROW1": "an Arrow file",
 }
@@ -73,9 +82,20 @@ def format_of(path: Path, *, wants_paths: bool = False) -> Format:
     if path.is_dir():
         if find(path, TRAINED_ON, "images") is not None:
             return Format.IDX
-        return format_of_files(list(files_in(path)), wants_paths=wants_paths)
+        files = list(files_in(path))
+        boxes = None if wants_paths else _format_of_boxes(path, files)
+        return boxes or format_of_files(files, wants_paths=wants_paths)
+    return _format_of_file(path)
+
+
+def _format_of_file(path: Path) -> Format:
     with path.open("rb") as file:
         head = file.read(HEAD_BYTES)
+    if _is_workbook(path, head):
+        return Format.WORKBOOK
+    if path.suffix.lower() in (".yaml", ".yml"):
+        why, mend = "it only describes a data set", "name the folder with the images instead"
+        raise FormatUnsupported(f"cannot read {path}", why=why, mend=mend)
     for start, what in _UNSUPPORTED.items():
         if head.startswith(start):
             raise _unsupported(path, f"it is {what}")
@@ -91,6 +111,21 @@ def format_of(path: Path, *, wants_paths: bool = False) -> Format:
     if len(_CONTROLS.findall(text)) > len(text) * CONTROLS_SHARE_MAX:
         raise _unsupported(path, "it is neither text nor another known format")
     return Format.JSON if text.startswith(("{", "[")) else Format.DELIMITED
+
+
+def _format_of_boxes(folder: Path, files: Sequence[Path]) -> Format | None:
+    if not (images := images_among(files)):
+        return None
+    if is_yolo(folder, files, images):
+        return Format.YOLO
+    return Format.COCO if coco_files(folder, files) else None
+
+
+def _is_workbook(path: Path, head: bytes) -> bool:
+    if head.startswith(ZIP):
+        with suppress(BadZipFile), ZipFile(path) as archive:
+            return not _WORKBOOK_PARTS.isdisjoint(archive.namelist())
+    return head.startswith(_OLD_OFFICE) and path.suffix.lower() == ".xls"
 
 
 def _unsupported(path: Path, why: str) -> FormatUnsupported:
@@ -171,6 +206,11 @@ def samples_among(files: Sequence[Path], form: Format) -> list[Path]:
         return list(files)
     found = [file for file in files if _kind(file) == form]
     return [file for file in found if len(file.parts) > 1] or found
+
+
+def images_among(files: Sequence[Path]) -> list[Path]:
+    """Return the files that are named like images."""
+    return [file for file in files if file.suffix.lower() in _SUFFIXES[Format.IMAGES]]
 
 
 def _kind(file: Path) -> str:

@@ -23,6 +23,9 @@ READERS = {
     "drivers/network/gateway_certificate.py": {"_content"},
     "hardware/machine_type_profiles.py": {"_content"},
     "workers/data/folders.py": {"Folder._text"},
+    "workers/data/images/coco.py": {"read_coco"},
+    "workers/data/images/yolo.py": {"_text"},
+    "training/folder_layouts.py": {"_begins_with_box", "_has_coco_keys"},
     "workers/data/text_encoding_detection.py": {"open_bytes"},
     "drivers/network/model_server_client.py": {"ModelServer.api_key"},
 }
@@ -110,8 +113,9 @@ MACHINES = {
     "cli/jobs/trial_runner.py": {"JobTrial.printed"},  # a trainer's log
     "workers/onnx/holdout_accuracy_check.py": {"_read"},
     "workers/data/idx_images.py": {"_read"},
+    "workers/data/workbook.py": {"read_workbook"},
     "workers/data/sqlite_query.py": {"_address"},
-    "training/data_format_detection.py": {"format_of"},  # first bytes
+    "training/data_format_detection.py": {"_format_of_file"},  # first bytes
 }
 """Files that programs write."""
 

@@ -12,6 +12,9 @@ from agent.foundation.errors import UsageError
 
 SHOWN_CHARS = 12
 
+ROWS = {"time_column": "sorted", "group_column": "held out"}
+"""What these keys of a job do with the rows."""
+
 
 def show_all(args: argparse.Namespace) -> int:
     """Print one row for each job and model with code, and for each approval without one."""
@@ -85,8 +88,8 @@ def _print(bundle: dict[str, Any], files: dict[str, bytes]) -> None:
         print(f"shares     {clean(share)} of the parameters")
     if (processes := bundle.get("processes", 1)) > 1:
         print(f"processes  up to {clean(processes)} at a site")
-    if column := bundle.get("time_column"):
-        print(f"rows       sorted by {clean(column)}")
+    for key in filter(bundle.get, ROWS):
+        print(f"rows       {ROWS[key]} by {clean(bundle[key])}")
     for one in bundle.get("wheels", ()):
         print(f"wheel      {clean(one['file'])} ({size(one['bytes'])}, SHA-256 {one['sha256']})")
     for name, content in files.items():

@@ -173,7 +173,18 @@ def _fetched(
     if found.lacking:
         known = {**installed, **_resolved(needs, ours, scratch)}
         found = _dependencies(needs, known, ours)
-    return _downloaded({(name, Version(known[name].version)) for name in found.names}, scratch)
+    wanted = {(name, Version(known[name].version)) for name in found.names}
+    try:
+        return _downloaded(wanted, scratch)
+    except UsageError:
+        # Builds such as 0.28.0+cpu are only in PyTorch's index. PyPI's does all but its compiled operators.
+        public = {
+            (name, Version(version.public) if name == "torchvision" else version)
+            for name, version in wanted
+        }
+        if public == wanted:
+            raise
+        return _downloaded(public, scratch)
 
 
 def _downloaded(wanted: set[tuple[str, Version]], scratch: Path) -> Sequence[Path]:

@@ -44,7 +44,7 @@ def dataset_finding(name: str, bound: DatasetPart) -> Finding:
         return problem(
             f"{path} has no images that a recipe can read: {held}",
             "set `path` to a folder of IDX files, or set `code` to allow jobs with their own code:"
-            " see docs/train.md (Data sets)",
+            " see docs/datasets.md",
         )
     return _read(bound, format_of(path))
 

@@ -57,7 +57,7 @@ MIXES_ROWS = (
 )
 LOAD_UNCHECKED = (
     "could not find out whether load computes across rows; make sure that it converts each row by itself"
-    " (docs/train.md, Preprocessing)"
+    " (docs/datasets.md, Preprocessing)"
 )
 
 

@@ -134,7 +134,7 @@ class AdminCode:
             "digest": found.hex(), "main": bundle.main, "needs": list(bundle.needs),
             "classes": {one.column: list(one.names) for one in bundle.classes},
             "types": dict(bundle.types), "arguments": bundle.arguments, "share": list(bundle.share),
-            "processes": bundle.processes, "time_column": bundle.time_column,
+            "processes": bundle.processes, "time_column": bundle.time_column, "group_column": bundle.group_column,
             "wheels": [
                 {"file": one.file, "bytes": one.size, "sha256": one.sha256.hex()}
                 for one in bundle.wheels

@@ -12,6 +12,7 @@ from types import ModuleType
 
 from agent.bundles.code_bundle import CodeBundle
 from agent.bundles.code_failure_location import CodeFault
+from agent.workers.bundles.torchvision_import import allow_missing_operators
 
 MODULE = "own_code"
 NAME_CHARS_MAX = 80
@@ -30,6 +31,7 @@ class BundleModule:
             path = folder / one.path
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_bytes(one.content)
+        allow_missing_operators()
         importlib.invalidate_caches()  # these files are newer than its list of the folder
         # Data classes look for their module. Its own name could be that of a library.
         sys.modules[MODULE] = module = ModuleType(MODULE)

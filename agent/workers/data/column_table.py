@@ -1,11 +1,16 @@
 """The table that a job's code gets: a site's samples by column."""
 
-from collections.abc import ItemsView, Iterable, Iterator, KeysView, Mapping
+from abc import ABC, abstractmethod
+from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Mapping, Sequence
+from pathlib import Path
+from typing import Any, NoReturn
 
 import torch
+from torch.utils.data import Dataset
 
 from agent.foundation.errors import ConfigError
 from agent.training.code_report_filter import COLUMN_UNCLEAR
+from agent.training.data_format_detection import BOXES, IMAGE, LABEL, LABELS
 from agent.wire.data_report import ColumnInfo
 
 Column = torch.Tensor | list[str] | list[torch.Tensor]
@@ -17,6 +22,37 @@ class ColumnUnclear(ConfigError):
     """The cells of a column allow several meanings, or some do not fit the others."""
 
     summary = COLUMN_UNCLEAR
+
+
+class LazyImages(ABC):
+    """A column of images that are still in their files."""
+
+    __slots__ = ()
+    outside: Sequence[Path]
+    """Those of the site's images to which links lead out of the data set's folder."""
+
+    @abstractmethod
+    def pixels(self, row: int) -> torch.Tensor:
+        """Return one image with the shape (channels, height, width)."""
+
+    @abstractmethod
+    def picture(self, row: int) -> object:
+        """Return one image as a transform gets it."""
+
+    @abstractmethod
+    def column(self) -> Column:
+        """Return all images."""
+
+    @abstractmethod
+    def take(self, rows: Sequence[int]) -> "LazyImages":
+        """Return some of the images, still in their files."""
+
+    @abstractmethod
+    def sample(self, rows: Sequence[int], bytes_max: int) -> Column:
+        """Return some images; of one that has more than ``bytes_max``, only every nth row and column of pixels."""
+
+
+Stored = Column | ColumnUnclear | LazyImages
 
 
 class ColumnName(str):
@@ -54,9 +90,10 @@ class ColumnTable(Mapping[str, Column]):
 
     def __init__(
         self,
-        columns: Mapping[str, Column | ColumnUnclear],
+        columns: Mapping[str, Stored],
         count: int,
         infos: Iterable[ColumnInfo] = (),
+        skipped: Sequence[str] = (),
     ) -> None:
         """``count``: number of rows. ``infos``: what the columns hold. An unclear column is raised when it is used."""
         self._columns = {
@@ -64,6 +101,10 @@ class ColumnTable(Mapping[str, Column]):
         }
         self.count = count
         self.infos = tuple(infos)
+        self.skipped = skipped
+        """The damaged files of a folder, each with what is wrong; for this site only."""
+        self.is_training = False
+        """These rows are trained on, so that ``load`` may augment them."""
         self.texts_used: set[str] = set()
         """Columns of text that were asked for."""
         self.reads = Reads()
@@ -75,6 +116,52 @@ class ColumnTable(Mapping[str, Column]):
             KeyError: there is none of this name.
             ColumnUnclear: its meaning cannot be decided; the text says where and how to correct the data.
         """
+        column = self._read(name)
+        if isinstance(column, LazyImages):
+            column = self._columns[name.casefold()] = column.column()
+        return column
+
+    def dataset(self, transform: Callable[..., Any] | None = None) -> Dataset[Any]:
+        """Return the images with their labels or boxes; each is decoded, and transformed, whenever it is asked for.
+
+        Raises:
+            KeyError: the table has no images.
+        """
+        from agent.workers.data.images.image_dataset import ImageDataset  # noqa: PLC0415 - Pillow
+
+        images: Any = self._read(IMAGE)
+        if isinstance(images, list) and images and isinstance(images[0], str):
+            raise TypeError("dataset() is for folders of images, and the column image is text")
+        targets: Any = None
+        if BOXES in self and LABELS in self:
+            pairs = zip(self[BOXES], self[LABELS], strict=True)
+            targets = [{BOXES: boxes, LABELS: labels} for boxes, labels in pairs]
+        elif LABEL in self:
+            targets = torch.as_tensor(self[LABEL]).tolist()
+        return ImageDataset(images, self.count, targets, transform)
+
+    def take(self, rows: Sequence[int]) -> "ColumnTable":
+        """Return a table of some rows, as if they were held out; it shares no tensor and no ``reads`` with this one."""
+        columns = {name: rows_of(one, rows) for name, one in self._columns.items()}
+        return ColumnTable(columns, len(rows), self.infos)
+
+    @property
+    def lazy_images(self) -> LazyImages | None:
+        """The column ``image``, unless it is in memory."""
+        found = self._columns.get(IMAGE)
+        return found if isinstance(found, LazyImages) else None
+
+    def names_in_memory(self) -> list[str]:
+        """Return the names of the columns that cost nothing to look at."""
+        return [name for name in self if not isinstance(self._columns[name], LazyImages)]
+
+    def __array__(self, *_: object, **__: object) -> NoReturn:
+        """Refuse, because pandas and numpy would take the table for the list of its names."""
+        raise TypeError(
+            "the table is a mapping of columns, not an array: write pd.DataFrame(dict(table))"
+        )
+
+    def _read(self, name: str) -> Column | LazyImages:
         column = self._columns.get(name.casefold())
         if column is None:
             error = KeyError(name)
@@ -109,3 +196,14 @@ class ColumnTable(Mapping[str, Column]):
     def __len__(self) -> int:
         """Return the number of columns."""
         return len(self._columns)
+
+
+def rows_of(column: Stored, rows: Sequence[int]) -> Stored:
+    """Return some rows of a column, without decoding images."""
+    if isinstance(column, ColumnUnclear):
+        return column
+    if isinstance(column, LazyImages):
+        return column.take(rows)
+    if isinstance(column, torch.Tensor):
+        return column[torch.as_tensor(rows, dtype=torch.int64)]
+    return [column[row] for row in rows]  # type: ignore[return-value]

@@ -123,6 +123,14 @@ def columns_of(
     return columns
 
 
+def written_cells(cells: Cells, name: str) -> list[str] | None:
+    """Return a column as text, before ``columns_of`` takes it; None if there is none of this name."""
+    for one, parts in zip(cells.names, cells.columns, strict=True):
+        if column_name(one) == column_name(name):
+            return [cell for part in parts for cell in _as_written(part)]
+    return None
+
+
 def column_name(written_name: str) -> str:
     """Return a name as the table has it."""
     return " ".join(unicodedata.normalize("NFC", written_name).split()).casefold()

@@ -1,6 +1,6 @@
 """Reads the data for a job, and keeps track of the columns that its code reads and of whether it uses its GPU."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from hashlib import sha256
 
@@ -14,19 +14,33 @@ from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.local_data import read_local_data
 
 DIGEST_CHARS = 8
+SKIPPED_SHOWN = 20
+"""Damaged files that are named; the others are counted."""
 
 
 def read_for_job(
-    data: LocalData, bundle: CodeBundle, *, is_recipe: bool
-) -> tuple[ColumnTable, ColumnTable]:
+    data: LocalData, bundle: CodeBundle, *, is_recipe: bool, advanced: Callable[[float], object] = lambda _: None,
+) -> tuple[ColumnTable, ColumnTable]:  # fmt: skip
     """As ``read_local_data``, with what the job says about the data."""
     source = words(bundle).casefold()
     # Code that opens the files of a mixed folder itself gets all of them.
-    wants_paths = source.has_string("path") and not any(map(source.has_string, ("image", "text")))
-    return read_local_data(
+    names_paths = source.has_string("path")
+    wants_paths = names_paths and not any(map(source.has_string, ("image", "text")))
+    tables = read_local_data(
         data, {one.column: one.names for one in bundle.classes}, bundle.time_column,
-        types=dict(bundle.types), wants_paths=wants_paths, is_for_recipe=is_recipe,
+        types=dict(bundle.types), group_column=bundle.group_column, wants_paths=wants_paths, may_want_paths=names_paths,
+        is_for_recipe=is_recipe, advanced=advanced,
     )  # fmt: skip
+    for line in skipped_files(tables[0]):
+        print(f"warning: {line}")  # noqa: T201 - into the job's log
+    return tables
+
+
+def skipped_files(table: ColumnTable) -> list[str]:
+    """Name the damaged files of a folder, for this site only."""
+    lines = [f"left out {one}" for one in table.skipped[:SKIPPED_SHOWN]]
+    more = len(table.skipped) - len(lines)
+    return [*lines, f"left out {more} more damaged files"] if more else lines
 
 
 class DataUse:

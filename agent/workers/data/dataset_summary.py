@@ -8,17 +8,17 @@ seems to have some; ``sorted``, the columns in whose order the rows are; or ``er
 import argparse
 import json
 import sys
-from contextlib import suppress
 from pathlib import Path
 
 from torch import Tensor
 
-from agent.bundles.column_kinds import caveat_warnings
+from agent.bundles.column_kinds import DAMAGED_FILES, caveat_warnings
 from agent.foundation.errors import AtollError
-from agent.training.data_format_detection import LABEL, files_in, paths_read
+from agent.training.data_format_detection import paths_read
 from agent.training.trainer_messages import LocalData
 from agent.workers.data.column_buffer import MISSING
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
+from agent.workers.data.data_use import skipped_files
 from agent.workers.data.local_data import read_local_data
 from agent.workers.sandbox.sandbox import confine
 
@@ -47,16 +47,19 @@ def check(data: LocalData) -> dict[str, object]:
     Raises:
         ConfigError: the data cannot be read.
     """
-    path = Path(data.path)
-    labels = []
-    with suppress(OSError):  # no folder; else the reader tells
-        labels = sorted({file.parts[0] for file in files_in(path) if len(file.parts) > 1})
-    trained, held = read_local_data(data, {LABEL: labels} if labels else {})
-    unclear = [why for name in trained if (why := _unclear(trained, name))]
-    classes = {name: found for name in trained if (found := _classes(trained, held, name))}
+    declared = {}
+    if Path(data.path).is_dir():
+        from agent.workers.data.folders import found_classes  # noqa: PLC0415 - Pillow
+
+        declared = found_classes(Path(data.path))
+    trained, held = read_local_data(data, declared)
+    names = trained.names_in_memory()
+    unclear = [why for name in names if (why := _unclear(trained, name))]
+    classes = {name: found for name in names if (found := _classes(trained, held, name))}
+    caveats = caveat_warnings(one for one in trained.infos if one.caveat != DAMAGED_FILES)
     return {
         "rows": trained.count + held.count, "columns": list(trained), "unclear": unclear,
-        "warnings": list(caveat_warnings(trained.infos)), "classes": classes, "sorted": [name for name in trained if _is_sorted(trained, name)],
+        "warnings": [*skipped_files(trained), *caveats], "classes": classes, "sorted": [name for name in names if _is_sorted(trained, name)],
     }  # fmt: skip
 
 

@@ -68,7 +68,12 @@ def find_layout(lines: Sequence[str]) -> Layout | None:
 
 
 def _layout(lines: Sequence[str], separator: str) -> Layout | None:
-    rows = [one for one in records(lines, separator) if any(map(str.strip, one[1]))]
+    return layout_of(records(lines, separator), separator)
+
+
+def layout_of(first: Iterable[tuple[int, list[str]]], separator: str = NONE) -> Layout | None:
+    """As ``find_layout``, for records that are divided into cells already, each with its number."""
+    rows = [one for one in first if any(map(str.strip, one[1]))]
     widths = Counter(len(cells) for _, cells in rows)
     if not rows or ((width := widths.most_common(1)[0][0]) < 2 and separator != NONE):  # noqa: PLR2004
         return None

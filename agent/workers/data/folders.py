@@ -1,170 +1,238 @@
-"""Reads folders of images, of text files and of any other files; a subfolder is the label of its files."""
+"""Reads folders of images, of text files and of any other files.
 
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+A subfolder is the label of its files, or says that they are for training or validation. Each image and text is read once
+at the start, so that damaged ones are no rows; images are decoded again when the job's code asks for them.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
+from typing import TypeVar
 
-import numpy as np
 import torch
-from numpy.typing import NDArray
-from PIL import Image, ImageOps
 
 from agent.bundles import column_kinds
-from agent.bundles.column_kinds import CLASSES, OTHER_FILES, TEXT
+from agent.bundles.column_kinds import BOX_CLASSES, CLASSES, DAMAGED_FILES, OTHER_FILES, TEXT
+from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text
 from agent.training.data_format_detection import (
+    BOXES,
+    IMAGE,
     LABEL,
+    LABELS,
+    WITH_BOXES,
     Format,
     files_in,
+    format_of,
+    images_among,
     is_text_file,
     links_out_of,
     samples_among,
 )
+from agent.training.folder_layouts import TRAIN, split_named
 from agent.wire.data_report import ColumnInfo
-from agent.workers.data.column_table import Column, ColumnTable
+from agent.workers.data.column_table import ColumnTable, Stored, rows_of
 from agent.workers.data.errors import DatasetUnreadable, ImagesUnsuitable
+from agent.workers.data.images.coco import read_coco
+from agent.workers.data.images.folder_samples import Listing, Sample
+from agent.workers.data.images.image_files import COLOUR, GREY, ImageFacts, ImageFiles, examine
+from agent.workers.data.images.yolo import read_yolo
 from agent.workers.data.label_encoding import LabelEncoder
 
-ORIENTATION = 0x0112
-"""EXIF tag of photos; 5 and above: stored on their side."""
-ON_SIDE = 5
-GREY, COLOUR = "L", "RGB"
-MODES = {"grey": GREY, "rgb": COLOUR}
+T = TypeVar("T")
+CHANNELS = {"grey": GREY, "rgb": COLOUR}
 NO_SAMPLES = {
-    "",
-    ".txt",
-    ".md",
-    ".csv",
-    ".tsv",
-    ".json",
-    ".jsonl",
-    ".xml",
-    ".yaml",
-    ".yml",
-    ".xlsx",
-    ".py",
-    ".log",
-}
+    "", ".txt", ".md", ".csv", ".tsv", ".json", ".jsonl", ".xml", ".yaml", ".yml", ".xlsx", ".py", ".log",
+    ".names", ".data", ".cache",
+}  # fmt: skip
 """Suffixes of files that describe the samples, so that leaving them out is worth no warning."""
-DEEP = ("I", "F")
-"""Pillow's modes of more than 8 bits a pixel begin with these."""
 
 
 class Folder:
     """The files of a folder, in the order in which they become rows."""
 
     def __init__(
-        self,
-        folder: Path,
-        form: Format,
-        classes: Mapping[str, Sequence[str]],
-        types: Mapping[str, str],
-    ) -> None:
-        """``form``: images, text files or any files. ``types``: may name the channels of ``image``.
+        self, folder: Path, form: Format, classes: Mapping[str, Sequence[str]], types: Mapping[str, str],
+        advanced: Callable[[float], object] = lambda _: None,
+    ) -> None:  # fmt: skip
+        """``form``: one of a folder. ``types``: may name the channels of ``image``. ``advanced``: gets the share read.
 
         Raises:
-            ClassUndeclared: a subfolder is not a class of the job.
-            ImagesUnsuitable: an image has more than 8 bits a channel.
-            DatasetUnreadable: an image is damaged, or a link leads to a file that jobs may not see.
+            ClassUndeclared: a subfolder or a box has no class of the job.
+            ImagesUnsuitable: an image has more than 16 bits a channel, or they differ in that.
+            DatasetUnreadable: most files are damaged, or a link leads to a file that jobs may not see.
         """
-        self._folder, self._format = folder, form
-        files = list(files_in(folder))
-        self._files = samples_among(files, form)
-        _check_links(folder, form)
-        others = {one.suffix.lower() for one in {*files} - {*self._files}}
-        caveat = OTHER_FILES if others - NO_SAMPLES else ""
-        self._infos = [ColumnInfo("text" if form is Format.TEXTS else "path", TEXT, caveat)]
-        self._labels: torch.Tensor | None = None
-        if form is not Format.FILES and self._files[0].parent.name:
-            declared = {name.casefold(): names for name, names in classes.items()}
-            self._labels = _labels(
-                folder, self._files, LabelEncoder(LABEL, declared.get(LABEL, ()))
-            )
+        self._folder, self._advanced = folder, advanced
+        files, links = list(files_in(folder)), dict(links_out_of(folder))
+        _check_links(folder, links, form)
+        listing = _listing(folder, files, form, classes)
+        self.samples, self._skipped = listing.samples, listing.skipped
+        self._columns: dict[str, Stored] = {}
+        if form is Format.FILES:
+            self._columns["path"] = [str(folder / one.file) for one in self.samples]
+            self._infos = [ColumnInfo("path", TEXT)]
+            return
+        if form is Format.TEXTS:
+            self._columns["text"] = self._read_all(self._text)
+            first, used = ColumnInfo("text", TEXT), samples_among(files, form)
+        else:
+            wanted = _of_column(types, IMAGE) or ""
+            images = self._columns[IMAGE] = self._examine_images(CHANNELS.get(wanted), links)
+            first = ColumnInfo(IMAGE, _kind(images))
+            used = images_among(files) if form in WITH_BOXES else samples_among(files, form)
+        has_others = {one.suffix.lower() for one in {*files} - {*used}} - NO_SAMPLES
+        caveat = DAMAGED_FILES if self._skipped else OTHER_FILES if has_others else ""
+        self._infos = [replace(first, caveat=caveat)]
+        if form in WITH_BOXES:
+            numbers = self._numbers(LABELS, classes)
+            self._columns[LABELS] = [torch.tensor(one, dtype=torch.int64) for one in numbers]
+            self._infos += [ColumnInfo(BOXES, column_kinds.BOXES), ColumnInfo(LABELS, BOX_CLASSES)]
+        elif self.samples[0].classes:
+            self._columns[LABEL] = torch.tensor([one for (one,) in self._numbers(LABEL, classes)])
             self._infos.append(ColumnInfo(LABEL, CLASSES))
-        if form is Format.IMAGES:
-            found = [self._size_and_mode(file) for file in self._files]
-            wanted = {name.casefold(): one for name, one in types.items()}.get("image", "")
-            has_colour = any(mode == COLOUR for _, mode in found)
-            self._mode = MODES.get(wanted, COLOUR if has_colour else GREY)
-            kind = column_kinds.COLOUR if self._mode == COLOUR else column_kinds.GREY
-            self._infos[0] = ColumnInfo("image", kind, caveat)
-            sizes = {size for size, _ in found}
-            self._size = sizes.pop() if len(sizes) == 1 else None
-
-    @property
-    def names(self) -> list[str]:
-        """Paths of the files within the folder."""
-        return [file.as_posix() for file in self._files]
 
     def table(self, rows: torch.Tensor) -> ColumnTable:
-        """Read the files with these numbers."""
-        files = [self._files[row] for row in rows.tolist()]
-        columns: dict[str, Column] = {}
-        if self._labels is not None:
-            columns[LABEL] = self._labels[rows]
-        match self._format:
-            case Format.IMAGES:
-                columns["image"] = self._images(files)
-            case Format.TEXTS:
-                columns["text"] = [self._text(file) for file in files]
-            case _:
-                columns["path"] = [str(self._folder / file) for file in files]
-        return ColumnTable(columns, len(files), self._infos)
+        """Return the rows with these numbers."""
+        chosen = rows.tolist()
+        columns = {name: rows_of(one, chosen) for name, one in self._columns.items()}
+        return ColumnTable(columns, len(chosen), self._infos, self._skipped)
 
-    def _text(self, file: Path) -> str:
-        return decode_text((self._folder / file).read_bytes(), file, DatasetUnreadable)
+    def _text(self, sample: Sample) -> str:
+        content = (self._folder / sample.file).read_bytes()
+        return decode_text(content, sample.file, DatasetUnreadable)
 
-    def _size_and_mode(self, file: Path) -> tuple[tuple[int, int], str]:
-        """Read the header only."""
-        with self._opened(file) as image:
-            if image.mode.startswith(DEEP):
-                raise ImagesUnsuitable(
-                    f"cannot train on {file}", why="it has more than 8 bits a pixel",
-                    mend="save the images with 8 bits a channel, so that you choose which values are black and white",
-                )  # fmt: skip
-            width, height = image.size
-            is_grey = image.mode in {"1", GREY, "LA"}
-            if image.getexif().get(ORIENTATION, 1) >= ON_SIDE:
-                width, height = height, width
-            return (height, width), GREY if is_grey else COLOUR
+    def _read_all(self, read: Callable[[Sample], T]) -> list[T]:
+        """Return what ``read`` makes of each sample, and drop those that are damaged.
 
-    def _images(self, files: Sequence[Path]) -> Column:
-        if self._size is None:
-            return [torch.from_numpy(self._pixels(file)) for file in files]
-        channels = len(self._mode)
-        images = np.empty((len(files), channels, *self._size), np.uint8)
-        for at, file in enumerate(files):
-            images[at] = self._pixels(file)
-        return torch.from_numpy(images)
-
-    def _pixels(self, file: Path) -> NDArray[np.uint8]:
-        """Return an image with the shape (channels, height, width)."""
-        with self._opened(file) as image:
-            upright = ImageOps.exif_transpose(image).convert(self._mode)
-            pixels = np.array(upright, np.uint8)
-        return np.ascontiguousarray(np.atleast_3d(pixels).transpose(2, 0, 1))
-
-    @contextmanager
-    def _opened(self, file: Path) -> Iterator[Image.Image]:
-        try:
-            with Image.open(self._folder / file) as image:
-                yield image
-        except (OSError, ValueError, SyntaxError, Image.DecompressionBombError) as error:
+        Raises:
+            DatasetUnreadable: most are, so that something else is wrong.
+        """
+        kept, found = [], []
+        for at, sample in enumerate(self.samples):
+            self._advanced(at / len(self.samples))
+            try:
+                found.append(read(sample))
+                kept.append(sample)
+            except (DatasetUnreadable, OSError) as error:
+                why = error.strerror if isinstance(error, OSError) else error.why
+                self._skipped.append(f"{sample.file}: {why}")
+        if len(self._skipped) > len(kept) or not kept:
             raise DatasetUnreadable(
-                f"cannot read {self._folder / file}",
-                why=str(error),
-                mend="replace or delete the image",
-            ) from None
+                f"cannot read {len(self._skipped)} of the {len(self._skipped) + len(kept)} samples in {self._folder}",
+                why=next(iter(self._skipped), "it has none"),
+                mend="correct or delete these files; texts must be saved as UTF-8",
+            )  # fmt: skip
+        self.samples = kept
+        return found
+
+    def _examine_images(self, channels: int | None, links: Mapping[Path, Path]) -> ImageFiles:
+        """Drop the damaged images, scale the boxes, and return the column."""
+        facts = self._read_all(self._examine)
+        pairs = list(zip(self.samples, facts, strict=True))
+        # COCO does not say whether boxes are drawn on the upright photo. Its sizes tell, if some photo lies on its side.
+        is_turned = not any(one.size == fact.stored != fact.upright for one, fact in pairs)
+        sizes = [fact.upright if is_turned else fact.stored for fact in facts]
+        if not is_turned and any(one.size == fact.upright != fact.stored for one, fact in pairs):
+            raise DatasetUnreadable(
+                f"cannot read the boxes in {self._folder}", why="some are drawn on upright photos, and some on photos as they are stored",
+                mend="apply the EXIF orientation to the photos, and export the boxes again",
+            )  # fmt: skip
+        depths = {fact.is_deep: one.file for one, fact in pairs}
+        if len(depths) > 1:
+            raise ImagesUnsuitable(
+                f"cannot train on {self._folder}", why=f"{depths[True]} has 16 bits a pixel, and {depths[False]} has 8",
+                mend="save all images with the same number of bits",
+            )  # fmt: skip
+        if self.samples[0].boxes is not None:
+            self._columns[BOXES] = list(map(_in_pixels, self.samples, sizes))
+        files = [one.file for one in self.samples]
+        linked = (
+            one for one in files if links and not links.keys().isdisjoint((one, *one.parents))
+        )
+        return ImageFiles(
+            self._folder, files, channels or max(fact.channels for fact in facts), is_deep=True in depths,
+            size=sizes[0] if len({*sizes}) == 1 else None, is_turned=is_turned,
+            outside=[self._folder / one for one in linked],
+        )  # fmt: skip
+
+    def _examine(self, sample: Sample) -> ImageFacts:
+        facts = examine(self._folder / sample.file)
+        if sample.size not in (None, facts.stored, facts.upright):
+            why = f"its boxes are for the size {sample.size}, and it has {facts.upright}"
+            raise DatasetUnreadable(f"cannot use {sample.file}", why=why)
+        return facts
+
+    def _numbers(self, column: str, classes: Mapping[str, Sequence[str]]) -> list[list[int]]:
+        """Return the numbers of each sample's classes."""
+        encoder = LabelEncoder(column, _of_column(classes, column) or ())
+        names = dict.fromkeys(name for one in self.samples for name in one.classes)
+        numbers = {name: encoder.number(name) for name in names}
+        if undeclared := [name for name, number in numbers.items() if number < 0]:
+            raise encoder.undeclared(str(self._folder), undeclared)
+        return [[numbers[name] for name in one.classes] for one in self.samples]
 
 
-def _check_links(folder: Path, form: Format) -> None:
+def found_classes(path: Path) -> dict[str, list[str]]:
+    """Return ``classes`` as a job would declare them for a folder; nothing for a file, or if it cannot be read."""
+    with suppress(OSError, ConfigError):  # the reader tells
+        if path.is_dir() and (form := format_of(path)) is not Format.IDX:
+            samples = _listing(path, list(files_in(path)), form, {}).samples
+            if names := sorted({name for one in samples for name in one.classes}):
+                return {LABELS if form in WITH_BOXES else LABEL: names}
+    return {}
+
+
+def are_subfolders_classes(files: Sequence[Path], classes: Mapping[str, Sequence[str]]) -> bool:
+    """Whether the job names the subfolders of all these files as labels, whatever else such names may mean."""
+    found = {file.parts[0].casefold() for file in files if len(file.parts) > 1}
+    return bool(found) and found <= {*map(str.casefold, _of_column(classes, LABEL) or ())}
+
+
+def _listing(
+    folder: Path, files: Sequence[Path], form: Format, classes: Mapping[str, Sequence[str]]
+) -> Listing:
+    if form in WITH_BOXES:
+        return (read_yolo if form is Format.YOLO else read_coco)(folder, files, images_among(files))
+    chosen = samples_among(files, form)
+    if form is Format.FILES:
+        return Listing([Sample(file, group=(*file.parts[:-1], "")[0]) for file in chosen])
+    splits = {name: split_named(name) for name in {file.parts[0] for file in chosen}}
+    is_split = TRAIN in splits.values() and all(splits.values())
+    above = int(is_split and not are_subfolders_classes(chosen, classes))
+    samples = []
+    for file in chosen:
+        folders = file.parts[above:-1]
+        split = splits[file.parts[0]] if above else ""
+        samples.append(Sample(file, split, folders[:1], (*folders[1:], "")[0]))
+    # Competitions leave their test images without labels.
+    is_labelled = any(one.classes and one.split in ("", TRAIN) for one in samples)
+    return Listing([one for one in samples if bool(one.classes) == is_labelled])
+
+
+def _in_pixels(sample: Sample, size: tuple[int, int]) -> torch.Tensor:
+    assert sample.boxes is not None, "all samples of a folder have boxes, or none"
+    return torch.from_numpy(sample.boxes * ((*size, *size) if sample.is_relative else 1)).float()
+
+
+def _of_column(settings: Mapping[str, T], column: str) -> T | None:
+    return {name.casefold(): one for name, one in settings.items()}.get(column)
+
+
+def _kind(images: ImageFiles) -> str:
+    if images.is_deep:
+        return column_kinds.DEEP
+    return column_kinds.COLOUR if images.channels == COLOUR else column_kinds.GREY
+
+
+def _check_links(folder: Path, links: Mapping[Path, Path], form: Format) -> None:
     """Refuse links by which whoever may write to the folder could show a job any file of the agent, such as its key.
 
     Images are no such files, and neither are files that are named like texts. A job's code opens paths itself.
     """
     if form is Format.IMAGES:
         return
-    for link, target in links_out_of(folder):
+    for link, target in links.items():
         if form is Format.FILES:
             why = "a job's code opens these files itself, and may read nothing outside the data set's folder"
         elif is_text_file(link) and not (target.is_dir() or is_text_file(target)):
@@ -175,12 +243,3 @@ def _check_links(folder: Path, form: Format) -> None:
             f"cannot follow the link {folder / link} to {target}", why=why,
             mend="replace the link with a copy, a hard link or a bind mount",
         )  # fmt: skip
-
-
-def _labels(folder: Path, files: Sequence[Path], classes: LabelEncoder) -> torch.Tensor:
-    numbers = {
-        name: classes.number(name) for name in dict.fromkeys(file.parts[0] for file in files)
-    }
-    if undeclared := [name for name, number in numbers.items() if number < 0]:
-        raise classes.undeclared(str(folder), undeclared)
-    return torch.tensor([numbers[file.parts[0]] for file in files])

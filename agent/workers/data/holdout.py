@@ -1,6 +1,10 @@
 """Chooses the rows that are held out, the same at each start, and divides the rows among pretended sites."""
 
+from bisect import bisect_left
+from collections import Counter
 from collections.abc import Iterable, Sequence
+from hashlib import sha256
+from itertools import accumulate
 from random import Random
 
 import torch
@@ -24,6 +28,51 @@ def split_by_chance(data: LocalData, chances: Sequence[float]) -> tuple[torch.Te
     order = torch.tensor(chances, dtype=torch.float64).argsort(stable=True)
     own = own_rows(data)
     return order[held:].sort().values[own], order[:held].sort().values[own]
+
+
+def split_by_group(data: LocalData, groups: Sequence[str]) -> tuple[torch.Tensor, torch.Tensor]:
+    """As ``split_by_chance``, for the group of each row: its rows stay on one side, and at one pretended site.
+
+    Raises:
+        HoldoutEmpty: there are too few groups.
+    """
+    sizes = Counter(groups)
+    if len(sizes) < ROWS_MIN * data.parts:
+        raise HoldoutEmpty(
+            f"cannot train on {data.path}", why=f"it has fewer than {ROWS_MIN * data.parts} groups, and some must be held out",
+            mend="bind a data set with more groups, or correct group_column in the job file",
+        )  # fmt: skip
+    order = sorted(sizes, key=lambda name: sha256(name.encode(errors="replace")).digest())
+    ends = accumulate(sizes[name] for name in order)
+    middles = [end - sizes[name] / 2 for name, end in zip(order, ends, strict=True)]
+    held = bisect_left(middles, len(groups) * data.holdout)
+    held = min(max(data.parts, held), len(order) - data.parts)
+    numbers = {name: at for at, name in enumerate(order)}
+    places = torch.tensor([numbers[name] for name in groups])
+    own = (places % data.parts == data.part).nonzero().flatten()
+    return own[places[own] >= held], own[places[own] < held]
+
+
+def split_as_given(
+    data: LocalData, trained: Sequence[int], held: Sequence[int]
+) -> tuple[torch.Tensor, torch.Tensor]:
+    """Return this site's share of rows that the data set has divided itself.
+
+    Raises:
+        HoldoutEmpty: there are too few rows.
+    """
+    check_divisible(data, min(len(trained), len(held)))
+    return torch.tensor(trained[own_rows(data)]), torch.tensor(held[own_rows(data)])
+
+
+def check_divisible(data: LocalData, least: int) -> None:
+    """Raise ``HoldoutEmpty`` if the smaller side, of ``least`` rows, has none for some pretended site."""
+    if least < data.parts:
+        raise HoldoutEmpty(
+            f"cannot divide {data.path} among {data.parts} sites",
+            why=f"each needs a sample to train on and one held out, and there are only {least}",
+            mend="try fewer sites, or hold out another share",
+        )
 
 
 def split_by_time(data: LocalData, times: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:

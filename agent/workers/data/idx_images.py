@@ -18,7 +18,7 @@ from agent.training.trainer_messages import LocalData
 from agent.wire.data_report import ColumnInfo
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.errors import DatasetUnreadable, HoldoutEmpty, ImagesUnsuitable
-from agent.workers.data.holdout import own_rows, split_in_place
+from agent.workers.data.holdout import check_divisible, own_rows, split_in_place
 from agent.workers.data.idx_file import IMAGES_MAGIC, LABELS_MAGIC, Bytes, read_idx
 
 SIDE_MAX = 256
@@ -55,12 +55,7 @@ def read_idx_images(data: LocalData, *, is_for_recipe: bool) -> tuple[ColumnTabl
         trained, held = (
             (images[rows], labels[rows]) for rows in split_in_place(data, trained, len(images))
         )
-    if (least := min(len(trained[1]), len(held[1]))) < data.parts:
-        raise HoldoutEmpty(
-            f"cannot divide {data.path} among {data.parts} sites",
-            why=f"each needs an image to train on and one held out, and there are only {least}",
-            mend="try fewer sites, or hold out another share",
-        )
+    check_divisible(data, min(len(trained[1]), len(held[1])))
     return _table(trained, own_rows(data)), _table(held, own_rows(data))
 
 

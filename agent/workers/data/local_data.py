@@ -1,7 +1,8 @@
 """Reads the data set that a site's operator has bound, and holds some of its rows out."""
 
+import re
 import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from random import Random
 from types import MappingProxyType
@@ -9,19 +10,41 @@ from types import MappingProxyType
 import torch
 
 from agent.foundation.errors import ConfigError
-from agent.training.data_format_detection import Format, format_of
+from agent.training.data_format_detection import (
+    WITH_BOXES,
+    Format,
+    files_in,
+    format_of,
+    format_of_files,
+    images_among,
+)
+from agent.training.folder_layouts import TEST, TRAIN, VAL
 from agent.training.trainer_messages import LocalData
 from agent.wire.data_report import ColumnInfo
-from agent.workers.data.column_buffer import Cells
+from agent.workers.data.column_buffer import MISSING, Cells
 from agent.workers.data.column_table import Column, ColumnTable, ColumnUnclear
-from agent.workers.data.column_type_inference import Typed, column_name, columns_of
+from agent.workers.data.column_type_inference import Typed, column_name, columns_of, written_cells
 from agent.workers.data.delimited_text import read_delimited
 from agent.workers.data.errors import DatasetUnreadable
-from agent.workers.data.holdout import split_by_chance, split_by_time
+from agent.workers.data.holdout import (
+    split_as_given,
+    split_by_chance,
+    split_by_group,
+    split_by_time,
+)
 from agent.workers.data.idx_images import read_idx_images
+from agent.workers.data.images.folder_samples import Sample
 from agent.workers.data.json_lines import read_json
+from agent.workers.data.number_and_date_parsing import plain
 from agent.workers.data.sqlite_query import read_query
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
+
+Rows = tuple[torch.Tensor, torch.Tensor]
+"""The numbers of the rows to train on, and of those held out."""
+FOLDER = "folder"
+"""The ``group_column`` of a folder of files."""
+PADDING = re.compile(r"^0+(?=\d)|(?<=\d)\.0+$")
+"""Programs write one identifier as 7, 007 and 7.0."""
 
 
 class DatasetTooLarge(ConfigError, MemoryError):
@@ -41,14 +64,28 @@ class TimeColumnUnsuitable(ConfigError):
         self.summary = f"the site's data cannot be sorted by {name!r}"
 
 
+class GroupColumnUnsuitable(ConfigError):
+    """The rows cannot be grouped by the column that the job names."""
+
+    def __init__(self, name: str, path: object, why: str) -> None:
+        super().__init__(
+            f"cannot group the rows of {path} by {name!r}", why=why,
+            mend="correct group_column in the job file, or the data",
+        )  # fmt: skip
+        self.summary = f"the site's data cannot be grouped by {name!r}"
+
+
 def read_local_data(
     data: LocalData,
     classes: Mapping[str, Sequence[str]],
     time_column: str = "",
     *,
     types: Mapping[str, str] = MappingProxyType({}),
+    group_column: str = "",
     wants_paths: bool = False,
+    may_want_paths: bool = False,
     is_for_recipe: bool = False,
+    advanced: Callable[[float], object] = lambda _: None,
 ) -> tuple[ColumnTable, ColumnTable]:
     """Return the rows to train on and those held out, the same at each start and from each format.
 
@@ -57,8 +94,11 @@ def read_local_data(
         classes: column name to its classes, which become their numbers in this order.
         time_column: sort the rows by it, and hold out the last ones; empty: hold out any.
         types: column name to its type, where that is not the default.
+        group_column: rows with one value in it are all held out, or none; also with ``time_column``.
         wants_paths: give a folder of several kinds of files as their paths, even if most are images or texts.
+        may_want_paths: the same for a folder with boxes only, whose files the code may read itself.
         is_for_recipe: refuse labels of IDX files that the shipped recipes do not know.
+        advanced: called with the share of a folder's files that have been read.
 
     Raises:
         ConfigError: the data cannot be read, or have a class that is not declared. The text is for this site only.
@@ -66,21 +106,25 @@ def read_local_data(
     try:
         path = Path(data.path)
         form = format_of(path, wants_paths=wants_paths)
-        _check_fit(path, form, data.query, time_column)
-        match form:
-            case Format.IDX:
-                return read_idx_images(data, is_for_recipe=is_for_recipe)
-            case Format.IMAGES | Format.TEXTS | Format.FILES:
-                return _folder_tables(data, form, classes, types)
-            case _:
-                return _file_tables(data, form, classes, types, time_column)
+        _check_fit(path, form, data.query, time_column, group_column)
+        if form is Format.IDX:
+            tables = read_idx_images(data, is_for_recipe=is_for_recipe)
+        elif path.is_dir():
+            from agent.workers.data.folders import Folder  # noqa: PLC0415 - Pillow
+
+            form = _format_for_job(path, form, classes, may_want_paths=may_want_paths)
+            folder = Folder(path, form, classes, types, advanced)
+            trained, held = _folder_rows(data, folder.samples, group_column)
+            tables = folder.table(trained), folder.table(held)
+        else:
+            tables = _file_tables(data, form, classes, types, time_column, group_column)
     except (OSError, EOFError, zlib.error) as error:  # the last two: damaged gzip
         raise DatasetUnreadable(
             f"cannot read {getattr(error, 'filename', None) or data.path}", why=getattr(error, "strerror", None) or str(error),
             mend="correct the path of the data set in the configuration, or the file and its permissions",
         ) from None  # fmt: skip
     except ImportError as error:
-        # Of Parquet or images, at a site that was installed before they could be read.
+        # Of Parquet, workbooks or images, at a site that was installed before they could be read.
         raise DatasetUnreadable(
             f"cannot read {data.path}", why=str(error),
             mend="install the packages for training again: see docs/install.md",
@@ -92,41 +136,88 @@ def read_local_data(
             f"cannot train on {data.path}", why="it does not fit into the memory that training may use",
             mend="bind fewer rows or columns, or allow more memory",
         ) from None  # fmt: skip
+    tables[0].is_training = True
+    return tables
 
 
-def _check_fit(path: Path, form: Format, query: str, time_column: str) -> None:
+def _check_fit(path: Path, form: Format, query: str, time_column: str, group_column: str) -> None:
     if time_column and path.is_dir():
         raise TimeColumnUnsuitable(time_column, path, "a folder has no such column")
-    if query and form is not Format.SQLITE:
+    if group_column and form is Format.IDX:
+        raise GroupColumnUnsuitable(group_column, path, f"{form} have no groups")
+    if group_column and path.is_dir() and column_name(group_column) != FOLDER:
+        why = (
+            f'the files of a folder are grouped by their subfolders, with group_column = "{FOLDER}"'
+        )
+        raise GroupColumnUnsuitable(group_column, path, why)
+    if query and form not in (Format.SQLITE, Format.WORKBOOK):
         raise DatasetUnreadable(
             f"cannot query {path}", why=f"it is {form}, and only SQLite databases can be queried",
             mend="remove query from the data set's configuration, or import the file into a database",
         )  # fmt: skip
 
 
-def _folder_tables(
-    data: LocalData, form: Format, classes: Mapping[str, Sequence[str]], types: Mapping[str, str]
-) -> tuple[ColumnTable, ColumnTable]:
-    from agent.workers.data.folders import Folder  # noqa: PLC0415 - Pillow
+def _format_for_job(
+    path: Path, form: Format, classes: Mapping[str, Sequence[str]], *, may_want_paths: bool
+) -> Format:
+    """Leave the boxes of a folder alone if the job reads it as paths, or classifies its images."""
+    from agent.workers.data.folders import are_subfolders_classes  # noqa: PLC0415 - Pillow
 
-    folder = Folder(Path(data.path), form, classes, types)
-    chances = [Random(name).random() for name in folder.names]  # noqa: S311 - not a secret
-    trained, held = split_by_chance(data, chances)
-    return folder.table(trained), folder.table(held)
+    if form not in WITH_BOXES:
+        return form
+    files = list(files_in(path))
+    if are_subfolders_classes(images_among(files), classes) and not may_want_paths:
+        return Format.IMAGES
+    return format_of_files(files, wants_paths=True) if may_want_paths else form
+
+
+def _folder_rows(data: LocalData, samples: Sequence[Sample], group_column: str) -> Rows:
+    """Hold out the folder's own images for validation, or else those for testing, or else some by their names."""
+    splits: dict[str, list[int]] = {TRAIN: [], VAL: [], TEST: []}
+    is_split = any(one.split == TRAIN for one in samples)
+    for row, sample in enumerate(samples):
+        splits[(is_split and sample.split) or TRAIN].append(row)
+    trained, held = splits[TRAIN], splits[VAL] or splits[TEST]
+    if group_column:
+        _check_groups(
+            data, group_column, [samples[row] for row in trained], [samples[row] for row in held]
+        )
+    if held:
+        return split_as_given(data, trained, held)
+    if group_column:
+        return split_by_group(data, [one.group for one in samples])
+    return split_by_chance(data, [Random(one.file.as_posix()).random() for one in samples])  # noqa: S311 - not a secret
+
+
+def _check_groups(
+    data: LocalData, name: str, trained: Sequence[Sample], held: Sequence[Sample]
+) -> None:
+    if loose := next((one for one in (*trained, *held) if not one.group), None):
+        why = f"{loose.file} is in no group's folder, as in CLASS/GROUP/FILE"
+        raise GroupColumnUnsuitable(name, data.path, why)
+    if both := {one.group for one in trained} & {one.group for one in held}:
+        why = f"{min(both)} has files both for training and for validation"
+        raise GroupColumnUnsuitable(name, data.path, why)
 
 
 def _file_tables(
-    data: LocalData, form: Format, classes: Mapping[str, Sequence[str]], types: Mapping[str, str], time_column: str
+    data: LocalData, form: Format, classes: Mapping[str, Sequence[str]], types: Mapping[str, str], time_column: str,
+    group_column: str,
 ) -> tuple[ColumnTable, ColumnTable]:  # fmt: skip
     path = Path(data.path)
     cells = _cells(path, form, data.query)
     random, count = Random(0), cells.count  # noqa: S311 - not a secret
+    grouped = split_by_group(data, _groups(cells, group_column)) if group_column else None
     columns = columns_of(cells, classes, types, time_column)
     infos = [ColumnInfo(name, one.kind, one.caveat) for name, one in sorted(columns.items())]
-    if time_column:
+    if time_column and grouped:
+        times = _times(columns, time_column, path)
+        trained, held = (some[times[some].argsort(stable=True)] for some in grouped)
+        rows = trained, held
+    elif time_column:
         rows = split_by_time(data, _times(columns, time_column, path))
     else:
-        rows = split_by_chance(data, [random.random() for _ in range(count)])
+        rows = grouped or split_by_chance(data, [random.random() for _ in range(count)])
     parts: tuple[dict[str, Column | ColumnUnclear], ...] = ({}, {})
     while columns:  # column by column, so that at most one is in memory twice
         name, column = columns.popitem()
@@ -143,10 +234,30 @@ def _cells(path: Path, form: Format, query: str) -> Cells:
             from agent.workers.data.parquet import read_parquet  # noqa: PLC0415 - arro3
 
             return read_parquet(path)
+        case Format.WORKBOOK:
+            from agent.workers.data.workbook import read_workbook  # noqa: PLC0415 - calamine
+
+            return read_workbook(path, query)
         case Format.JSON:
             return read_json(path)
         case _:
             return read_delimited(path)
+
+
+def _groups(cells: Cells, name: str) -> list[str]:
+    """Return the group of each row, from its cell as written: float32 would merge long identifiers.
+
+    Raises:
+        GroupColumnUnsuitable: there is no such column, or it has empty cells.
+    """
+    if (written := written_cells(cells, name)) is None:
+        names = ", ".join(map(column_name, cells.names))
+        raise GroupColumnUnsuitable(name, cells.source, f"the columns are: {names}")
+    keys = {cell: PADDING.sub("", plain(cell).strip()) for cell in set(written)}
+    if not MISSING.isdisjoint(keys.values()):
+        row = next(row for row, cell in enumerate(written) if keys[cell] in MISSING)
+        raise GroupColumnUnsuitable(name, cells.source, f"it is empty in {cells.place(row)}")
+    return [keys[cell] for cell in written]
 
 
 def _rows(column: Column | ColumnUnclear, chosen: torch.Tensor) -> Column | ColumnUnclear:

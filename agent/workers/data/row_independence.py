@@ -21,6 +21,7 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
+from agent.training.data_format_detection import IMAGE
 from agent.workers.data.column_table import Column, ColumnTable
 from agent.workers.data.row_fingerprints import Fingerprints, Incomparable, Prints
 
@@ -30,6 +31,8 @@ Verdict = Literal["independent", "dependent", "unknown"]
 
 ROWS_MIN, ROWS_MAX, SAMPLE_BYTES_MAX = 12, 900, 16 << 20
 """A third of the sample is the longest window; the bytes limit samples of images."""
+IMAGE_FILES_MAX = 60
+"""A transform may enlarge each image to a megabyte, in each of a dozen runs."""
 SINGLE_COLUMNS_MAX = 12
 """Columns that are changed one by one if the code fails with all changed; each takes two runs."""
 TOLERANCE = 2e-5
@@ -189,15 +192,20 @@ def _are_in(rows: Prints, others: Prints) -> NDArray[np.bool_]:
 
 def _sample(table: ColumnTable) -> Columns:
     """Return rows from all over the table, in their order."""
-    columns = dict(_clear_columns(table))
+    columns, images = dict(_clear_columns(table)), table.lazy_images
     row_bytes = sum(one[0].nbytes for one in columns.values() if isinstance(one[0], Tensor))
-    count = min(table.count, ROWS_MAX, max(ROWS_MIN, SAMPLE_BYTES_MAX // max(1, row_bytes)))
+    row_bytes += images.pixels(0).nbytes if images else 0
+    rows_max = IMAGE_FILES_MAX if images else ROWS_MAX
+    count = min(table.count, rows_max, max(ROWS_MIN, SAMPLE_BYTES_MAX // max(1, row_bytes)))
     chosen = [at * table.count // count for at in range(count)]
-    return {name: _rows(one, chosen) for name, one in columns.items()}
+    sample = {name: _rows(one, chosen) for name, one in columns.items()}
+    if images:
+        sample[IMAGE] = images.sample(chosen, SAMPLE_BYTES_MAX // count)
+    return sample
 
 
 def _clear_columns(table: ColumnTable) -> Iterator[tuple[str, Column]]:
-    for name in table:
+    for name in table.names_in_memory():
         with suppress(Exception):  # unclear, so the code does not use it
             yield str(name), table[name]
 

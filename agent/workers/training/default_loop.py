@@ -1,15 +1,17 @@
 """The default training and evaluation, for jobs whose code has no ``train`` or ``evaluate``.
 
-Both take ``(inputs, targets)``, two tensors of one length. Integer targets are classes, of which the model gives one
-number each; floats are values. Inputs of type uint8 are scaled to 0 to 1, a block at a time.
+Both take ``(inputs, targets)``, two tensors of one length, or a ``Dataset`` of such pairs. Integer targets are classes, of
+which the model gives one number each; floats are values. Inputs of type uint8 or uint16 are scaled to 0 to 1, a block at a time.
 
 They run on the device of the model. SGD is written out here because ``torch.optim`` loads PyTorch's compiler on its
 first step (1.5 s, 130 MiB).
 """
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
+from itertools import chain
+from typing import Any
 
 import torch
 from torch import Tensor, nn
@@ -18,6 +20,7 @@ from torch.nn.modules.batchnorm import _BatchNorm
 from agent.training.code_report_filter import MISSING_VALUES, NOT_PAIRS
 from agent.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job
+from agent.workers.data.samples import collated, is_dataset
 from agent.workers.training.checkpoints import Checkpoints
 from agent.workers.training.data_parallel import Processes
 from agent.workers.training.metric_counting import Counted, count_classes, count_values
@@ -28,7 +31,7 @@ BLOCK_BATCHES = 64
 EVALUATION_BATCH = 2048
 PARTS_CHECKED_MAX = 100
 """A longer list holds samples, of which only the first ones are checked."""
-PIXEL_MAX = 255.0
+PIXEL_MAX = {torch.uint8: 255.0, torch.uint16: 65535.0}
 
 
 def train_locally(
@@ -52,7 +55,7 @@ def train_locally(
 
     Source: McMahan et al. 2017, Algorithm 1, ClientUpdate.
     """
-    inputs, targets = _pairs(data)
+    count, is_lazy = _count(data), is_dataset(data)
     processes = processes or Processes()
     generator = torch.Generator().manual_seed(seed)
     trained = [parameter for parameter in model.parameters() if parameter.requires_grad]
@@ -60,19 +63,23 @@ def train_locally(
     # BatchNorm fails with a single sample, which may be left for the last batch.
     has_norm = any(isinstance(one, _BatchNorm) for one in model.modules())
     least = 2 if has_norm and job.batch > 1 else 1
-    done, batches_all = 0, job.epochs * math.ceil(len(inputs) / job.batch)
+    done, batches_all = 0, job.epochs * math.ceil(count / job.batch)
     begun, steps = (0, 0) if checkpoints is None else checkpoints.restore()
     for _ in range(job.epochs):
-        order = torch.randperm(len(inputs), generator=generator)
-        for block in torch.split(order, BLOCK_BATCHES * job.batch):
+        order = torch.randperm(count, generator=generator)
+        # A Dataset may draw random numbers, which a checkpoint must not be ahead of.
+        for block in (
+            torch.split(order, (1 if is_lazy else BLOCK_BATCHES) * job.batch) if count else ()
+        ):
             if (after := done + math.ceil(len(block) / job.batch)) <= begun:
                 done = after  # the checkpoint has all of it
                 continue
             every = torch.split(block, job.batch)
             own = [processes.part_of(one) for one in every]
             rows, sizes = torch.cat(own), [len(one) for one in own]
-            batches = torch.split(scaled(inputs[rows].to(device)), sizes)
-            wanted = torch.split(targets[rows].to(device), sizes)
+            inputs, targets = _rows(data, rows)
+            batches = torch.split(scaled(inputs.to(device)), sizes)
+            wanted = torch.split(targets.to(device), sizes)
             for all_rows, batch, answers in zip(every, batches, wanted, strict=True):
                 done += 1
                 if done <= begun:
@@ -88,23 +95,21 @@ def train_locally(
     return steps
 
 
-def evaluate(model: nn.Module, data: object) -> Counted:
-    """Evaluate the model on the hold-out, with the built-in metrics.
+def evaluate(model: nn.Module, data: object, batch: int = EVALUATION_BATCH) -> Counted:
+    """Evaluate the model on the hold-out, with the built-in metrics; ``batch``: for a ``Dataset``, whose samples may be large.
 
     Raises:
         AttemptFailed: the data are not ``(inputs, targets)``, or no loss can be computed.
     """
-    inputs, targets = _pairs(data)
-    device = device_of(model)
-    blocks = (
-        (prediction(model(scaled(some.to(device)))).cpu(), wanted)
-        for some, wanted in zip(
-            *(torch.split(one, EVALUATION_BATCH) for one in (inputs, targets)), strict=True
-        )
-        if len(some)
-    )
+    count, device = _count(data), device_of(model)
+    size = batch if is_dataset(data) else EVALUATION_BATCH
+    pairs = (_rows(data, slice(at, at + size)) for at in range(0, count, size))
+    blocks = ((prediction(model(scaled(some.to(device)))).cpu(), wanted) for some, wanted in pairs)
     try:
-        return count_values(blocks) if targets.is_floating_point() else count_classes(blocks)
+        if (first := next(blocks, None)) is None:
+            return count_classes(())
+        counted = count_values if first[1].is_floating_point() else count_classes
+        return counted(chain([first], blocks))
     except AttemptFailed:
         check_complete(data)
         raise
@@ -126,8 +131,8 @@ def check_complete(data: object) -> None:
 
 
 def scaled(inputs: Tensor) -> Tensor:
-    """Turn pixels from 0 to 255 into floats from 0 to 1; other tensors stay as they are."""
-    return inputs.float().div_(PIXEL_MAX) if inputs.dtype == torch.uint8 else inputs
+    """Turn pixels of 8 or 16 bits into floats from 0 to 1; other tensors stay as they are."""
+    return inputs.float().div_(PIXEL_MAX[inputs.dtype]) if inputs.dtype in PIXEL_MAX else inputs
 
 
 def device_of(model: nn.Module) -> torch.device:
@@ -135,16 +140,38 @@ def device_of(model: nn.Module) -> torch.device:
     return next((one.device for one in model.parameters()), torch.device("cpu"))
 
 
-def _pairs(data: object) -> tuple[Tensor, Tensor]:
+def _count(data: object) -> int:
     match data:
         case (Tensor() as inputs, Tensor() as targets) if len(inputs) == len(targets):
-            return inputs, targets
+            return len(inputs)
+        case _ if is_dataset(data):
+            return len(data)
         case _:
-            raise AttemptFailed(
-                NOT_PAIRS,
-                mend="return them from load, or define train and evaluate",
-                summary=NOT_PAIRS,
-            )
+            raise _not_pairs()
+
+
+def _rows(data: Any, rows: Tensor | slice) -> tuple[Tensor, Tensor]:
+    """Return the inputs and targets of some rows."""
+    if not is_dataset(data):
+        return data[0][rows], data[1][rows]
+    samples = [
+        data[row] for row in (range(len(data))[rows] if isinstance(rows, slice) else rows.tolist())
+    ]
+    if not all(isinstance(one, tuple | list) and len(one) == 2 for one in samples):  # noqa: PLR2004 - pairs
+        raise _not_pairs()
+    if any(isinstance(part, Mapping) for part in samples[0]):  # boxes, which cannot be joined
+        raise _not_pairs()
+    match [collated(parts) for parts in zip(*samples, strict=True)]:
+        case (Tensor() as inputs, Tensor() as targets):
+            # Python's floats are joined as float64.
+            return inputs, targets.float() if isinstance(samples[0][1], float) else targets
+        case _:
+            raise _not_pairs()
+
+
+def _not_pairs() -> AttemptFailed:
+    mend = "return them from load, or define train and evaluate"
+    return AttemptFailed(NOT_PAIRS, mend=mend, summary=NOT_PAIRS)
 
 
 def _loss(outputs: Tensor, targets: Tensor) -> Tensor:

@@ -18,6 +18,7 @@ from agent.foundation.errors import AtollError
 from agent.training.code_report_filter import NEEDS_DATA, NO_MODEL
 from agent.training.trainer_messages import AttemptFailed
 from agent.workers.bundles.bundle_module import BundleModule
+from agent.workers.bundles.torchvision_import import NO_OPERATORS, OPERATOR_CHECKS
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 
@@ -81,6 +82,8 @@ class JobCode:
             trace = traceback.extract_tb(error.__traceback__)
             if isinstance(error, OSError) and any(one.name == "from_pretrained" for one in trace):
                 error.add_note(NO_DOWNLOADS)
+            if any(one.name in OPERATOR_CHECKS for one in trace):
+                error.add_note(NO_OPERATORS)
             with suppress(OSError, MemoryError):  # the log may be full
                 self._module.print_exception(error)
             if is_out_of_memory(error):

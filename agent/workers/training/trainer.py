@@ -75,6 +75,7 @@ from agent.workers.aggregation.training_request_loop import serve_requests
 from agent.workers.bundles.package_path import add_packages
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.data_use import DataUse, read_for_job
+from agent.workers.data.samples import first_inputs
 from agent.workers.sandbox.freed_memory_wiping import overwritten
 from agent.workers.sandbox.gpu_files import gpu_devices
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
@@ -125,14 +126,14 @@ class Trainer:
         self,
         folder: Path,
         on_progress: Callable[[TrainProgress], object] = lambda _: None,
-        seal: Callable[[], object] = lambda: None,
+        seal: Callable[[Sequence[Path]], object] = lambda _: None,
         threads: int = 1,
         rank: Rank = SINGLE_PROCESS,
     ) -> None:
         """``folder``: the job's.
 
         ``on_progress`` is called with the progress of training. ``seal`` is called between reading the data and running a
-        job's own code. ``threads``: of PyTorch. ``rank``: of several processes that train together, the first writes the results.
+        job's own code, with the linked images that must stay readable. ``threads``: of PyTorch. ``rank``: of several processes that train together, the first writes the results.
         """
         self._folder, self._on_progress, self._seal, self._threads = (
             folder,
@@ -212,7 +213,10 @@ class Trainer:
         if prepare.data is not None and prepare.data != self._data:
             with overwritten():  # the code must not find in memory what a query leaves out
                 self._tables = read_for_job(
-                    prepare.data, self._bundle, is_recipe=not prepare.job.code
+                    prepare.data,
+                    self._bundle,
+                    is_recipe=not prepare.job.code,
+                    advanced=self._report_progress,
                 )
             self._data, self._use = prepare.data, DataUse(self._tables)
         self._job, self._share, self._secret = prepare.job, self._bundle.share, prepare.secret
@@ -224,7 +228,7 @@ class Trainer:
         job = self._prepared_job()
         assert self._bundle is not None, "prepared together with the job"
         if job.code:
-            self._seal()
+            self._seal(self._linked_images())
             # Otherwise threads add gradients in any order: for indices, and in some layers.
             # `use_deterministic_algorithms` would load PyTorch's compiler, which takes a second.
             torch.set_deterministic_debug_mode("warn")
@@ -260,10 +264,14 @@ class Trainer:
     def _check_load(self) -> LoadCheckReply:
         if self._bundle is None or self._tables is None:
             raise UsageError("this trainer was given no data")
-        self._seal()
+        self._seal(self._linked_images())
         return check_load(
             self._bundle, self._folder / f"{CODE_PREFIX}{os.getpid()}", self._tables[0]
         )
+
+    def _linked_images(self) -> Sequence[Path]:
+        images = self._tables[0].lazy_images if self._tables else None
+        return images.outside if images else ()
 
     def _initial(self) -> tuple[nn.Module, str]:
         """Build the model with its initial parameters; return it with their label."""
@@ -387,12 +395,12 @@ class Trainer:
         code, (_, held_out) = self._loaded_code(), self._loaded
         if self._tables is None:
             raise UsageError("this trainer was given no data")
-        own = code.function("evaluate")
+        own, batch = code.function("evaluate"), self._prepared_job().batch
         model.eval().to(self._device(own))
         self._seed("evaluate", round_)
         with code.reported(), torch.no_grad():
             return EvaluateReply(
-                *(results(own(model, held_out)) if own else evaluate(model, held_out))
+                *(results(own(model, held_out)) if own else evaluate(model, held_out, batch))
             )
 
     def _evaluate_result(self, parameters: Parameters) -> EvaluateReply:
@@ -438,9 +446,10 @@ class Trainer:
         return torch.device("cuda", self._rank.number)
 
     def _report_progress(self, done: float) -> None:
-        if self._tables and (now := time.monotonic()) - self._reported_at >= PROGRESS_EVERY_S:
+        """Also while the files of a folder are read, which may take longer than any time-out."""
+        if (now := time.monotonic()) - self._reported_at >= PROGRESS_EVERY_S:
             self._reported_at = now
-            self._on_progress(TrainProgress(done, self._tables[0].count))
+            self._on_progress(TrainProgress(done, self._tables[0].count if self._tables else 1))
 
     def _export(self, file: str, descriptor: int) -> Written:
         parameters = read(descriptor)
@@ -467,7 +476,8 @@ class Trainer:
             if (example := code.function("example")) is not None:
                 found = example()
             else:
-                match self._loaded[1]:
+                first = first_inputs(self._loaded[1], rows)
+                match self._loaded[1] if first is None else (first, None):
                     case (Tensor() as inputs, _) if len(inputs):
                         is_raw = code.function("train") and code.function("evaluate")
                         found = inputs[:rows] if is_raw else scaled(inputs[:rows])
@@ -547,11 +557,14 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
         has_own_network=is_rank,
     )
 
-    def seal() -> None:
+    def seal(images: Sequence[Path]) -> None:
         """Close a data file to the job's code, which then sees only the table."""
         folders = (dataset,) if dataset is not None and dataset.is_dir() else ()
         gap = confine_further(
-            read=(*folders, *packages), write=(folder,), devices=devices, has_own_network=is_rank
+            read=(*folders, *images, *packages),
+            write=(folder,),
+            devices=devices,
+            has_own_network=is_rank,
         )
         if is_rank and devices and not gap:
             torch.cuda.is_available()  # calls cuInit

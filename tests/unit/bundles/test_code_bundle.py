@@ -58,6 +58,12 @@ def test_the_line_that_declares_classes_is_toml():
     assert tomllib.loads(declaration(classes)) == {"classes": classes}
 
 
+def test_a_version_that_would_split_groups_lacks_what_such_a_bundle_needs() -> None:
+    bundle = CodeBundle("a.py", (SourceFile("a.py", b""),), group_column="patient")
+    assert parse_bundle(bundle.packed()) == bundle
+    assert "knows group_column" in lacking(unpack(CodeBundle, bundle.packed()).needs, lambda _: "1")
+
+
 def test_a_version_that_ignores_types_lacks_what_such_a_bundle_needs() -> None:
     bundle = CodeBundle("a.py", (SourceFile("a.py", b""),), ("numpy",), types=(("id", "int64"),))
     assert parse_bundle(bundle.packed()) == bundle

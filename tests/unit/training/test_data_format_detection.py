@@ -28,9 +28,9 @@ def test_a_comment_above_json_does_not_make_it_delimited_text(tmp_path: Path) ->
     assert format_of(tmp_path / "data.JSONL") is Format.JSON
 
 
-def test_workbooks_are_refused_with_what_to_do(tmp_path: Path) -> None:
+def test_a_damaged_workbook_is_refused_with_what_to_do(tmp_path: Path) -> None:
     (tmp_path / "visits.xlsx").write_bytes(b"PK\3\4 and a workbook")
-    with pytest.raises(FormatUnsupported, match=r"an Excel .*workbook.*Save as, CSV UTF-8"):
+    with pytest.raises(FormatUnsupported, match=r"damaged workbook.*Save as, CSV UTF-8"):
         format_of(tmp_path / "visits.xlsx")
 
 

@@ -52,6 +52,17 @@ def test_a_folder_gives_the_packages_with_what_they_require(tmp_path):
     assert "there is no folder" in refused([], tmp_path / "missing")
 
 
+def test_pypis_torchvision_stands_in_for_a_build_that_the_index_lacks(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    monkeypatch.setenv("PIP_NO_INDEX", "1")
+    monkeypatch.setenv("PIP_FIND_LINKS", str(tmp_path))
+    make_wheel(tmp_path, "torchvision", "0.28.0")
+    here = SimpleNamespace(read_text=lambda _: "Name: torchvision\nVersion: 0.28.0+cpu")
+    installed = [*wheel_locking.distributions(), here]
+    monkeypatch.setattr(wheel_locking, "distributions", lambda: installed)
+    assert locked(["torchvision"]) == ["torchvision-0.28.0"]
+
+
 def test_pip_fetches_wheels_and_builds_nothing(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     monkeypatch.setenv("PIP_NO_INDEX", "1")

@@ -1,5 +1,6 @@
 """The table as the author of a job's code uses it."""
 
+import numpy as np
 import pytest
 import torch
 
@@ -23,3 +24,9 @@ def test_a_missing_column_is_an_error_that_lists_those_there_are() -> None:
     with pytest.raises(KeyError, match="'Sorte'") as raised:
         table()["Sorte"]
     assert raised.value.__notes__ == ["the columns are: alkohol, rebsorte, strasse"]
+
+
+def test_the_table_is_not_taken_for_the_list_of_its_names() -> None:
+    """``pd.DataFrame`` converts a mapping that is no dict in this way."""
+    with pytest.raises(TypeError, match=r"write pd.DataFrame\(dict\(table\)\)"):
+        np.asarray(table())

@@ -5,9 +5,11 @@ import pytest
 import torch
 from PIL import Image
 
+from agent.bundles.column_kinds import caveat_warnings
 from agent.foundation.errors import ConfigError
 from agent.training.trainer_messages import LocalData
 from agent.workers.data.column_table import ColumnTable
+from agent.workers.data.dataset_summary import check
 from agent.workers.data.label_encoding import ClassUndeclared
 from agent.workers.data.local_data import read_local_data
 
@@ -92,12 +94,11 @@ def test_errors_name_the_folder_the_file_and_the_line_to_add(tmp_path: Path) -> 
         save(tmp_path / "cow" / f"{at}.png", at)
     with pytest.raises(ClassUndeclared, match=r'classes = { label = \["cat", "cow"\] }'):
         both(tmp_path, {"label": ["cat"]})
-    (tmp_path / "cow" / "1.png").write_bytes(b"no image")
-    with pytest.raises(ConfigError, match=r"cow/1.png; cannot identify"):
+    Image.fromarray(np.full((4, 6), 4095, np.uint16)).save(tmp_path / "cow" / "1.png")
+    with pytest.raises(ConfigError, match=r"cow/1.png has 16 bits a pixel, and cow/0.png has 8"):
         both(tmp_path, {"label": ["cow"]})
-    deep = Image.fromarray(np.full((4, 6), 4095, np.uint16))
-    deep.save(tmp_path / "cow" / "1.png")
-    with pytest.raises(ConfigError, match=r"1.png; it has more than 8 bits"):
+    Image.fromarray(np.full((4, 6), 0.5, np.float32)).save(tmp_path / "cow" / "2.tif")
+    with pytest.raises(ConfigError, match=r"2.tif; its pixels are floats"):
         both(tmp_path, {"label": ["cow"]})
 
 
@@ -177,3 +178,96 @@ def test_the_job_may_name_the_channels(
     trained, _ = read_local_data(LocalData(str(tmp_path)), {}, types={"image": wanted})
     assert trained["image"].shape == (1, channels, 4, 6)
     assert trained["image"].unique().tolist() == [9]
+
+
+def save_all(folder: Path, *names: str) -> None:
+    """Each image has its place among the names as its value."""
+    for value, name in enumerate(names):
+        save(folder / name, value)
+
+
+def sides(folder: Path, classes=CLASSES, **options) -> list[list[int]]:
+    tables = read_local_data(LocalData(str(folder), holdout=0.3), classes, **options)
+    return [sorted(one["image"][:, 0, 0, 0].tolist()) for one in tables]
+
+
+def test_the_held_out_files_are_those_of_the_first_release(tmp_path: Path) -> None:
+    save_all(tmp_path, *(f"{label}/{at}.png" for label in ("cat", "dog") for at in range(5)))
+    assert sides(tmp_path)[1] == [2, 3, 8]
+
+
+@pytest.mark.parametrize("held", ["val", "Valid", "validation", "test"])
+def test_a_folder_for_validation_is_held_out(held: str, tmp_path: Path) -> None:
+    save_all(
+        tmp_path, "train/cat/a.png", "train/dog/a.png", f"{held}/dog/a.png", f"{held}/dog/b.png"
+    )
+    assert sides(tmp_path) == [[0, 1], [2, 3]]
+    assert [one["label"].tolist() for one in both(tmp_path)] == [[0, 1], [1, 1]]
+    assert check(LocalData(str(tmp_path)))["rows"] == 4
+    halves = [read_local_data(LocalData(str(tmp_path), part=n, parts=2), CLASSES) for n in (0, 1)]
+    assert [[one.count for one in half] for half in halves] == [[1, 1], [1, 1]]
+
+
+def test_images_for_testing_are_not_used_beside_those_for_validation_or_without_labels(
+    tmp_path: Path,
+) -> None:
+    save_all(tmp_path / "a", "train/cat/a.png", "val/cat/a.png", "test/cat/a.png")
+    assert sides(tmp_path / "a") == [[0], [1]]
+    save_all(tmp_path / "b", "train/cat/a.png", "train/dog/a.png", "test/a.png")
+    assert sorted(sides(tmp_path / "b")) == [[0], [1]]
+
+
+def test_train_may_be_a_class(tmp_path: Path) -> None:
+    save_all(tmp_path / "a", "train/a.png", "car/a.png")
+    save_all(tmp_path / "b", "train/a.png", "test/a.png")
+    for name in "ab":
+        tables = both(tmp_path / name, {"label": ["train", "car", "test"]})
+        assert len({int(one["label"]) for one in tables}) == 2
+
+
+def test_the_files_of_a_group_stay_on_one_side(tmp_path: Path) -> None:
+    save_all(
+        tmp_path,
+        *(f"{label}/p{patient}/a.png" for patient in range(10) for label in ("cat", "dog")),
+    )
+    trained, held = sides(tmp_path, group_column="folder")
+    assert (len(trained), len(held)) == (14, 6)
+    assert not {one // 2 for one in trained} & {one // 2 for one in held}
+    with pytest.raises(ConfigError, match='group_column = "folder"'):
+        sides(tmp_path, group_column="patient")
+    save(tmp_path / "cat/loose.png", 0)
+    with pytest.raises(ConfigError, match=r"cat/loose\.png is in no group's folder"):
+        sides(tmp_path, group_column="folder")
+
+
+def test_a_group_on_both_sides_of_the_folders_own_split_is_refused(tmp_path: Path) -> None:
+    save_all(tmp_path, "train/cat/p1/a.png", "val/dog/p1/a.png")
+    with pytest.raises(ConfigError, match="p1 has files both for training and for validation"):
+        sides(tmp_path, group_column="folder")
+
+
+@pytest.mark.parametrize("suffix", ["jpg", "png", "tif"])
+@pytest.mark.parametrize("kept", [0, 0.01, 0.7])
+@pytest.mark.filterwarnings("ignore::UserWarning")
+def test_a_damaged_image_is_left_out_and_named_at_the_site_only(
+    suffix: str, kept: float, tmp_path: Path
+) -> None:
+    save_all(tmp_path, "cat/a.png", "dog/b.png")
+    damaged = tmp_path / f"cat/Miller.{suffix}"
+    Image.fromarray(np.random.default_rng(0).integers(0, 256, (64, 64, 3), np.uint8)).save(damaged)
+    damaged.write_bytes(damaged.read_bytes()[: int(damaged.stat().st_size * kept)])
+    assert values(tmp_path) == [(0, 0), (1, 1)]
+    (at_site,) = check(LocalData(str(tmp_path)))["warnings"]
+    assert at_site.startswith(f"left out cat/Miller.{suffix}: ")
+    (for_others,) = caveat_warnings(both(tmp_path)[0].infos)
+    assert "damaged files are left out" in for_others
+    assert "Miller" not in repr(both(tmp_path)[0].infos)
+
+
+def test_a_damaged_text_is_left_out_unless_most_are(tmp_path: Path) -> None:
+    for name in "abc":
+        (tmp_path / f"{name}.txt").write_bytes(b"M\xfcller" if name == "b" else b"Miller")
+    assert [one["text"] for one in both(tmp_path)] == [["Miller"], ["Miller"]]
+    (tmp_path / "c.txt").write_bytes(b"M\xfcller")
+    with pytest.raises(ConfigError, match=r"2 of the 3 samples.*b\.txt: byte 0xfc is not UTF-8"):
+        both(tmp_path)

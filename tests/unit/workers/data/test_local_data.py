@@ -385,3 +385,52 @@ def test_rows_cannot_be_sorted_by_any_column(tmp_path: Path) -> None:
         with pytest.raises(ConfigError, match=f"{why}.*correct time_column") as raised:
             read_local_data(LocalData(str(path)), {}, column)
         assert column in summary_of(raised.value)
+
+
+def visits_of_patients(path: Path, patients: int) -> LocalData:
+    """float32 cannot tell the patients apart, and a third of their rows write the number in another way."""
+    rows = [
+        f"{'00' * (visit == 2)}{4_000_000_000 + patient},{patient},{9 - visit}"
+        for visit in range(3)
+        for patient in range(patients)
+        if visit <= patient % 3
+    ]
+    path.write_text("\n".join(["Patient ID,number,day", *rows]))
+    return LocalData(str(path), holdout=0.2)
+
+
+def patients_in(data: LocalData, **options) -> list[set[float]]:
+    tables = read_local_data(data, {}, group_column="patient id", **options)
+    return [{*table["number"].tolist()} for table in tables]
+
+
+def test_all_rows_of_a_group_are_on_one_side_and_at_one_pretended_site(tmp_path: Path) -> None:
+    data = visits_of_patients(tmp_path / "visits.csv", 90)
+    trained, held = patients_in(data)
+    assert (trained & held, len(trained | held)) == (set(), 90)
+    assert abs(read_local_data(data, {}, group_column="Patient ID")[1].count - 36) <= 1
+    parts = [patients_in(replace(data, part=n, parts=3)) for n in range(3)]
+    for side, whole in enumerate((trained, held)):
+        assert sorted(one for part in parts for one in part[side]) == sorted(whole)
+    later = patients_in(visits_of_patients(tmp_path / "later.csv", 120))[1]
+    assert len(held & later) >= 0.8 * len(held)
+
+
+def test_groups_are_held_out_also_from_rows_in_the_order_of_time(tmp_path: Path) -> None:
+    data = visits_of_patients(tmp_path / "visits.csv", 30)
+    assert patients_in(data, time_column="day") == patients_in(data)
+    for table in read_local_data(data, {}, "day", group_column="patient id"):
+        assert table["day"].tolist() == sorted(table["day"].tolist())
+
+
+def test_rows_cannot_be_grouped_by_any_column(tmp_path: Path) -> None:
+    path = tmp_path / "visits.csv"
+    path.write_text("patient,clinic\na,x\nb,x\nNA,x\n")
+    faults = {
+        "id": "columns are: patient",
+        "patient": "empty in visits.csv line 4",
+        "clinic": "fewer than 2 groups",
+    }
+    for column, why in faults.items():
+        with pytest.raises(ConfigError, match=f"{why}.*correct group_column"):
+            read_local_data(LocalData(str(path)), {}, group_column=column)

@@ -10,6 +10,7 @@ from contextlib import closing
 from pathlib import Path
 
 import numpy as np
+import openpyxl
 import pytest
 from arro3.core import Array, DataType, Table
 from arro3.io import write_parquet
@@ -60,6 +61,10 @@ def outcomes(tmp_path_factory) -> dict[str, list[object]]:
     (folder / "data.json").write_text('{"age": 34, "bmi": 22.5}\n' * 10)
     columns = [Array([34] * 10, DataType.int64()), Array([22.5] * 10, DataType.float64())]
     write_parquet(Table.from_arrays(columns, names=["age", "bmi"]), folder / "data.parquet")
+    workbook = openpyxl.Workbook()
+    for row in [("age", "bmi"), *[(34, 22.5)] * 10]:
+        workbook.active.append(row)
+    workbook.save(folder / "data.xlsx")
     open_database = sqlite3.connect(folder / "open.sqlite")
     for database in (open_database, sqlite3.connect(folder / "closed.sqlite")):
         database.execute("pragma journal_mode = wal")
@@ -73,6 +78,7 @@ def outcomes(tmp_path_factory) -> dict[str, list[object]]:
         "data.csv",
         "data.json",
         "data.parquet",
+        "data.xlsx",
         "open.sqlite",
         "closed.sqlite",
         "large.csv",
@@ -88,7 +94,7 @@ def outcomes(tmp_path_factory) -> dict[str, list[object]]:
 
 
 @pytest.mark.parametrize(
-    "name", ["data.csv", "data.json", "data.parquet", "open.sqlite", "closed.sqlite"]
+    "name", ["data.csv", "data.json", "data.parquet", "data.xlsx", "open.sqlite", "closed.sqlite"]
 )
 def test_tables_are_read_in_the_sandbox(name: str, outcomes) -> None:
     assert outcomes[name] == [10, ["age", "bmi"]]

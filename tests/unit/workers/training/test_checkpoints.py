@@ -40,7 +40,7 @@ def _always(monkeypatch):
     monkeypatch.setattr(checkpoints, "EVERY_S", 0.0)
 
 
-def train(place, until=1.0, room=MIB):
+def train(place, until=1.0, room=MIB, data=DATA):
     """The model after training, which ends early after a share ``until``; and its steps."""
     model = Model().train()
     seed = seed_everything("round")
@@ -50,7 +50,7 @@ def train(place, until=1.0, room=MIB):
             raise KeyboardInterrupt
 
     kept = Checkpoints(place, model, room)
-    steps = train_locally(model, DATA, replace(JOB, epochs=3), seed, (), advanced, kept)
+    steps = train_locally(model, data, replace(JOB, epochs=3), seed, (), advanced, kept)
     return {name: one.clone() for name, one in model.state_dict().items()}, steps
 
 
@@ -111,3 +111,17 @@ def test_it_is_deleted_after_training_and_its_errors_but_not_when_the_agent_ends
     with removed_after(place):
         pass
     assert list(tmp_path.iterdir()) == []
+
+
+class Augmented(torch.utils.data.TensorDataset):
+    def __getitem__(self, row):
+        inputs, target = super().__getitem__(row)
+        return inputs + torch.rand(3), target
+
+
+def test_a_dataset_goes_on_with_the_random_numbers_of_an_undisturbed_run(tmp_path):
+    wanted, _ = train(tmp_path / "undisturbed", data=Augmented(*DATA))
+    with pytest.raises(KeyboardInterrupt):
+        train(tmp_path / "interrupted", 0.5, data=Augmented(*DATA))
+    found, _ = train(tmp_path / "interrupted", data=Augmented(*DATA))
+    assert all(torch.equal(found[name], one) for name, one in wanted.items())

@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 import torch
 from torch import nn
+from torch.utils.data import Subset, TensorDataset
 
 from agent.federation.state.job_register_transitions import Evaluation
 from agent.foundation.ids import Digest
@@ -138,3 +139,32 @@ def test_a_single_output_is_not_taken_for_a_single_class() -> None:
     data = torch.zeros(3, 2), torch.zeros(3).long()
     with torch.no_grad(), pytest.raises(AttemptFailed, match="a score for each class"):
         default_loop.evaluate(nn.Linear(2, 1), data)
+
+
+@pytest.mark.parametrize("kind", [torch.uint8, torch.uint16])
+@pytest.mark.parametrize("targets", [torch.arange(70) % 3, torch.arange(210.0).view(70, 3) / 210])
+def test_a_dataset_gives_the_result_of_the_same_tensors(kind: torch.dtype, targets) -> None:
+    inputs = (torch.arange(280).view(70, 4) * 233 % (torch.iinfo(kind).max + 1)).to(kind)
+    assert 0.9 < default_loop.scaled(inputs).max() <= 1
+    found = []
+    for data in ((inputs, targets), TensorDataset(inputs, targets)):
+        torch.manual_seed(0)
+        model = nn.Linear(4, 3)
+        steps = default_loop.train_locally(model, data, replace(JOB, epochs=2, batch=16), 1)
+        with torch.no_grad():
+            metrics = dict(default_loop.evaluate(model, data, 16)[0])
+        found.append((steps, model.weight.tolist(), metrics))
+    assert found[1] == (*found[0][:2], pytest.approx(found[0][2]))
+
+
+@pytest.mark.parametrize(
+    ("samples", "error", "text"),
+    [
+        ([torch.zeros(2), torch.zeros(2)], AttemptFailed, "a Dataset of such pairs"),
+        ([(torch.zeros(2), {"boxes": torch.zeros(n, 4)}) for n in (1, 2)], AttemptFailed, "define train"),
+        ([(torch.zeros(n), 0) for n in (1, 2)], ValueError, "resize the images"),
+    ],
+)  # fmt: skip
+def test_a_dataset_of_other_samples_is_refused(samples, error, text: str) -> None:
+    with pytest.raises(error, match=text):
+        default_loop.train_locally(nn.Linear(2, 2), Subset(samples, [0, 1]), JOB, 1)

@@ -1,0 +1,41 @@
+"""Takes batches from a PyTorch ``Dataset`` that a job's ``load`` has returned."""
+
+from collections.abc import Iterable, Sized
+from typing import Any, TypeGuard
+
+from torch import Tensor
+from torch.utils.data import Dataset, IterableDataset, default_collate
+
+UNEQUAL = "the samples of a batch must have one shape: resize the images in the transform"
+
+
+def is_dataset(data: object) -> TypeGuard[Any]:
+    """Whether it is a ``Dataset`` whose samples can be asked for by number."""
+    return (
+        isinstance(data, Dataset)
+        and not isinstance(data, IterableDataset)
+        and isinstance(data, Sized)
+    )
+
+
+def collated(parts: Iterable[Any]) -> Any:
+    """Join the inputs or the targets of some samples, as a ``DataLoader`` does."""
+    parts = list(parts)
+    if len({one.shape for one in parts if isinstance(one, Tensor)}) > 1:
+        raise ValueError(UNEQUAL)
+    return default_collate(parts)
+
+
+def first_inputs(data: object, rows: int) -> Any:
+    """Return the inputs of the first samples as a batch; None unless ``data`` is a ``Dataset`` of tensors or pairs."""
+    if not is_dataset(data) or not len(data):
+        return None
+    inputs = []
+    for row in range(min(rows, len(data))):
+        match data[row]:
+            case (Tensor() as one) | (one, _):
+                inputs.append(one)
+            case _:
+                return None
+    found = collated(inputs)
+    return tuple(found) if isinstance(found, list) else found

@@ -1,0 +1,83 @@
+"""Reads a table from a sheet of an Excel or OpenDocument workbook, with calamine.
+
+Numbers stay as they are stored, whatever format the sheet shows them in. The other cells become the text that a CSV
+file would have.
+"""
+
+from datetime import date, time, timedelta
+from itertools import islice
+from pathlib import Path
+
+from python_calamine import CalamineSheet, CalamineWorkbook, SheetTypeEnum, SheetVisibleEnum
+
+from agent.workers.data.column_buffer import Cell, Cells
+from agent.workers.data.delimited_layout import layout_of
+from agent.workers.data.delimited_text import LINES_LOOKED_AT
+from agent.workers.data.errors import DatasetUnreadable
+
+SHEETS_SHOWN = 10
+_NAME_IT = 'name the sheet in the configuration of the data set: query = "NAME"'
+
+
+def read_workbook(path: Path, wanted: str) -> Cells:
+    """Return the cells of the sheet ``wanted``; if that is empty, of the only visible sheet that has some.
+
+    Raises:
+        DatasetUnreadable: the file is damaged, or it is not clear which sheet or row to take.
+    """
+    try:
+        # By its content: given a path, calamine trusts the suffix.
+        with path.open("rb") as file, CalamineWorkbook.from_filelike(file) as workbook:
+            return _cells(path, _sheet(path, workbook, wanted))
+    except (DatasetUnreadable, MemoryError, KeyboardInterrupt):
+        raise
+    except BaseException as error:  # noqa: BLE001 - a panic in Rust is no Exception
+        raise _bad(path, str(error), "save it again as .xlsx, without a password") from None
+
+
+def _sheet(path: Path, workbook: CalamineWorkbook, wanted: str) -> CalamineSheet:
+    sheets = [one for one in workbook.sheets_metadata if one.typ == SheetTypeEnum.WorkSheet]
+    names = [
+        one.name
+        for one in sheets
+        if (one.name == wanted if wanted else one.visible == SheetVisibleEnum.Visible)
+    ]
+    filled = list(islice((one for one in map(workbook.get_sheet_by_name, names) if one.height), 2))
+    if len(filled) == 1:
+        return filled[0]
+    listed = ", ".join(repr(one.name) for one in sheets[:SHEETS_SHOWN])
+    fault = "several sheets have cells" if filled else "no sheet has cells"
+    fault = f"no sheet {wanted!r} has cells" if wanted else fault
+    raise _bad(path, f"{fault}; the sheets are {listed}", _NAME_IT)
+
+
+def _cells(path: Path, sheet: CalamineSheet) -> Cells:
+    filled = ((at, row) for at, row in enumerate(sheet.iter_rows(), 1) if row.count("") < len(row))
+    first = [(at, [_shown(one) for one in row]) for at, row in islice(filled, LINES_LOOKED_AT)]
+    if (layout := layout_of(first)) is None:
+        raise _bad(
+            path, f"no row of the sheet {sheet.name!r} has a name for each column",
+            "write the names of the columns into the first row, and move notes beside the table to another sheet",
+        )  # fmt: skip
+    cells = Cells(f"{path.name} sheet {sheet.name!r}", layout.names, "row")
+    for number, row in islice(enumerate(sheet.iter_rows(), 1), layout.lines, None):
+        cells.add([_cell(one) for one in row], number)
+    cells.pack()
+    return cells
+
+
+def _cell(value: float | str | date | time | timedelta) -> Cell:
+    if isinstance(value, bool):
+        return "TRUE" if value else "FALSE"
+    if isinstance(value, str):
+        return value or None
+    return value if isinstance(value, int | float) else str(value)
+
+
+def _shown(value: float | str | date | time | timedelta) -> str:
+    cell = _cell(value)
+    return f"{cell:.15g}" if isinstance(cell, int | float) else cell or ""
+
+
+def _bad(path: Path, why: str, mend: str) -> DatasetUnreadable:
+    return DatasetUnreadable(f"cannot read {path.name}", why=why, mend=mend)
