@@ -195,7 +195,7 @@ class SubmitterTable:
 
 _JOB_KEYS_ADDED = (
     "is_paused", "begin_by_s", "end_by_s", "code", "best", "proximal", "round_s_max", "base",
-    "precision", "wheels", "has_seed_zero", "sites_per_round",
+    "precision", "wheels", "has_seed_zero", "sites_per_round", "publish_as",
 )  # fmt: skip
 """Omitted if they have their default, because programs compare the output of `atoll get` with earlier ones."""
 Policies = Annotated[Mapping[str, PolicyTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_NAME)]

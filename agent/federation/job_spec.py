@@ -116,6 +116,8 @@ class JobSpec:
     """Sites that are drawn at random for each round, of those that can train; 0 = all."""
     publish: Annotated[str, _IS_MODEL] = ""
     """Name under which the exported model is published; empty = do not publish."""
+    publish_as: Literal["", "language", "pipeline"] = ""
+    """The kind of that model; empty = ONNX. ``atoll job submit`` finds it out."""
     residency: Annotated[tuple[str, ...], Each(_IS_JURISDICTION)] = ()
     """Jurisdictions in which parameters and updates may be held; empty = anywhere."""
     deploy_sites: Annotated[tuple[str, ...], Each(_IS_NAME)] = ()

@@ -279,6 +279,9 @@ class Job:
     in every round, and as aggregators count every site."""
     origin: OptionalDigest = omitted(b"")
     """The site where it was submitted, which has ``code``, ``base`` and ``wheels``; empty: it has none, or is older."""
+    publish_as: Name = omitted("")
+    """The kind of the published model (``wire/model_kinds.py``); empty: ONNX. Older sites refuse its file, which is a joined
+    one (``serving/onnx/joined_files.py``), and forward its requests."""
 
     @property
     def rule(self) -> str:

@@ -11,8 +11,11 @@ from agent.federation.job_state_machine import JobMachine
 from agent.federation.state.tombstone import Tombstone
 from agent.foundation.ids import Digest, JobId
 from agent.wire.catalog_documents import Job, Key, ModelVersion, Stamp
+from agent.wire.model_kinds import LANGUAGE, ONNX, PIPELINE
 
 Published = tuple[ModelVersion, tuple[str, ...]]
+JOB_KINDS = {kind.name: kind for kind in (LANGUAGE, PIPELINE)}
+"""What ``Job.publish_as`` may name. A submitter's job thus cannot publish an upstream, or code other than its own."""
 
 
 def published(
@@ -35,10 +38,11 @@ def published(
 
 
 def _version(job: Job, exported: Digest, size: int, rounds: int) -> ModelVersion:
-    return ModelVersion(
+    version = ModelVersion(
         job.publish, version_name(job.id), exported, size, "onnx", job.residency,
         f"job {job.id}, {rounds} rounds",
     )  # fmt: skip
+    return version.as_kind(JOB_KINDS.get(job.publish_as, ONNX))
 
 
 def stamp_of(catalog: Catalog, key: Key) -> Stamp:

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Self
 
 from agent.foundation.errors import Malformed
+from agent.serving.onnx.joined_files import is_joined, split
 from agent.wire.worker_messages import LoadModel
 
 MODEL_BYTES_MAX = 2 << 30
@@ -69,14 +70,19 @@ class Source:
             os.close(one)
 
     def read(self, bytes_max: int = MODEL_BYTES_MAX) -> bytes:
-        """Read the model's file and check its digest.
+        """Read the model's file, or the graph of a joined one, and check its digest.
 
         Raises:
             Malformed: another digest, or too large.
         """
+        if self.weights is None and is_joined(self.descriptor):
+            with self.mapped_weights() as whole:
+                assert whole is not None, "a joined file has weights"
+                with split(whole)[0] as graph:
+                    _check_size(len(graph), bytes_max)
+                    return bytes(graph)
         size = os.fstat(self.descriptor).st_size
-        if size > bytes_max:
-            raise Malformed(f"model of {size} bytes", why=f"the limit is {bytes_max}")
+        _check_size(size, bytes_max)
         content = bytearray()
         while piece := os.pread(self.descriptor, 16 << 20, len(content)):
             content += piece
@@ -93,12 +99,20 @@ class Source:
         Raises:
             Malformed: another digest.
         """
-        if self.weights is None:
+        weights = self.weights
+        if weights is None and is_joined(self.descriptor):
+            weights = Weights(self.descriptor, self.sha256)
+        if weights is None:
             yield None
             return
-        if not os.fstat(self.weights.descriptor).st_size:
+        if not os.fstat(weights.descriptor).st_size:
             raise Malformed("the file with the model's weights is empty")
-        with mmap.mmap(self.weights.descriptor, 0, prot=mmap.PROT_READ) as content:
-            if hashlib.sha256(content).digest() != self.weights.sha256:
+        with mmap.mmap(weights.descriptor, 0, prot=mmap.PROT_READ) as content:
+            if hashlib.sha256(content).digest() != weights.sha256:
                 raise Malformed("the file with the model's weights does not match its digest")
             yield content
+
+
+def _check_size(size: int, bytes_max: int) -> None:
+    if size > bytes_max:
+        raise Malformed(f"model of {size} bytes", why=f"the limit is {bytes_max}")

@@ -1,6 +1,9 @@
 """Models that jobs publish, in the order in which the jobs were submitted."""
 
+from dataclasses import replace
 from types import SimpleNamespace
+
+import pytest
 
 from agent.foundation.ids import Digest
 from agent.site.models.trained_versions import newest, published, version_name
@@ -24,8 +27,6 @@ def test_the_newest_job_counts_however_ids_sort() -> None:
 
 
 def _publishing(job: object) -> object:
-    from dataclasses import replace  # noqa: PLC0415
-
     return replace(job, publish="m")
 
 
@@ -33,3 +34,17 @@ def test_a_version_name_is_the_jobs_id() -> None:
     assert version_name("digits-12345678") == "digits-12345678"
     assert len(version_name("x" * 80)) == 64
     assert model().name == "m"
+
+
+@pytest.mark.parametrize(
+    ("wanted", "kind"),
+    [("", "onnx"), ("language", "language"), ("pipeline", "pipeline"), ("code", "onnx"), ("gguf", "onnx")],
+)  # fmt: skip
+def test_a_job_publishes_only_kinds_that_need_no_approval(wanted: str, kind: str) -> None:
+    one = World().add()
+    job = replace(a_job("job", one.site.me), publish="m", publish_as=wanted)
+    value = SimpleNamespace(exported=Digest(bytes(32)), exported_bytes=3, round=1)
+    ((version, _),) = published(
+        [SimpleNamespace(job=job, value=value)], one.site.catalog, lambda _: None
+    )
+    assert version.kind.name == kind
