@@ -40,7 +40,7 @@ TABLE = "commands.txt"
 FOLDERS = ("shared", "bundles", "cluster", "doctor", "jobs", "models", "site", "trust", "upgrades")
 ORDER = """
 init token join run renew drain undrain leave stop status members peers doctor hw logs ui version model infer chat
-route policy job apply diff get history rollback rollout code blobs alert app audit backup restore support-bundle
+route policy dataset job apply diff get history rollback rollout code blobs alert app audit backup restore support-bundle
 site issuer admin submitter trust upgrade demo
 """
 """The order of the commands in the help; those that are not named here come last."""

@@ -43,6 +43,7 @@ from agent.drivers.network.virtual_interfaces import BRIDGES
 from agent.foundation.toml_reading import Between, Each, Keys, LengthLimit
 from agent.serving.fair_queue import APPLICATIONS_MAX
 from agent.serving.model_worker_assignment import WORKERS_MAX
+from agent.training.data_statistics.request import Columns
 from agent.training.trainer_messages import LocalData
 from agent.wire.limits import ADDRESSES_MAX, RELAY_PLACE_CHARS_MAX, RELAY_PLACES_MAX
 
@@ -244,6 +245,7 @@ class DatasetPart:
     jobs: Annotated[tuple[str, ...], LengthLimit(256), Each(IS_NAME_OR_STAR)] = ("*",)
     residency: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_JURISDICTION)] = ()
     models: Annotated[tuple[str, ...], LengthLimit(256), Each(IS_MODEL_OR_STAR)] = ("*",)
+    statistics: Columns = ()
 
     def local_data(self) -> LocalData:
         """Return what a trainer reads."""

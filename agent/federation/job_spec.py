@@ -41,6 +41,7 @@ from agent.foundation.toml_reading import (
     read_table,
 )
 from agent.foundation.valid_name_patterns import JURISDICTION, MODEL, NAME
+from agent.training.data_statistics.request import Columns
 from agent.wire import messagepack_codec
 from agent.wire.catalog_documents import Correction, Job, OuterOptimizer, Precision, Region
 
@@ -89,6 +90,8 @@ class JobSpec:
     """The classes of each column that has some, in the order of their numbers."""
     types: Annotated[dict[str, Any], LengthLimit(TYPED_COLUMNS_MAX)] = field(default_factory=dict)
     """The type of each column that is not to get its default one."""
+    statistics: Columns = ()
+    """Columns whose statistics over all sites the code gets, as a file of its bundle; ``*``: all."""
     arguments: dict[str, Any] = field(default_factory=dict)
     """Keyword arguments of the code's ``train``."""
     share: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_PATTERN)] = ()
@@ -192,6 +195,7 @@ class JobSpec:
             wheels="",
             classes={},
             types={},
+            statistics=(),
             arguments={},
             share=(),
             processes=1,

@@ -16,6 +16,7 @@ BUNDLED = (
     "needs",
     "classes",
     "types",
+    "statistics",
     "arguments",
     "share",
     "processes",

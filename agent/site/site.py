@@ -117,6 +117,7 @@ from agent.wire.mesh_calls import (
     SyncRequest,
     Testify,
 )
+from agent.wire.statistics_messages import StatisticsWanted
 
 CLOCKS_MIN = 2
 """With fewer other clocks to compare with, nobody can say whose clock is wrong."""
@@ -503,7 +504,14 @@ class Site:
             case InventoriesWanted():
                 reply = self._members.inventories.answer(message)
                 self._outbox.append(SendReply(event.call, reply))
-            case DialBack() | IssuerKeyWanted() | Testify() | ReceiptWanted() | SiteAsked():
+            case (
+                DialBack()
+                | IssuerKeyWanted()
+                | Testify()
+                | ReceiptWanted()
+                | SiteAsked()
+                | StatisticsWanted()
+            ):
                 # The daemon answers these itself: it has the connections, keys and audit log.
                 self._outbox.append(SendReply(event.call, Declined("this site cannot do that")))
             case _:

@@ -35,6 +35,7 @@ from agent.wire.membership_records import (
     Site,
 )
 from agent.wire.messagepack_codec import AtMost, Length, Range, Tagged, omitted
+from agent.wire.statistics_messages import DataSums, NoSumsYet, StatisticsWanted
 
 JobName = Annotated[str, AtMost(80)]
 Metrics = Annotated[tuple[tuple[Annotated[str, AtMost(32)], float], ...], AtMost(16)]
@@ -707,7 +708,7 @@ Call = (
     SyncRequest | Push | Prepare | Accept | Read | Notice | Offer | Withdraw | Keep | Watch | Have
     | IssuerKeyWanted | Testify | ReceiptWanted | SumRange | InventoriesWanted
     | DialBack | TakeOver | ModelReasonWanted | CohortWanted | SiteAsked
-    | Volunteer | Nominate | StandingWanted
+    | Volunteer | Nominate | StandingWanted | StatisticsWanted
 )  # fmt: skip
 Reply = (
     SyncReply
@@ -731,6 +732,8 @@ Reply = (
     | DialedBack
     | CohortReport
     | SiteAnswered
+    | DataSums
+    | NoSumsYet
 )
 CALLS = Tagged(
     {
@@ -758,6 +761,7 @@ CALLS = Tagged(
         35: Nominate,
         36: StandingWanted,
         38: Volunteer,
+        45: StatisticsWanted,
     }
 )
 REPLIES = Tagged(
@@ -783,5 +787,7 @@ REPLIES = Tagged(
         19: CohortReport,
         20: SiteAnswered,
         35: Standing,
+        45: DataSums,
+        46: NoSumsYet,
     }
 )

@@ -10,6 +10,7 @@ from pathlib import Path
 from agent.cli.bundles.wheel_locking import locked_wheels, wheels_folder
 from agent.cli.jobs.base_model_checks import check_base, find_base
 from agent.cli.jobs.code_bundling import make_bundle
+from agent.cli.jobs.statistics_for_code import with_statistics_of_sites
 from agent.cli.jobs.status import follow
 from agent.cli.shared.catalog_document_submission import load_signer, submit_bodies, unpack_body
 from agent.cli.shared.config_lookup import admin_client
@@ -33,6 +34,7 @@ def submit(args: argparse.Namespace) -> int:
     raw = parse_toml(text, args.file)
     spec = parse_job_spec(raw, text)  # reports every mistake before the agent is asked
     code = make_bundle(spec, Path(args.file)) if spec.code else None
+    code = with_statistics_of_sites(code, spec, Path(args.file), args)
     base = find_base(spec, Path(args.file))
     if code is not None and base is not None:
         check_base(spec, code.packed(), base)

@@ -25,6 +25,7 @@ from agent.cli.jobs.portability import (
     unnamed_packages,
 )
 from agent.cli.jobs.result import ABOUT
+from agent.cli.jobs.statistics_for_code import with_statistics_of_sample
 from agent.cli.jobs.submit import FILE_BYTES_MAX
 from agent.cli.jobs.trial_runner import JobTrial, SiteFailed, TriedRound
 from agent.cli.shared.output import print_json, size
@@ -47,8 +48,8 @@ LOGS = "; see `atoll job logs`"
 ACROSS_ROWS = (
     "computes across rows: what it makes of a row depends on other rows, as with a fitted scaler, a mean for empty"
     " cells, or codes for the values that occur. That differs at each site and on the held-out rows, and it is missing in"
-    " the model, which will do worse than reported. Instead, scale inside the model (nn.BatchNorm1d as its first layer),"
-    " write constants into the code, list categories under classes in the job file, and give texts a fixed tokenizer."
+    " the model, which will do worse than reported. Instead, use the statistics of all sites (docs/statistics.md),"
+    " nn.BatchNorm1d as the model's first layer or constants, list categories under classes in the job file, and give texts a fixed tokenizer."
 )
 MIXES_ROWS = (
     "the model's answer for a row depends on the other rows of its batch, so single requests may get worse answers than"
@@ -83,6 +84,8 @@ def try_job(args: argparse.Namespace) -> int:
     bundle = make_bundle(spec, file) if spec.code else None
     base = find_base(spec, file)
     sample = LocalData(str(args.data.resolve()), args.query, args.holdout)
+    if bundle is not None and spec.statistics:
+        bundle = with_statistics_of_sample(bundle, spec, file, sample)
     # The simulated sites have the packages of this machine.
     needs = spec.needs if lacking(spec.needs, version_of) else ()
     with locked_wheels(needs, wheels_folder(spec, file)) as wheels:

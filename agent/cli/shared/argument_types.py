@@ -59,6 +59,27 @@ def names(text: str) -> tuple[str, ...]:
     return tuple(dict.fromkeys(name(part.strip()) for part in text.split(",")))
 
 
+def cells(text: str) -> tuple[str, ...]:
+    """Texts separated by commas; one that has a comma stands in double quotes, as in a CSV file."""
+    import csv  # noqa: PLC0415 - for one verb
+
+    try:
+        found = [one.strip() for one in next(csv.reader([text], skipinitialspace=True))]
+    except csv.Error:
+        found = []
+    if not found or not all(found):
+        raise argparse.ArgumentTypeError(f"{text[:80]!r} is not a list such as a,b")
+    return tuple(found)
+
+
+def column_cells(text: str) -> tuple[str, tuple[str, ...]]:
+    """``COLUMN=A,B``."""
+    column, _, rest = text.partition("=")
+    if not column.strip() or not rest:
+        raise argparse.ArgumentTypeError(f"{text[:80]!r} is not of the form COLUMN=VALUE")
+    return column.strip(), cells(rest)
+
+
 def sites(text: str) -> tuple[str, ...]:
     """Names of sites separated by commas, or ``@FILE`` with names separated by commas or white space."""
     if text.startswith("@"):

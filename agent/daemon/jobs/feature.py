@@ -1,4 +1,4 @@
-"""Wires the operator's routes for training jobs."""
+"""Wires the operator's routes for training jobs and the statistics of data sets."""
 
 from dataclasses import dataclass
 
@@ -10,6 +10,8 @@ from agent.daemon.jobs.inclusion_audit import AdminInclusionAudit
 from agent.daemon.jobs.jobs import AdminJobs
 from agent.daemon.jobs.output import AdminJobLog
 from agent.daemon.jobs.results import AdminJobResults
+from agent.daemon.jobs.statistics_collection import AdminStatistics
+from agent.daemon.jobs.statistics_contribution import StatisticsContribution
 from agent.drivers.database.audit_log import AuditLog
 
 
@@ -28,6 +30,8 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     await core.trainers.tidy([job for job, one in machines.items() if not one.is_over])
     results = AdminJobResults(driver, blobs, core.mesh, core.trainers, core.settings.datasets)
     jobs = AdminJobs(site, driver, store, blobs, core.mesh, results, core.obstacles)
+    sums = StatisticsContribution(core.settings, driver, audit)
+    statistics = AdminStatistics(site, core.mesh, sums, lambda: (one for one, _ in core.away()))
     return JobsFeature(
         routes=[
             *jobs.routes(),
@@ -36,7 +40,9 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
             *AdminInclusionAudit(driver, store, blobs).routes(),
             *AdminJobLog(driver, core.trainers.logs).routes(),
             *result_routes.routes(results),
+            *statistics.routes(),
         ],
+        calls=[sums.wrap],
         jobs=jobs,
         results=results,
     )

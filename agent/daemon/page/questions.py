@@ -3,9 +3,10 @@
 ======  =======================  ======================================================================
 POST    /ask/{name}/{question}   ``{"arguments": text}`` -> the site's answer
 POST    /ask/{question}          ``{"sites": [names], "arguments": text}`` -> as ``/1/questions/{question}``
+POST    /sign/statistics         ``{"request": text}`` -> ``{"author", "signature"}`` for ``/1/statistics``
 ======  =======================  ======================================================================
 
-Both work only after ``atoll ui``. Otherwise the browser signs, and asks as the command line does
+They work only after ``atoll ui``. Otherwise the browser signs, and asks as the command line does
 (``agent.daemon.api.site_questions``).
 """
 
@@ -20,6 +21,8 @@ from agent.daemon.page.document_signing import own_key
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import SiteId
 from agent.identity.admin_challenges import sign_question
+from agent.identity.certificates import key_id
+from agent.training.data_statistics.request import signed_text
 
 CHALLENGE = "challenge"
 
@@ -53,4 +56,15 @@ def routes(operations: SiteQuestionOperations, admin_key: Path) -> list[web.Rout
             request, body.get("sites"), signing(request, body.get("arguments"))
         )
 
-    return [web.post("/ask/{name}/{question}", ask), web.post("/ask/{question}", ask_many)]
+    async def sign_statistics(request: web.Request) -> web.Response:
+        key = own_key(request, admin_key)
+        if not isinstance(text := (await read_object(request, ("request",))).get("request"), str):
+            raise UsageError("request: expected the text of a JSON object")
+        signature = key.sign(signed_text(text))
+        return answer({"author": key_id(key.public_key()).hex(), "signature": signature.hex()})
+
+    return [
+        web.post("/ask/{name}/{question}", ask),
+        web.post("/ask/{question}", ask_many),
+        web.post("/sign/statistics", sign_statistics),
+    ]

@@ -57,6 +57,7 @@ ADMIN_ROUTES = frozenset(
         "GET /1/upgrade",
         "POST /1/sites/{name}/{question}",
         "POST /1/questions/{question}",
+        "POST /1/statistics",
     }
 )
 """Routes of the admin API that the page may use. None of them gives out keys, tokens or data of applications."""

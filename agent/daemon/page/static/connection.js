@@ -15,12 +15,12 @@ export class SiteError extends Error {
 
 const silent = () => new SiteError(0, { what: "The site does not answer", why: "", mend: "" });
 
-function send(method, path, body) {
+function send(method, path, body, timeoutMs = ANSWER_MS) {
   return fetch(path, {
     method,
     headers: body === undefined ? {} : { "Content-Type": "application/json" },
     body: body === undefined ? undefined : JSON.stringify(body),
-    signal: AbortSignal.timeout(ANSWER_MS),
+    signal: AbortSignal.timeout(timeoutMs),
   }).catch(() => Promise.reject(silent()));
 }
 
@@ -30,7 +30,7 @@ async function answerOf(response) {
   throw new SiteError(response.status, answer.error ?? { what: response.statusText, why: "", mend: "" });
 }
 
-export const request = async (method, path, body) => answerOf(await send(method, path, body));
+export const request = async (method, path, body, timeoutMs) => answerOf(await send(method, path, body, timeoutMs));
 
 /** A POST whose answer has an object in each line. */
 export async function requestLines(path, body) {

@@ -9,6 +9,7 @@
 //   ask(name, question, arguments)  asks any site ("log", "drain", ...); an admin's key signs the question
 //   askAll(names, question, arguments, goesOn)  the same for many: returns {answers, missing: [[name, error]]}, and throws if
 //                               none answers; goesOn(count) learns how many are done, and ends it by returning false
+//   statistics(asked)           the statistics of {dataset, columns, classes} over all sites; an admin's key signs the request
 //   sign(draft)                 has an admin's key sign the documents of {bodies: [base64]}, and submits them
 //   item, onItem(handler)       what follows the view's name in the address: #/sites/shop-7
 //   show(item)                  changes it
@@ -20,6 +21,7 @@
 
 import { fromBase64, keyId, readKey, signBytes } from "./admin_key.js";
 import { SiteError, connect, request, requestLines } from "./connection.js";
+import * as datasets from "./datasets.js";
 import * as flows from "./flows.js";
 import * as models from "./models.js";
 import * as sites from "./sites.js";
@@ -30,6 +32,7 @@ import { clock, element, explanation, setAttribute, setText } from "./elements.j
 const VIEWS = [
   ["sites", "Sites", sites],
   ["models", "Models", models],
+  ["datasets", "Data sets", datasets],
   ["training", "Training", training],
   ["flows", "Data flows", flows],
   ["upgrades", "Upgrades", upgrades],
@@ -230,6 +233,7 @@ function siteFor(mine) {
     follow: (path, handler) => end(connection.follow(path, handler)),
     ask,
     askAll,
+    statistics,
     sign,
     get item() {
       return address().item;
@@ -294,6 +298,18 @@ async function prove(name, site, question, challenge, text) {
   await haveKey();
   const signed = new TextEncoder().encode(["atoll-question-1", name, site, question, challenge, text].join("\n"));
   return { author: keyId(), challenge, signature: await signBytes(signed) };
+}
+
+const STATISTICS_MS = 3_600_000; // as long as the request is valid; a large fleet takes minutes
+
+async function statistics(asked) {
+  if (!signsHere()) await haveKey();
+  const { site } = await request("POST", "/1/sites/-/challenge", {});
+  const text = JSON.stringify({ ...asked, site, at: Date.now() / 1000 });
+  const proof = signsHere()
+    ? await request("POST", "/sign/statistics", { request: text })
+    : { author: keyId(), signature: await signBytes(new TextEncoder().encode(`atoll-statistics-1\n${text}`)) };
+  return request("POST", "/1/statistics", { request: text, ...proof }, STATISTICS_MS);
 }
 
 async function sign(draft) {

@@ -1,0 +1,174 @@
+"""``atoll dataset describe``: the statistics of a data set over all sites."""
+
+import argparse
+import json
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from datetime import date, timedelta
+from typing import Any
+
+from agent.bundles.column_kinds import CLASSES, DATES, TEXT
+from agent.cli.shared.catalog_document_submission import load_signer
+from agent.cli.shared.client import Json
+from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.output import abridged, clean, print_json, print_table
+from agent.drivers.system.clock import wall_s
+from agent.identity.certificates import key_id
+from agent.training.data_statistics.request import ALL, parse_request, signed_text, table_name
+from agent.training.data_statistics.sums import CELL_ROWS_MIN, UNCLEAR
+
+NAMES_SHOWN = 8
+HIDDEN = "hidden"
+QUARTILES = ("0.25", "0.5", "0.75")
+LEVELS = " ▁▂▃▄▅▆▇█"
+ASCII_LEVELS = " _.-=+*#@"
+BAR_CHARS = 30
+
+
+def describe(args: argparse.Namespace) -> int:
+    """Print the statistics; 1 if no site has contributed."""
+    classes = dict(args.classes or ())
+    types = {column: ",".join(names) for column, names in args.types or ()}
+    named = [*args.columns, *classes, *types]
+    columns = named if args.columns else [ALL]
+    asked = {"dataset": args.dataset, "columns": columns, "classes": classes, "types": types}
+    found = ask_statistics(args, asked)
+    if args.json:
+        print_json(found)
+    elif found["sites"]:
+        _print(found, is_detailed=bool(args.columns))
+    for note in notes(found, named):
+        print(f"atoll: {note}", file=sys.stderr)
+    return 0 if found["sites"] else 1
+
+
+def ask_statistics(args: argparse.Namespace, asked: Mapping[str, Any]) -> Json:
+    """Sign the keys of a ``StatisticsRequest``, and have this site collect the sums of all."""
+    parse_request(json.dumps(asked))  # reports a mistake before the agent is asked
+    signer, client = load_signer(args), admin_client(args)
+    site = client.post("/1/sites/-/challenge")["site"]
+    text = json.dumps({**asked, "site": site, "at": wall_s()})
+    author, signature = key_id(signer.public_key()), signer.sign(signed_text(text))
+    body = {"request": text, "author": author.hex(), "signature": signature.hex()}
+    return client.post("/1/statistics", body)
+
+
+def notes(found: Json, named: Sequence[str] = ()) -> Iterator[str]:
+    """Name the sites that are left out, by reason, and those of the ``named`` columns that no site has described."""
+    reasons: dict[str, list[str]] = {}
+    for one in found["left_out"]:
+        reasons.setdefault(one["why"], []).append(one["site"])
+    for why, sites in reasons.items():
+        yield f"left out: {abridged(sites, NAMES_SHOWN)}: {clean(why)}"
+    if not found["sites"]:
+        yield f"no site {'gives statistics of' if reasons else 'has'} the data set {found['dataset']!r}"
+    elif absent := absent_columns(found, named):
+        yield f"no site has or allows the columns {abridged(absent, NAMES_SHOWN)}"
+
+
+def absent_columns(found: Json, named: Sequence[str]) -> list[str]:
+    """Those of the ``named`` columns that are not described."""
+    return [
+        one for one in dict.fromkeys(named) if one != ALL and table_name(one) not in found["columns"]
+    ]  # fmt: skip
+
+
+def _print(found: Json, *, is_detailed: bool) -> None:
+    sites, columns = found["sites"], found["columns"]
+    where = f"{len(sites)} site{'s' * (len(sites) > 1)}"
+    print(
+        f"{found['dataset']}: {found['rows']:,} rows at {where} ({abridged(sites, NAMES_SHOWN)})\n"
+    )
+    print_table(
+        ("column", "type", "missing", "mean", "deviation", "25 %", "median", "75 %", "histogram"),
+        (_row(name, one) for name, one in columns.items()),
+        nothing="no columns",
+        optional=("75 %", "25 %", "histogram"),
+    )
+    for name, one in columns.items():
+        if lines := [*_remarks(one, len(sites)), *_cells(one, is_detailed=is_detailed)]:
+            print(f"\n{clean(name)}", *lines, sep="\n  ")
+    print(f"\nWhat would tell of fewer than {CELL_ROWS_MIN} rows is hidden (? in a histogram).")
+    if not is_detailed:
+        print("--columns A,B shows the histograms and quantiles of these columns in full.")
+    if any(one["kind"] in (TEXT, CLASSES) and not one.get("classes") for one in columns.values()):
+        print("Sites tell no texts; --classes COLUMN=A,B counts those that you list.")
+    for label in found["labels"]:
+        print(f"Keep these numbers within {clean(label)}: that is the label of a site's data set.")
+
+
+def _row(name: str, column: Json) -> list[str]:
+    kind = column["kind"]
+    row = [name, kind, "" if kind == UNCLEAR else _count(column["missing"])]
+    if "mean" not in column:
+        return [*row, *[""] * 6]
+    deviation = _value(column["deviation"])
+    if kind == DATES and column["deviation"] is not None:
+        deviation += " days"
+    quartiles = (_value(column["quantiles"][one], kind) for one in QUARTILES)
+    return [
+        *row,
+        _value(column["mean"], kind),
+        deviation,
+        *quartiles,
+        _outline(column["histogram"]),
+    ]
+
+
+def _remarks(column: Json, sites: int) -> Iterator[str]:
+    if column["kind"] == UNCLEAR:
+        yield "jobs cannot read its cells; atoll doctor at the sites says why"
+    if column["sites"] < sites:
+        others = "".join(f"; {clean(kind)} at {n}" for kind, n in column["other_kinds"].items())
+        yield f"{clean(column['kind'])} at only {column['sites']} of {sites} sites, with {column['rows']:,} rows{others}"
+
+
+def _cells(column: Json, *, is_detailed: bool) -> Iterator[str]:
+    """The lines of a column's classes, or else of its quantiles and histogram."""
+    kind, cells = column["kind"], []
+    if column.get("classes"):
+        cells = [*column["classes"].items(), ("(others)", column["others"])]
+    elif is_detailed and "mean" in column:
+        quantiles = column["quantiles"].items()
+        yield ", ".join(f"{100 * float(at):.0f} %: {_value(one, kind)}" for at, one in quantiles)
+        cells = [(_range(one, kind), one["rows"]) for one in column["histogram"]]
+    width = max((len(clean(name)) for name, _ in cells), default=0)
+    most = max((rows or 0 for _, rows in cells), default=0) or 1
+    for name, rows in cells:
+        bar = _levels()[-1] * round(BAR_CHARS * (rows or 0) / most)
+        yield f"{clean(name):<{width}}  {_count(rows):>9}  {bar}".rstrip()
+
+
+def _outline(bars: Sequence[Json]) -> str:
+    levels, most = _levels(), max((one["rows"] or 0 for one in bars), default=0) or 1
+    return "".join(
+        "?" if one["rows"] is None else levels[-(-one["rows"] * (len(levels) - 1) // most)]
+        for one in bars
+    )
+
+
+def _levels() -> str:
+    return LEVELS if (sys.stdout.encoding or "").lower().startswith("utf") else ASCII_LEVELS
+
+
+def _range(bar: Json, kind: str) -> str:
+    if bar["from"] is None:
+        return f"below {_value(bar['to'], kind)}"
+    start = _value(bar["from"], kind)
+    return (
+        f"{start} or more" if bar["to"] is None else f"{start} to below {_value(bar['to'], kind)}"
+    )
+
+
+def _count(rows: int | None) -> str:
+    return HIDDEN if rows is None else f"{rows:,}"
+
+
+def _value(value: float | None, kind: str = "") -> str:
+    if value is None:
+        return HIDDEN
+    if kind == DATES:
+        with suppress(OverflowError):
+            return str(date(1970, 1, 1) + timedelta(value))[:7]  # quantiles are known to the month
+    return f"{value:.0f}" if 1e4 <= abs(value) < 1e12 else f"{value:.4g}"  # noqa: PLR2004 - where g begins to use exponents

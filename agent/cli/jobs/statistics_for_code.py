@@ -1,0 +1,155 @@
+"""Puts the statistics that a job asks for into its code, as the file ``statistics.json``.
+
+They are computed once, so every site, every round and the published model have the same numbers, and operators approve
+them with the code that they steer. A copy stays beside the job file, like a lock file: the next submission then has the same
+digest although the data have grown, and a job that continues or evaluates a model standardizes as its training did.
+"""
+
+import argparse
+import asyncio
+import json
+import sys
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, SourceFile, parse_bundle
+from agent.cli.bundles.source_files import pack_sources
+from agent.cli.jobs.dataset_description import NAMES_SHOWN, absent_columns, ask_statistics, notes
+from agent.cli.shared.client import Json
+from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.output import abridged, utc
+from agent.cli.shared.text_files import read_text
+from agent.drivers.system.clock import wall_s
+from agent.drivers.training.dataset_sums_process import read_sums
+from agent.federation.job_spec import JobSpec
+from agent.foundation.errors import UsageError
+from agent.training.data_statistics.disclosure import describe
+from agent.training.data_statistics.request import ALL, parse_request
+from agent.training.data_statistics.sums import CELL_ROWS_MIN, Totals
+from agent.training.data_statistics.worker_messages import SumsFailed, SumsRequest
+from agent.training.trainer_messages import LocalData
+
+FILE = "statistics.json"
+
+
+def with_statistics_of_sites(
+    bundle: CodeBundle | None, spec: JobSpec, job_file: Path, args: argparse.Namespace
+) -> CodeBundle | None:
+    """Add the statistics of all sites if the job asks for them: those that were kept for the same request, or else new ones.
+
+    Raises:
+        UsageError: no site contributes, or a column that the job names is not described.
+    """
+    if bundle is None or not spec.statistics:
+        return bundle
+    path = _kept_path(spec, job_file)
+    asked = _request(spec, bundle)
+    key = {**asked, "cluster": admin_client(args).get("/1/status")["cluster"]}
+    if (kept := _read_kept(path)).get("request") == key:
+        _tell(f"{_extent(kept)}, as of {utc(kept['at'])}; delete {path} for new ones")
+        return _added(bundle, spec, job_file, kept)
+    found = ask_statistics(args, asked)
+    if not found["sites"]:
+        raise UsageError(
+            "the job needs statistics", why="\n".join(notes(found)),
+            mend="see docs/statistics.md, or remove statistics from the job file",
+        )  # fmt: skip
+    for note in notes(found):
+        _tell(f"statistics: {note}")
+    bundle = _added(bundle, spec, job_file, found)
+    try:
+        path.write_text(_json({"request": key, "at": int(wall_s()), **found}), encoding="utf-8")
+        _tell(f"{_extent(found)}; {'they replace those' if kept else 'they are kept'} in {path}")
+    except OSError as error:
+        _tell(f"{_extent(found)}; they cannot be kept in {path}: {error.strerror}")
+    return bundle
+
+
+def with_statistics_of_sample(
+    bundle: CodeBundle, spec: JobSpec, job_file: Path, sample: LocalData
+) -> CodeBundle:
+    """Add the statistics of the whole sample, for all simulated sites.
+
+    Raises:
+        UsageError: it cannot be read, or a column that the job names is not described.
+    """
+    text = json.dumps(_request(spec, bundle))
+    totals = Totals(parse_request(text))
+    sums = asyncio.run(read_sums(SumsRequest(sample, (ALL,), text)))
+    if isinstance(sums, SumsFailed):
+        raise UsageError(f"there are no statistics of {sample.path}", why=sums.reason)
+    totals.add(sums)
+    return _added(bundle, spec, job_file, describe(totals))
+
+
+def _request(spec: JobSpec, bundle: CodeBundle) -> dict[str, Any]:
+    if any(one.path == FILE for one in bundle.files):
+        raise UsageError(
+            f"the code has a file {FILE}, and the job asks for statistics, which get that name",
+            mend="rename the file, or remove statistics from the job file to use it as it is",
+        )
+    return {
+        "dataset": spec.dataset, "columns": [*spec.statistics], "classes": spec.classes, "types": spec.types,
+        "is_for_job": True, "residency": [*spec.residency],
+    }  # fmt: skip
+
+
+def _added(bundle: CodeBundle, spec: JobSpec, job_file: Path, found: Json) -> CodeBundle:
+    if absent := absent_columns(found, spec.statistics):
+        raise UsageError(
+            f"there are no statistics of the columns {abridged(absent, NAMES_SHOWN)}",
+            why="the data have no such columns, or no operator allows them",
+            mend="correct statistics in the job file",
+        )
+    columns = found["columns"]
+    if hidden := [name for name, one in columns.items() if one.get("mean", 0) is None]:
+        _tell(
+            f"the mean and deviation of {abridged(hidden, NAMES_SHOWN)} are None in {FILE}, because they would tell of"
+            f" fewer than {CELL_ROWS_MIN} rows"
+        )
+    content = _json({"rows": found["rows"], "columns": columns}).encode()
+    code = job_file.parent / spec.code
+    # The job file may lie in the code's folder, and the kept copy with it.
+    kept = _kept_path(spec, job_file).resolve()
+    files = [one for one in bundle.files if (code / one.path).resolve() != kept]
+    files = sorted([*files, SourceFile(FILE, content)], key=lambda one: one.path)
+    return parse_bundle(pack_sources(code, replace(bundle, files=tuple(files))))
+
+
+def _kept_path(spec: JobSpec, job_file: Path) -> Path:
+    return job_file.parent / f"{(job_file.parent / spec.code).resolve().stem}.{FILE}"
+
+
+def _read_kept(path: Path) -> Json:
+    """Empty if there is no such file.
+
+    Raises:
+        UsageError: it is damaged.
+    """
+    if not path.exists():
+        return {}
+    try:
+        kept: Json = json.loads(read_text(path, 2 * BUNDLE_BYTES_MAX))
+        is_whole = all(isinstance(one, dict) for one in kept["columns"].values())
+        if is_whole and _extent(kept) and utc(kept["at"]):
+            return kept
+    except (ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError):
+        pass
+    raise UsageError(f"{path} does not have the statistics of a job", mend="delete it for new ones")
+
+
+def _extent(found: Json) -> str:
+    return f"the code gets the statistics of {found['rows']:,} rows at {abridged(found['sites'], NAMES_SHOWN)}"
+
+
+def _json(found: Mapping[str, Any]) -> str:
+    """A line for each column, so that an operator who reviews the code can pass over them."""
+    lines = (f"  {json.dumps(name)}: {json.dumps(one)}" for name, one in found["columns"].items())
+    head = json.dumps({key: one for key, one in found.items() if key != "columns"})
+    return head[:-1] + ', "columns": {\n' + ",\n".join(lines) + "\n}}\n"
+
+
+def _tell(text: str) -> None:
+    print(f"atoll: {text}", file=sys.stderr)

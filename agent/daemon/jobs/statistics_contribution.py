@@ -1,0 +1,167 @@
+"""Gives another site this one's sums for the statistics of a data set, if the operator and the label allow it."""
+
+import asyncio
+import logging
+from dataclasses import replace
+
+from agent.audit.hash_chain import Decision
+from agent.audit.refusals import TEXT_CHARS_MAX, RefusedRequests, decision_about
+from agent.config.settings import DatasetPart, SiteSettings
+from agent.daemon.core.site_names import name_of
+from agent.daemon.core.state_machine_driver import Driver
+from agent.drivers.database.audit_log import AuditLog
+from agent.drivers.mesh.server import Handle
+from agent.drivers.system.clock import wall_s
+from agent.drivers.training.dataset_sums_process import read_sums
+from agent.foundation.errors import AtollError, Busy, Refused
+from agent.foundation.ids import SiteId, short
+from agent.identity.certificates import is_signed_with
+from agent.identity.submitters import author_of, key_of_submitter
+from agent.training.data_statistics.request import StatisticsRequest, parse_request, signed_text
+from agent.training.data_statistics.worker_messages import SumsFailed, SumsRequest
+from agent.wire.catalog_documents import Submitter
+from agent.wire.mesh_calls import REPLIES, Call, Declined, Reply
+from agent.wire.residency_matching import covers, is_within
+from agent.wire.statistics_messages import DataSums, NoSumsYet, StatisticsWanted
+
+SIGNED_S_MAX = 3600.0
+"""How far a request's time may be from this site's: a large fleet takes minutes, and clocks differ."""
+WAIT_S = 10.0
+"""How long a call waits for the sums; then the caller asks again, so that it notices a site that has gone."""
+KEPT_S = 60.0
+"""How long sums wait for a caller that asks again."""
+REQUESTS_AT_ONCE_MAX = 4
+"""Requests that wait or are read. One is read at a time, because each has the whole table in memory."""
+REASON_CHARS_MAX = 400
+
+_log = logging.getLogger("atoll.statistics")
+
+
+class StatisticsContribution:
+    """Answers ``StatisticsWanted``."""
+
+    def __init__(self, settings: SiteSettings, driver: Driver, audit: AuditLog) -> None:
+        """No process starts before a request needs one."""
+        self._settings, self._driver, self._site, self._audit = settings, driver, driver.site, audit
+        self._reading = asyncio.Lock()
+        self._sums: dict[str, asyncio.Task[DataSums | SumsFailed]] = {}
+        """By the text of their request."""
+
+    def wrap(self, others: Handle) -> Handle:
+        """Handle ``StatisticsWanted`` calls; pass all others to ``others``."""
+
+        async def handle(sender: SiteId, message: Call) -> Reply:
+            if isinstance(message, StatisticsWanted):
+                return await self.answer(sender, message)
+            return await others(sender, message)
+
+        return handle
+
+    def checked(self, sender: SiteId, wanted: StatisticsWanted) -> tuple[StatisticsRequest, str]:
+        """Return the request, and who has signed it.
+
+        Raises:
+            UsageError: it is none, or was not signed lately for ``sender`` by somebody who may submit jobs.
+        """
+        submitters = [
+            one for one in self._site.catalog.of_kind(Submitter) if author_of(one) == wanted.author
+        ]
+        key, who = self._site.trust.admins().get(wanted.author), f"admin {short(wanted.author)}"
+        if key is None and (key := key_of_submitter(wanted.author, submitters)) is not None:
+            who = submitters[0].name
+        if key is None or not is_signed_with(key, wanted.signature, signed_text(wanted.request)):
+            raise Refused(
+                "the request for statistics is not signed by an admin or a submitter",
+                mend="name another key with --admin-key FILE, or have this one added: atoll submitter add NAME PUBLIC",
+            )
+        request = parse_request(wanted.request)
+        if request.site != sender.hex():
+            raise Refused("the request for statistics was signed for another site")
+        if abs(request.at - wall_s()) > SIGNED_S_MAX:
+            raise Refused(
+                "the time in the request for statistics is more than an hour from the site's",
+                mend="set the clocks, and ask again",
+            )
+        return request, who
+
+    async def answer(self, sender: SiteId, wanted: StatisticsWanted) -> Reply:
+        """The sums, once the audit log has them; ``sender`` may be this site."""
+        try:
+            return await self._answer(sender, wanted)
+        except AtollError as error:
+            return Declined(str(error)[:REASON_CHARS_MAX])
+
+    async def _answer(self, sender: SiteId, wanted: StatisticsWanted) -> Reply:
+        request, who = self.checked(sender, wanted)
+        if (bound := self._settings.datasets.get(request.dataset)) is None:
+            return NoSumsYet(has_data=False)
+        what = f"statistics of {request.dataset}"
+        if why := self._refusal(sender, request, bound):
+            refusal = RefusedRequests(what, f"site {name_of(self._site, sender)}", f"{who}: {why}")
+            self._audit.note(decision_about(refusal, self._site.me), int(wall_s() * 1000))
+            return Declined(why[:REASON_CHARS_MAX])
+        if not self._site.settings.can_train:
+            return Declined(self._site.settings.why_not)
+        reading = self._started(wanted.request, bound)
+        await asyncio.wait({reading}, timeout=WAIT_S)
+        if not reading.done() or reading.cancelled():
+            return NoSumsYet(has_data=True)
+        self._sums.pop(wanted.request, None)
+        if isinstance(sums := reading.result(), SumsFailed):
+            return Declined(sums.summary[:REASON_CHARS_MAX])
+        sums = replace(sums, label=bound.residency)
+        names = ", ".join(one.name for one in sums.columns)
+        purpose = " for a job" if request.is_for_job else ""
+        subject = f"asked by {who}{purpose}: {sums.rows} rows, {len(sums.columns)} columns: {names}"
+        decision = Decision(
+            "other", subject[:TEXT_CHARS_MAX], sender, bound.residency, len(REPLIES.pack(sums)), what
+        )  # fmt: skip
+        await self._audit.write(decision, int(wall_s() * 1000))
+        return sums
+
+    def _refusal(self, sender: SiteId, request: StatisticsRequest, bound: DatasetPart) -> str:
+        """Why the operator's settings keep the sums here; empty if they do not."""
+        if not bound.statistics:
+            return (
+                f'its operator can allow it with statistics = ["*"] in [datasets.{request.dataset}]'
+            )
+        identities, label = self._site.identities, bound.residency
+        identity = self._site.identity if sender == self._site.me else identities.get(sender)
+        place = "" if identity is None else identity.claims.jurisdiction
+        only = f"its statistics may be in {', '.join(label)} only"
+        if not is_within(place, label, identities.groups):
+            return f"{only}; ask at a site there"
+        is_covered = all(covers(label, one, identities.groups) for one in request.residency)
+        if label and request.is_for_job and not (request.residency and is_covered):
+            return f"{only}; the job's residency is {', '.join(request.residency) or 'anywhere'}"
+        return ""
+
+    def _started(self, request: str, bound: DatasetPart) -> asyncio.Task[DataSums | SumsFailed]:
+        """The task that reads the data for this request.
+
+        Raises:
+            Busy: too many others wait.
+        """
+        if request not in self._sums:
+            if len(self._sums) >= REQUESTS_AT_ONCE_MAX:
+                raise Busy("it is busy with other requests for statistics", mend="ask again later")
+            self._sums[request] = self._driver.spawn(self._read(request, bound))
+        return self._sums[request]
+
+    async def _read(self, request: str, bound: DatasetPart) -> DataSums | SumsFailed:
+        training = self._settings.training
+        limits = (training.memory_bytes, training.code.memory_mib << 20)
+        memory_bytes = min((one for one in limits if one), default=0)
+        async with self._reading:
+            found = await read_sums(
+                SumsRequest(bound.local_data(), bound.statistics, request, memory_bytes)
+            )
+        if isinstance(found, SumsFailed):
+            # The reason may have a cell, and admins of other sites can read this log.
+            _log.warning("no statistics of %s: %s; run atoll doctor", bound.path, found.summary)
+        asyncio.get_running_loop().call_later(KEPT_S, self._forget, request, asyncio.current_task())
+        return found
+
+    def _forget(self, request: str, reading: object) -> None:
+        if self._sums.get(request) is reading:
+            del self._sums[request]

@@ -1,0 +1,119 @@
+"""Adds up the contributions of sites. All sums are integers, so the order of the sites does not change a bit."""
+
+from collections import Counter
+from dataclasses import dataclass, field
+from fractions import Fraction
+from itertools import zip_longest
+from math import sqrt
+from typing import Final
+
+from agent.bundles.column_kinds import CLASSES
+from agent.foundation.errors import Malformed
+from agent.training.data_statistics.buckets import BUCKET, edges
+from agent.training.data_statistics.request import StatisticsRequest
+from agent.wire.statistics_messages import DESCRIBED_COLUMNS_MAX, ColumnSums, DataSums
+
+CELL_ROWS_MIN: Final = 10
+"""A count of fewer rows is not shown, and a site with fewer contributes nothing."""
+UNCLEAR: Final = "unclear"
+"""The kind of a column that jobs cannot use either."""
+VALUE_MAX: Final = float(1 << 128)
+"""The range of float32. Larger values count as missing, as infinite ones do."""
+UNIT: Final = 1 << 128
+"""Values are summed in units of its reciprocal, and their squares in units of the square of that."""
+ADDED_COLUMNS_MAX: Final = 5 * DESCRIBED_COLUMNS_MAX
+"""Different names and kinds at all sites together; it bounds the memory of the site that adds them up."""
+
+
+def packed_moments(count: int, mean: float, scatter: float) -> tuple[bytes, bytes]:
+    """Return ``total`` and ``squares`` of ``ColumnSums``; ``scatter``: the sum of the squared distances from the mean.
+
+    Nothing is rounded after the mean, so a small deviation beside a large mean is not lost.
+    """
+    center = round(Fraction(mean) * UNIT)
+    total, squares = count * center, round(Fraction(scatter) * UNIT**2) + count * center**2
+    return _packed(total), _packed(squares)
+
+
+def _packed(number: int) -> bytes:
+    return number.to_bytes(number.bit_length() // 8 + 1, "little", signed=True)
+
+
+def _unpacked(data: bytes) -> int:
+    return int.from_bytes(data, "little", signed=True)
+
+
+@dataclass(slots=True)
+class ColumnTotal:
+    """A column at the sites where it has one kind."""
+
+    sites: int = 0
+    rows: int = 0
+    missing: int = 0
+    classes: list[int] = field(default_factory=list)
+    total: int = 0
+    squares: int = 0
+    buckets: Counter[int] = field(default_factory=Counter)
+
+    @property
+    def count(self) -> int:
+        """Rows with a value."""
+        return self.rows - self.missing
+
+    def moments(self) -> tuple[float, float]:
+        """The mean and the sample's standard deviation; there must be two values."""
+        count = self.count
+        scatter = max(0, count * self.squares - self.total**2)
+        return self.total / (count * UNIT), sqrt(scatter / (count * (count - 1) * UNIT**2))
+
+    def add(self, rows: int, column: ColumnSums) -> None:
+        """Add the column of a site with so many rows."""
+        self.sites += 1
+        self.rows += rows
+        self.missing += column.missing
+        self.classes = list(map(sum, zip_longest(self.classes, column.classes, fillvalue=0)))
+        self.total += _unpacked(column.total)
+        self.squares += _unpacked(column.squares)
+        for bucket, count in BUCKET.iter_unpack(column.buckets):
+            self.buckets[bucket] += count
+
+
+class Totals:
+    """The sums of the sites so far."""
+
+    def __init__(self, request: StatisticsRequest) -> None:
+        """Begin without sites."""
+        self.classes = request.listed_classes()
+        self.rows = 0
+        self.columns: dict[tuple[str, str], ColumnTotal] = {}
+        """By name and kind."""
+
+    def add(self, sums: DataSums) -> None:
+        """Add a site's contribution, or nothing of it.
+
+        Raises:
+            Malformed: its numbers contradict each other, or the sites have too many different columns.
+        """
+        keys = [(one.name, one.kind) for one in sums.columns]
+        is_unique = len({name for name, _ in keys}) == len(keys)
+        if not is_unique or not all(self._fits(sums.rows, one) for one in sums.columns):
+            raise Malformed("its numbers contradict each other")
+        if len({*self.columns, *keys}) > ADDED_COLUMNS_MAX:
+            raise Malformed(
+                f"with its columns, the sites have more than {ADDED_COLUMNS_MAX:,} different ones"
+            )
+        self.rows += sums.rows
+        for key, one in zip(keys, sums.columns, strict=True):
+            self.columns.setdefault(key, ColumnTotal()).add(sums.rows, one)
+
+    def _fits(self, rows: int, column: ColumnSums) -> bool:
+        count = rows - column.missing
+        listed = self.classes.get(column.name, ()) if column.kind == CLASSES else ()
+        if len(column.classes) != len(listed) or sum(column.classes) > count:
+            return False
+        if not column.buckets:
+            return True
+        if len(column.buckets) % BUCKET.size:
+            return False
+        numbers, counts = zip(*BUCKET.iter_unpack(column.buckets), strict=True)
+        return bool(sum(counts) == count and max(numbers) < len(edges(column.kind)))

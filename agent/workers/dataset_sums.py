@@ -1,0 +1,191 @@
+"""Reads a data set in the sandbox, as a trainer would, and writes the site's sums for its statistics.
+
+``python -m agent.workers.dataset_sums`` reads a packed ``SumsRequest`` from its input, and writes one of ``FROM_SUMS``.
+No cell is among the sums, and no name of a class: the request lists those.
+"""
+
+import os
+import sys
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
+from itertools import chain, starmap
+from pathlib import Path
+
+import numpy as np
+import torch
+from numpy.typing import NDArray
+
+from agent.bundles.column_kinds import CLASSES, DATES, EMPTY, NUMBERS, TEXT
+from agent.bundles.error_summary import summary_of
+from agent.foundation.errors import AtollError, Refused
+from agent.training.data_format_detection import LABEL, Format, format_of, paths_read
+from agent.training.data_statistics.buckets import BUCKET, edges
+from agent.training.data_statistics.request import (
+    ALL,
+    NO_CLASSES,
+    StatisticsRequest,
+    parse_request,
+    table_name,
+)
+from agent.training.data_statistics.sums import CELL_ROWS_MIN, UNCLEAR, VALUE_MAX, packed_moments
+from agent.training.data_statistics.worker_messages import FROM_SUMS, SumsFailed, SumsRequest
+from agent.training.trainer_messages import LocalData
+from agent.wire.data_report import ColumnInfo
+from agent.wire.messagepack_codec import unpack
+from agent.wire.statistics_messages import (
+    COLUMN_CHARS_MAX,
+    DESCRIBED_COLUMNS_MAX,
+    ColumnSums,
+    DataSums,
+)
+from agent.workers.data.column_buffer import MISSING
+from agent.workers.data.column_table import ColumnTable, ColumnUnclear
+from agent.workers.data.label_encoding import LabelEncoder
+from agent.workers.data.local_data import read_local_data
+from agent.workers.data.number_and_date_parsing import READINGS, plain
+from agent.workers.sandbox.sandbox import confine
+
+HISTOGRAMS_MAX = 64
+"""Columns whose buckets are sent: those of a million rows take up to 50 kB each, and a message has 4 MiB."""
+NICENESS = 10
+"""As a trainer's."""
+WITH_NAMES = (Format.SQLITE, Format.PARQUET, Format.JSON)
+"""Files whose names of columns cannot be cells."""
+
+
+class Unsuitable(Refused):
+    """The data cannot be described; other sites may see the text."""
+
+    def __init__(self, what: str) -> None:
+        """``what`` names no file and no cell."""
+        super().__init__(what)
+        self.summary = what
+
+
+def main() -> None:
+    """Answer the request in the standard input."""
+    os.nice(NICENESS)
+    torch.set_num_threads(1)
+    given = unpack(SumsRequest, sys.stdin.buffer.read())
+    found: DataSums | SumsFailed
+    try:
+        confine(read=paths_read(Path(given.data.path)), memory_bytes=given.memory_bytes or None)
+        found = sums_of(given.data, given.allowed, parse_request(given.request))
+    except (AtollError, OSError, MemoryError) as error:
+        found = SumsFailed(str(error)[:1000], summary_of(error))
+    sys.stdout.buffer.write(FROM_SUMS.pack(found))
+
+
+def sums_of(data: LocalData, allowed: Collection[str], request: StatisticsRequest) -> DataSums:
+    """Return the sums of all rows, also of those held out, for the columns that are asked for and ``allowed``.
+
+    Raises:
+        AtollError: the data cannot be read or are too few. Only the error's summary may leave the site.
+    """
+    lists = [set(map(table_name, some)) for some in (allowed, request.columns)]
+
+    def is_wanted(name: str) -> bool:
+        return all(ALL in names or name in names for names in lists)
+
+    path = Path(data.path)
+    classes = {name: some for name, some in request.listed_classes().items() if is_wanted(name)}
+    declared = {LABEL: [], **classes} if path.is_dir() else classes
+    # With int64, one empty cell would make the column unclear, and so be told.
+    types = {
+        name: "float64" if one == "int64" else one
+        for name, one in request.types.items()
+        if is_wanted(table_name(name))
+    }
+    tables = read_local_data(
+        data, {name: [*some, *NO_CLASSES] for name, some in declared.items()}, types=types
+    )
+    if (rows := sum(one.count for one in tables)) < CELL_ROWS_MIN:
+        raise Unsuitable(f"its data set has fewer than {CELL_ROWS_MIN} rows")
+    infos = tables[0].infos
+    if len(wanted := [one for one in infos if is_wanted(one.name)]) > DESCRIBED_COLUMNS_MAX:
+        raise Unsuitable(
+            f"it has more than {DESCRIBED_COLUMNS_MAX:,} columns; ask for some by name"
+        )
+    form = format_of(path)
+    may_be_cells = not (path.is_dir() or form in WITH_NAMES or any(map(_is_heading, infos)))
+    known = {*lists[0], *lists[1], *classes}
+    columns: list[ColumnSums] = []
+    histograms = 0
+    for at, info in enumerate(wanted):
+        if form is Format.IDX and info.name == LABEL:
+            column = _numbered_labels(tables, classes.get(LABEL))
+        else:
+            column = _column(tables, info.name, info.kind, len(classes.get(info.name, ())))
+        # Those of few values are always sent, because they show whether the mean would betray a small cell.
+        if len(column.buckets) > CELL_ROWS_MIN * BUCKET.size:
+            histograms += 1
+            column = column if histograms <= HISTOGRAMS_MAX else replace(column, buckets=b"")
+        if (may_be_cells and info.name not in known) or len(info.name) > COLUMN_CHARS_MAX:
+            column = replace(column, name=f"number {at + 1}")
+        columns.append(column)
+    return DataSums(rows, tuple(columns))
+
+
+def _is_heading(column: ColumnInfo) -> bool:
+    """Whether a word stands above numbers or dates. Nothing else shows that a file's first line is not a row."""
+    is_word = not any(one.cell.fullmatch(plain(column.name)) for one in READINGS)
+    return column.kind in (NUMBERS, DATES) and is_word
+
+
+def _column(tables: Sequence[ColumnTable], name: str, kind: str, listed: int) -> ColumnSums:
+    """``listed``: number of classes, which are followed by ``NO_CLASSES``. Images are only counted."""
+    try:
+        if kind in (NUMBERS, DATES, EMPTY):
+            return _numbers(name, kind, _joined(tables, name))
+        if kind == CLASSES:
+            counts = np.bincount(_joined(tables, name), minlength=listed + 1).tolist()
+            return ColumnSums(name, kind, counts[listed], tuple(counts[:listed]))
+        if kind == TEXT:
+            return ColumnSums(name, kind, sum(map(_is_missing, _cells(tables, name))))
+    except ColumnUnclear:
+        return ColumnSums(name, UNCLEAR)  # its text has a cell
+    return ColumnSums(name, kind)
+
+
+def _numbered_labels(tables: Sequence[ColumnTable], names: Sequence[str] | None) -> ColumnSums:
+    """IDX files have numbers as labels, which the reader keeps whatever the classes are."""
+    labels = _joined(tables, LABEL)
+    if names is None:
+        return _numbers(LABEL, NUMBERS, labels)
+    encoder, counts = LabelEncoder(LABEL, [*names, *NO_CLASSES]), [0] * (len(names) + 2)
+    for label, rows in enumerate(np.bincount(labels).tolist()):
+        counts[encoder.number(str(label))] += rows
+    return ColumnSums(LABEL, CLASSES, 0, tuple(counts[: len(names)]))
+
+
+def _numbers(name: str, kind: str, cells: NDArray[np.generic]) -> ColumnSums:
+    values = cells.astype(np.float64)
+    values = values[np.abs(values) < VALUE_MAX]
+    missing = len(cells) - len(values)
+    if not len(values):
+        return ColumnSums(name, EMPTY, missing)
+    # Measured from one of the values, equal ones have no deviation at all.
+    shifted = values - values[0]
+    scatter = float(np.square(shifted - shifted.mean()).sum())
+    total, squares = packed_moments(len(values), float(values[0] + shifted.mean()), scatter)
+    # As float32, 36.6 is a little less than that, and so must be the edge of its bucket.
+    lower = np.asarray(edges(kind), np.float32 if cells.dtype == np.float32 else np.float64)
+    numbers, counts = np.unique(lower.searchsorted(values, "right") - 1, return_counts=True)
+    buckets = b"".join(starmap(BUCKET.pack, zip(numbers.tolist(), counts.tolist(), strict=True)))
+    return ColumnSums(name, kind, missing, (), total, squares, buckets)
+
+
+def _joined(tables: Sequence[ColumnTable], name: str) -> NDArray[np.int64]:
+    return np.concatenate([np.asarray(one[name]) for one in tables])
+
+
+def _cells(tables: Sequence[ColumnTable], name: str) -> Iterator[object]:
+    return chain.from_iterable(one[name] for one in tables)
+
+
+def _is_missing(cell: object) -> bool:
+    return isinstance(cell, str) and cell.strip().lower() in MISSING
+
+
+if __name__ == "__main__":
+    main()
