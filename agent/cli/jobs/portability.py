@@ -6,6 +6,7 @@ Sites may not have the packages that she has, and their data may not have all th
 import ast
 import asyncio
 import json
+import re
 import sys
 from collections.abc import Collection, Iterator, Mapping
 from importlib.metadata import packages_distributions, version
@@ -108,7 +109,9 @@ def column_problems(summary: Mapping[str, Any], bundle: CodeBundle) -> list[str]
     ]
     source = b"\n".join(one.content for one in bundle.files).decode(errors="replace").lower()
     missing = {
-        name: values for name, values in found.items() if name not in declared and name in source
+        name: values
+        for name, values in found.items()
+        if name not in declared and re.search(rf"(?<!\w){re.escape(name)}(?!\w)", source)
     }
     return [*wrong, *_names_in_sets(bundle, columns), *_classes_to_add(bundle, missing)]
 
