@@ -2,6 +2,7 @@
 
 import json
 import re
+import unicodedata
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, Literal
 
@@ -38,6 +39,11 @@ _IDLE_GPU: Final[Mapping[str, str]] = {
     "unused": "the job's train does not move the model to it",
 }
 NAMES_SHOWN: Final = 4
+
+
+def column_name(written_name: str) -> str:
+    """Return a name as the table has it."""
+    return " ".join(unicodedata.normalize("NFC", written_name).split()).casefold()
 
 
 def caveat_warnings(columns: Iterable[ColumnInfo]) -> Iterator[str]:

@@ -15,17 +15,16 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
-from agent.bundles.column_kinds import CLASSES, DATES, EMPTY, NUMBERS, TEXT
+from agent.bundles.column_kinds import CLASSES, DATES, EMPTY, NUMBERS, TEXT, column_name
 from agent.bundles.error_summary import summary_of
 from agent.foundation.errors import AtollError, Refused
-from agent.training.data_format_detection import LABEL, Format, format_of, paths_read
+from agent.training.data_format_detection import LABEL, LABELS, Format, format_of, paths_read
 from agent.training.data_statistics.buckets import BUCKET, edges
 from agent.training.data_statistics.request import (
     ALL,
     NO_CLASSES,
     StatisticsRequest,
     parse_request,
-    table_name,
 )
 from agent.training.data_statistics.sums import CELL_ROWS_MIN, UNCLEAR, VALUE_MAX, packed_moments
 from agent.training.data_statistics.worker_messages import FROM_SUMS, SumsFailed, SumsRequest
@@ -82,19 +81,19 @@ def sums_of(data: LocalData, allowed: Collection[str], request: StatisticsReques
     Raises:
         AtollError: the data cannot be read or are too few. Only the error's summary may leave the site.
     """
-    lists = [set(map(table_name, some)) for some in (allowed, request.columns)]
+    lists = [set(map(column_name, some)) for some in (allowed, request.columns)]
 
     def is_wanted(name: str) -> bool:
         return all(ALL in names or name in names for names in lists)
 
     path = Path(data.path)
     classes = {name: some for name, some in request.listed_classes().items() if is_wanted(name)}
-    declared = {LABEL: [], **classes} if path.is_dir() else classes
+    declared = {LABEL: [], LABELS: [], **classes} if path.is_dir() else classes
     # With int64, one empty cell would make the column unclear, and so be told.
     types = {
         name: "float64" if one == "int64" else one
         for name, one in request.types.items()
-        if is_wanted(table_name(name))
+        if is_wanted(column_name(name))
     }
     tables = read_local_data(
         data, {name: [*some, *NO_CLASSES] for name, some in declared.items()}, types=types
@@ -133,7 +132,7 @@ def _is_heading(column: ColumnInfo) -> bool:
 
 
 def _column(tables: Sequence[ColumnTable], name: str, kind: str, listed: int) -> ColumnSums:
-    """``listed``: number of classes, which are followed by ``NO_CLASSES``. Images are only counted."""
+    """``listed``: number of classes, which are followed by ``NO_CLASSES``. Images and boxes are only counted."""
     try:
         if kind in (NUMBERS, DATES, EMPTY):
             return _numbers(name, kind, _joined(tables, name))

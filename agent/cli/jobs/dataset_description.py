@@ -8,14 +8,14 @@ from contextlib import suppress
 from datetime import date, timedelta
 from typing import Any
 
-from agent.bundles.column_kinds import CLASSES, DATES, TEXT
+from agent.bundles.column_kinds import CLASSES, DATES, TEXT, column_name
 from agent.cli.shared.catalog_document_submission import load_signer
 from agent.cli.shared.client import Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import abridged, clean, print_json, print_table
 from agent.drivers.system.clock import wall_s
 from agent.identity.certificates import key_id
-from agent.training.data_statistics.request import ALL, parse_request, signed_text, table_name
+from agent.training.data_statistics.request import ALL, parse_request, signed_text
 from agent.training.data_statistics.sums import CELL_ROWS_MIN, UNCLEAR
 
 NAMES_SHOWN = 8
@@ -70,7 +70,7 @@ def notes(found: Json, named: Sequence[str] = ()) -> Iterator[str]:
 def absent_columns(found: Json, named: Sequence[str]) -> list[str]:
     """Those of the ``named`` columns that are not described."""
     return [
-        one for one in dict.fromkeys(named) if one != ALL and table_name(one) not in found["columns"]
+        one for one in dict.fromkeys(named) if one != ALL and column_name(one) not in found["columns"]
     ]  # fmt: skip
 
 

@@ -6,12 +6,11 @@ describe the few rows in which they differ.
 
 import json
 import re
-import unicodedata
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Final
 
-from agent.bundles.column_kinds import TYPES
+from agent.bundles.column_kinds import TYPES, column_name
 from agent.foundation.errors import UsageError
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Matches, keys_of, read_table
 from agent.foundation.valid_name_patterns import JURISDICTION, NAME
@@ -57,14 +56,9 @@ class StatisticsRequest:
     def listed_classes(self) -> dict[str, list[str]]:
         """The classes to count, by the name that the table has for their column."""
         return {
-            table_name(column): [one for one in dict.fromkeys(names) if one.strip() not in NO_CLASSES]
+            column_name(column): [one for one in dict.fromkeys(names) if one.strip() not in NO_CLASSES]
             for column, names in self.classes.items()
         }  # fmt: skip
-
-
-def table_name(written: str) -> str:
-    """Return the name of a column as a table has it."""
-    return " ".join(unicodedata.normalize("NFC", written).split()).casefold()
 
 
 def signed_text(request: str) -> bytes:

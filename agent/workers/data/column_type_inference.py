@@ -32,6 +32,7 @@ from agent.bundles.column_kinds import (
     SPELLINGS,
     TEXT,
     TIMES,
+    column_name,
 )
 from agent.workers.data.column_buffer import END, EXACT_MAX, MISSING, Cells, Part, written
 from agent.workers.data.column_caveats import are_merged, differ_in_zeros, may_be_serial_dates
@@ -129,11 +130,6 @@ def written_cells(cells: Cells, name: str) -> list[str] | None:
         if column_name(one) == column_name(name):
             return [cell for part in parts for cell in _as_written(part)]
     return None
-
-
-def column_name(written_name: str) -> str:
-    """Return a name as the table has it."""
-    return " ".join(unicodedata.normalize("NFC", written_name).split()).casefold()
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ from types import MappingProxyType
 
 import torch
 
+from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import ConfigError
 from agent.training.data_format_detection import (
     WITH_BOXES,
@@ -23,7 +24,7 @@ from agent.training.trainer_messages import LocalData
 from agent.wire.data_report import ColumnInfo
 from agent.workers.data.column_buffer import MISSING, Cells
 from agent.workers.data.column_table import Column, ColumnTable, ColumnUnclear
-from agent.workers.data.column_type_inference import Typed, column_name, columns_of, written_cells
+from agent.workers.data.column_type_inference import Typed, columns_of, written_cells
 from agent.workers.data.delimited_text import read_delimited
 from agent.workers.data.errors import DatasetUnreadable
 from agent.workers.data.holdout import (

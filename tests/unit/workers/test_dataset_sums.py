@@ -169,3 +169,13 @@ def test_the_labels_of_idx_files_are_counted(tmp_path: Path) -> None:
     assert [one["rows"] for one in described(tmp_path)["label"]["histogram"]] == [20, 20, 20]
     label = described(tmp_path, classes={"label": ["2", "7"]})["label"]
     assert (label["classes"], label["others"]) == ({"2": 20, "7": None}, 40)
+
+
+def test_a_folder_with_boxes_is_counted_without_the_names_of_its_classes(tmp_path: Path) -> None:
+    (tmp_path / "classes.txt").write_text("secret\n")
+    for number in range(12):
+        Image.new("L", (4, 4)).save(tmp_path / f"{number}.png")
+        (tmp_path / f"{number}.txt").write_text("0 0.5 0.5 0.5 0.5\n")
+    assert b"secret" not in sent(tmp_path)
+    found = {name: one["count"] for name, one in described(tmp_path).items()}
+    assert found == {"boxes": 12, "image": 12, "labels": 12}

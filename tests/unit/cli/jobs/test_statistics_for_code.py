@@ -1,0 +1,55 @@
+"""The copy of a job's statistics that stays beside the job file."""
+
+import json
+from argparse import Namespace
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from agent.cli.jobs import statistics_for_code
+from agent.cli.jobs.code_bundling import make_bundle
+from agent.federation.job_spec import parse_job_spec
+from agent.foundation.errors import UsageError
+
+
+@pytest.fixture(autouse=True)
+def growing_data(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """Each answer of the sites has a hundred rows more."""
+    rows = iter(range(100, 1000, 100))
+    answer = {"sites": ["a"], "left_out": [], "columns": {"age": {"mean": 1.5}}}
+    client = SimpleNamespace(get=lambda _: {"cluster": "c"})
+    monkeypatch.setattr(statistics_for_code, "admin_client", lambda _: client)
+    monkeypatch.setattr(statistics_for_code, "ask_statistics", lambda *_: {**answer, "rows": next(rows)})  # fmt: skip
+    (tmp_path / "main.py").write_text("def model(): ...\n")
+
+
+def files(folder: Path, **keys: object) -> dict[str, bytes]:
+    spec = parse_job_spec({"name": "a", "code": "main.py", "dataset": "d", "statistics": ["Age"], **keys})  # fmt: skip
+    (job_file := folder / "job.toml").touch()
+    bundle = make_bundle(spec, job_file)
+    bundle = statistics_for_code.with_statistics_of_sites(bundle, spec, job_file, Namespace())
+    return {one.path: one.content for one in bundle.files}
+
+
+@pytest.mark.parametrize("code", ["main.py", "."])
+def test_the_code_stays_the_same_until_the_request_changes(tmp_path: Path, code: str) -> None:
+    first = files(tmp_path, code=code)
+    assert json.loads(first["statistics.json"]) == {"rows": 100, "columns": {"age": {"mean": 1.5}}}
+    assert files(tmp_path, code=code, rounds=3) == first
+    assert (
+        json.loads(files(tmp_path, code=code, residency=["DE"])["statistics.json"])["rows"] == 200
+    )
+
+
+@pytest.mark.parametrize("text", ["", "[]", '{"columns": {"age": 1}}', '{"columns": {}}'])
+def test_a_damaged_copy_is_neither_used_nor_replaced(tmp_path: Path, text: str) -> None:
+    (tmp_path / "main.statistics.json").write_text(text)
+    with pytest.raises(UsageError, match="delete it"):
+        files(tmp_path)
+
+
+def test_a_file_of_the_code_is_not_replaced(tmp_path: Path) -> None:
+    (tmp_path / "statistics.json").write_text("{}")
+    with pytest.raises(UsageError, match="rename the file"):
+        files(tmp_path, code=".")

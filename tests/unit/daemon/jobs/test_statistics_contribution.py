@@ -1,0 +1,109 @@
+"""A site's answers while it reads, when its audit log fails, and under its label."""
+
+import asyncio
+import json
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+from agent.config.settings import DatasetPart, TrainingPart
+from agent.daemon.jobs import statistics_contribution
+from agent.daemon.jobs.statistics_contribution import REQUESTS_AT_ONCE_MAX, StatisticsContribution
+from agent.drivers.system.clock import wall_s
+from agent.foundation.errors import StoreFault
+from agent.identity.certificates import key_id
+from agent.training.data_statistics.request import signed_text
+from agent.wire.catalog_documents import Submitter
+from agent.wire.mesh_calls import Declined
+from agent.wire.residency_matching import Group
+from agent.wire.statistics_messages import DataSums, NoSumsYet, StatisticsWanted
+
+ME, KEY = bytes(32), Ed25519PrivateKey.from_private_bytes(bytes(32))
+
+
+def wanted(**more: object) -> StatisticsWanted:
+    text = json.dumps({"dataset": "d", "site": ME.hex(), "at": wall_s(), **more})
+    return StatisticsWanted(text, key_id(KEY.public_key()), KEY.sign(signed_text(text)))
+
+
+class PlayedSite:
+    """In Germany, with a data set that stays in the EU."""
+
+    def __init__(self) -> None:
+        self.reads, self.has_read, self.entries, self.is_full = 0, asyncio.Event(), [], False
+        self.submitters = [Submitter("submitter", "anna", KEY.public_key().public_bytes_raw())]
+        site = SimpleNamespace(
+            me=ME, identity=SimpleNamespace(claims=SimpleNamespace(name="a", jurisdiction="DE")),
+            identities=SimpleNamespace(groups=(Group("EU", ("DE", "FR")),)), trust=SimpleNamespace(admins=dict),
+            catalog=SimpleNamespace(of_kind=lambda _: self.submitters), settings=SimpleNamespace(can_train=True),
+        )  # fmt: skip
+        bound = DatasetPart(Path("/d"), residency=("EU",), statistics=("*",))
+        settings = SimpleNamespace(datasets={"d": bound}, training=TrainingPart())
+        driver = SimpleNamespace(site=site, spawn=asyncio.create_task)
+        self.answer = StatisticsContribution(settings, driver, self).answer
+
+    async def read(self, _: object) -> DataSums:
+        self.reads += 1
+        await self.has_read.wait()
+        return DataSums(20, ())
+
+    async def write(self, decision: object, _: int) -> None:
+        if self.is_full:
+            raise StoreFault("the disk is full")
+        self.entries.append(decision)
+
+    def note(self, *_: object) -> None:
+        pass
+
+
+@pytest.fixture
+def site(monkeypatch: pytest.MonkeyPatch) -> PlayedSite:
+    monkeypatch.setattr(statistics_contribution, "read_sums", (site := PlayedSite()).read)
+    site.has_read.set()
+    return site
+
+
+async def test_a_caller_that_asks_again_gets_the_sums_of_one_reading(
+    site: PlayedSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site.has_read.clear()
+    *waiting, last = (wanted(columns=[f"c{n}"]) for n in range(REQUESTS_AT_ONCE_MAX + 1))
+    with monkeypatch.context() as patch:
+        patch.setattr(statistics_contribution, "WAIT_S", 0.001)
+        for one in waiting * 2:
+            assert await site.answer(ME, one) == NoSumsYet(has_data=True)
+        assert "busy" in (await site.answer(ME, last)).reason
+    assert (site.reads, site.entries) == (1, [])
+    site.has_read.set()
+    for one in waiting:
+        assert await site.answer(ME, one) == DataSums(20, (), ("EU",))
+    assert site.reads == len(site.entries) == REQUESTS_AT_ONCE_MAX
+
+
+async def test_nothing_leaves_without_an_entry_in_the_audit_log(site: PlayedSite) -> None:
+    site.is_full = True
+    assert await site.answer(ME, wanted()) == Declined("the disk is full")
+
+
+@pytest.mark.parametrize(
+    ("residency", "kind"),
+    [([], Declined), (["DE", "US"], Declined), (["DE", "FR"], DataSums), (["EU"], DataSums)],
+)
+async def test_a_job_gets_statistics_only_if_it_stays_within_the_label(
+    site: PlayedSite, residency: list[str], kind: type
+) -> None:
+    assert isinstance(await site.answer(ME, wanted(is_for_job=True, residency=residency)), kind)
+
+
+async def test_a_changed_request_and_a_removed_submitter_are_refused(site: PlayedSite) -> None:
+    signed = wanted(columns=["age"])
+    changed = StatisticsWanted(
+        signed.request.replace("age", "hiv"), signed.author, signed.signature
+    )
+    assert "not signed" in (await site.answer(ME, changed)).reason
+    site.submitters = [replace(site.submitters[0], is_active=False)]
+    assert "not signed" in (await site.answer(ME, signed)).reason
+    assert site.reads == 0
