@@ -23,7 +23,7 @@ class ModelKind:
     # --- its worker ---
     worker: str
     """Module that runs it."""
-    settings: Literal["onnx", "code", "language", "upstream", "llama_server"]
+    settings: Literal["onnx", "code", "language", "pipeline", "upstream", "llama_server"]
     """The message of ``wire/worker_settings.py`` that the worker starts with."""
     is_shared: bool = False
     """All its models run in the same workers; otherwise each has processes of its own."""
@@ -82,7 +82,7 @@ GGUF: Final = ModelKind(
     streams=True, takes_text=True, passes_through=True,
 )  # fmt: skip
 PIPELINE: Final = ModelKind(
-    name="pipeline", mark="@pipeline", worker="agent.workers.pipelines.pipeline_worker", settings="language",
+    name="pipeline", mark="@pipeline", worker="agent.workers.pipelines.pipeline_worker", settings="pipeline",
     is_concurrent=True, tries_gpu=True, streams=True, may_transcribe=True, hears_long=True,
 )  # fmt: skip
 

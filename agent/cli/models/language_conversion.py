@@ -33,6 +33,7 @@ from agent.serving.onnx.attention_window import BEYOND_WINDOW, attention_window
 from agent.serving.onnx.graph import Unreadable
 from agent.serving.onnx.metadata_props import encoded_notes
 from agent.serving.onnx.non_onnx_file_detection import GENERATORS
+from agent.wire.limits import BLOB_BYTES_MAX
 
 EXPORTER = "agent.workers.convert.decoder_export"
 BUILDER = "agent.workers.convert.model_builder"
@@ -105,9 +106,21 @@ def converted(
             yield files
         return
     # The model builder takes over the 4 bits of GPTQ and AWQ.
+    is_default = precision is None
     precision = precision or ("int4" if config_if_any(path).get("quantization_config") else PRECISION)  # fmt: skip
     with tempfile.TemporaryDirectory(prefix="atoll-") as made:
         is_own, built = _convert(path, Path(made), precision), Path(made, "model")
+        if is_default and precision != "int4" and _weights_bytes(built) > BLOB_BYTES_MAX:
+            print(f"atoll: it is too large with {precision}, so it gets int4", file=sys.stderr)
+            shutil.rmtree(built)
+            precision = "int4"
+            _convert(path, Path(made), precision)
+        if (length := _weights_bytes(built)) > BLOB_BYTES_MAX:
+            raise UsageError(
+                f"{path} is too large with {precision}",
+                why=f"it has {length:,} bytes, and a model has at most {BLOB_BYTES_MAX:,}",
+                mend="choose a lower --precision, or push a GGUF file in parts",
+            )
         notes = _notes(built, built if path.is_file() else path, is_own=is_own)
         if report is not None and path.is_file():
             report(not_compared("transformers does not read GGUF files as llama.cpp does"))
@@ -115,6 +128,10 @@ def converted(
             report(compare(path, built / "model.onnx", notes, mend=_ELSEWHERE, is_own_rounding=is_own, precision=precision))  # fmt: skip
         with _opened(built, path, notes) as files:
             yield files
+
+
+def _weights_bytes(built: Path) -> int:
+    return sum(one.stat().st_size for one in built.glob("model.onnx.data"))
 
 
 def _convert(path: Path, folder: Path, precision: str) -> bool:

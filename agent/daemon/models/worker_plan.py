@@ -106,6 +106,7 @@ class WorkerPlan:
         if kind.settings != "upstream":
             settings: dict[str, WorkerSettings] = {
                 "onnx": ISOLATED, "code": self.code, "language": self.language,
+                "pipeline": replace(self.language, memory_bytes=self.onnx.memory_bytes),
             }  # fmt: skip
             return Launch(kind.worker, settings[kind.settings], environment)
         if (server := self.upstreams.get(version.upstream_name)) is None:

@@ -58,7 +58,7 @@ async def answer_translated(
             bytes_max = state.limits.request_bytes_max - ENVELOPE_BYTES
             chat = upstream_request(route, content, bytes_max, is_stream=is_stream)
         elif asked.model.kind.passes_through:
-            chat = server_request(route, content, is_stream=is_stream)
+            chat = server_request(route, route.with_defaults(content), is_stream=is_stream)
         else:
             chat = site_request(route, content)
         blocks = route.answer(content, asked.id, int(wall_s()))

@@ -31,19 +31,21 @@ def read_recording(file: bytes, check: Callable[[], None]) -> Array:
     Raises:
         UsageError: it is no recording, or an empty or too long one.
     """
-    samples = bytearray()
+    samples, seconds = bytearray(), 0.0
     try:
         with av.open(io.BytesIO(file), "r", options={"format_whitelist": _CONTAINERS}, metadata_errors="ignore") as opened:  # fmt: skip
             mono = av.AudioResampler("flt", "mono", RATE)
             for frame in chain(opened.decode(audio=0), [None]):  # None: what the resampler holds
                 check()
-                for part in mono.resample(frame):
-                    samples += part.to_ndarray().tobytes()
-                if len(samples) > RECORDING_S_MAX * RATE * 4:
+                # Before it is resampled: at a low rate, a single frame lasts for hours.
+                seconds += frame.samples / frame.sample_rate if frame else 0
+                if seconds > RECORDING_S_MAX:
                     raise UsageError(
                         f"the recording is longer than {RECORDING_S_MAX} s", mend="send it in parts"
                     )
-    except (av.FFmpegError, IndexError, ValueError):
+                for part in mono.resample(frame):
+                    samples += part.to_ndarray().tobytes()
+    except (av.FFmpegError, IndexError, ValueError, ZeroDivisionError):
         raise UsageError(
             "the file is no recording, or is damaged",
             mend="send WAV, MP3, M4A, FLAC, Ogg or WebM, as in curl -F audio=@speech.mp3",

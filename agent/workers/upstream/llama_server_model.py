@@ -17,6 +17,7 @@ CACHE_TOKENS_MIN, CACHE_TOKENS_MAX = 512, 32_768
 """The server takes all memory of its cache at the start, also on a GPU, and some models are trained for a million tokens."""
 ENCODER_TOKENS_MAX: Final = 8192
 """An encoder reads a text in one step, whose memory grows with the square of this."""
+_IGNORED: Final = ("echo", "dimensions", "return_documents")
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,14 +50,23 @@ class LlamaServerModel:
             found["BATCH"] = found["UBATCH"] = min(longest, tokens, ENCODER_TOKENS_MAX)
         return {f"LLAMA_ARG_{key}": str(value) for key, value in found.items()}
 
-    def check(self, request: Mapping[str, Any]) -> None:
-        """Refuse mistakes to which the server answers with status 500, which would count against the model.
+    def prepare(self, request: dict[str, Any]) -> None:
+        """Spell a request as the server reads it, and refuse what the server would ignore or answer with status 500.
+
+        That status would count against the model.
 
         Raises:
             UsageError: says what is wrong.
         """
         task = request.get("task")
         check_task({"task": task if task in (EMBED, RERANK) else GENERATE}, self.task)
+        for name in filter(request.get, _IGNORED):
+            raise UsageError(
+                f"{name} is not supported for this model",
+                why="llama-server would ignore it",
+                mend="leave it out, or push the model's Hugging Face folder, or its GGUF file with --convert",
+            )
+        _force_tool(request)
         for url in _pictures(request):
             if PROJECTOR not in self.files:
                 raise UsageError(
@@ -91,6 +101,22 @@ def read_model(descriptors: Sequence[int]) -> LlamaServerModel:
     if projectors := headers.keys() - parts.keys():
         files[PROJECTOR] = min(projectors)
     return LlamaServerModel(files, ordered[0], task_of(ordered))
+
+
+def _force_tool(request: dict[str, Any]) -> None:
+    """Offer only the tool that ``tool_choice`` names: the server takes any object there for ``auto``."""
+    if not isinstance(choice := request.get("tool_choice"), dict):
+        return
+    name = _function_name(choice)
+    request["tools"] = [one for one in _listed(request, "tools") if name and _function_name(one) == name]  # fmt: skip
+    request["tool_choice"] = "required"
+    if not request["tools"]:
+        raise UsageError("tool_choice names no function among the tools")
+
+
+def _function_name(tool: Any) -> Any:
+    function = tool.get("function") if isinstance(tool, dict) else None
+    return function.get("name") if isinstance(function, dict) else None
 
 
 def _pictures(request: Mapping[str, Any]) -> Iterator[str]:

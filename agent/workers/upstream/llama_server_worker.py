@@ -45,7 +45,7 @@ class LlamaServerWorker(ModelServerWorker):
         signature = language_signature(message.name, message.version, (), model.task)
         self._requests = ServerRequests(
             self._server, message.name, signature, message.site, self._has_failed.set,
-            check=model.check, on_cut_off=self._end_if_crashed,
+            prepare=model.prepare, on_cut_off=self._end_if_crashed,
         )  # fmt: skip
         loaded = ModelLoaded(
             message.key, ("llama-server",), signature.metadata().decode(), ASSUMED_US

@@ -77,7 +77,7 @@ class ServerRequests:
         site: str,
         on_unreachable: Callable[[], None],
         *,
-        check: Callable[[dict[str, Any]], None] = lambda _: None,
+        prepare: Callable[[dict[str, Any]], None] = lambda _: None,
         on_cut_off: Callable[[], None] = lambda: None,
     ) -> None:
         """Prepare to answer.
@@ -88,12 +88,12 @@ class ServerRequests:
             signature: as ``language_signature`` returns it.
             site: this site's name, for answers.
             on_unreachable: called when the server does not answer.
-            check: raises for a request that is not to be passed on.
+            prepare: changes a request before it is passed on, or raises.
             on_cut_off: called when the server has dropped a request, which still counts as running.
         """
         self.server, self._model, self._signature = server, model, signature
         self._site, self._on_unreachable = site, on_unreachable
-        self._check_request, self._on_cut_off = check, on_cut_off
+        self._prepare, self._on_cut_off = prepare, on_cut_off
         self._is_upstream = UPSTREAM in dict(signature.notes)
         """Whether the operator runs the server. Any other gets no request in the client's API."""
         self._running: set[_Exchange] = set()
@@ -164,7 +164,7 @@ class ServerRequests:
     def _answer(self, work: Work, request: InferRequest, content: Any) -> None:
         if not isinstance(content, dict):
             raise UsageError("the request is not a JSON object")
-        self._check_request(content)
+        self._prepare(content)
         task = content.pop("task", "")
         if self._is_upstream and (original := read_original(task)) is not None:
             path, given, untranslated = original

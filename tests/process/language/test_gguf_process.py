@@ -158,6 +158,12 @@ def test_the_clients_of_responses_and_messages_get_what_a_chat_completion_writes
             with client.messages.stream(model="seeing", messages=messages, max_tokens=16, extra_body={"temperature": 0}) as stream:  # fmt: skip
                 return stream.get_final_text()
 
+        why = {"model": "seeing", "messages": [{"role": "user", "content": "Why?"}]}
+        default, off, on = (
+            client.messages.count_tokens(**why, **more).input_tokens
+            for more in ({}, {"thinking": {"type": "disabled"}}, {"thinking": {"type": "adaptive"}})
+        )
+        assert default == off > on
         source = {"type": "base64", "media_type": "image/png", "data": url.partition(",")[2]}
         assert answer(source) == expected
         with pytest.raises(anthropic.BadRequestError, match="fetches nothing"):

@@ -13,7 +13,7 @@ WIDTH, HEADS, LAYERS, EXPERTS, CONTEXT = 64, 2, 6, 4, 512
 _SHOWN = [*range(33, 127), *range(161, 173), *range(174, 256)]
 TOKENS = ["<s>", "</s>", *map(chr, _SHOWN), *(chr(256 + n) for n in range(256 - len(_SHOWN))), "ĠĠ"]
 """Bytes as GPT-2 spells them, and one merge."""
-TEMPLATE = "{% for one in messages %}{{ one.role }}: {{ one.content }}\n{% endfor %}{% if add_generation_prompt %}assistant:{% endif %}"
+TEMPLATE = "{% for one in messages %}{{ one.role }}: {{ one.content }}\n{% endfor %}{% if add_generation_prompt %}assistant:{% if enable_thinking is false and messages[0].content == 'Why?' %}<think></think>{% endif %}{% endif %}"
 
 _SQUARE, _ROW, _HEAD = (WIDTH, WIDTH), (WIDTH,), (WIDTH // HEADS,)
 _QKV = dict.fromkeys(("attn_q", "attn_k", "attn_v"), _SQUARE)

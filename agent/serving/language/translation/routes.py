@@ -41,6 +41,10 @@ class Route:
     count: Mapping[str, Any] | None = None
     """The other fields of the answer, if it is only the number of the prompt's tokens."""
 
+    def with_defaults(self, content: Mapping[str, Any]) -> Json:
+        """Return the request for a model that sites run."""
+        return {**(self.defaults or {}), **without_nulls(content)}
+
     def original(self, content: Mapping[str, Any]) -> Json:
         """Return the request for an upstream that has this route.
 
@@ -75,7 +79,7 @@ def site_request(route: Route, content: Mapping[str, Any]) -> Json:
     Raises:
         UsageError: the text names what is not supported.
     """
-    chat = route.chat({**(route.defaults or {}), **without_nulls(route.original(content))})
+    chat = route.chat(route.with_defaults(route.original(content)))
     return chat if route.count is None else {**chat, **COUNT_ONLY}
 
 

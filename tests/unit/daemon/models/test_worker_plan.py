@@ -16,7 +16,7 @@ from agent.config.settings import (
 )
 from agent.daemon.models.worker_plan import WorkerPlan, worker_plan
 from agent.wire.catalog_documents import ModelVersion
-from agent.wire.model_kinds import CODE, KINDS, LANGUAGE, UPSTREAM, ModelKind
+from agent.wire.model_kinds import CODE, KINDS, LANGUAGE, PIPELINE, UPSTREAM, ModelKind
 from agent.wire.worker_messages import TO_WORKER
 from agent.wire.worker_settings import OnnxSettings, UpstreamSettings
 
@@ -92,6 +92,11 @@ def test_the_operators_limits_reach_the_dedicated_workers() -> None:
     assert (language.settings.cache_bytes, language.settings.gpu_memory_bytes) == (7, 8)
     assert [*language.environment] == ["GLIBC_TUNABLES"]
     assert 2 <= plan().processes <= 8
+
+
+def test_the_worker_that_decodes_the_files_of_clients_has_the_operators_memory_limit() -> None:
+    launch = plan(worker_memory_bytes=1 << 30).dedicated(VERSION.as_kind(PIPELINE))
+    assert launch.settings.memory_bytes == 1 << 30
 
 
 def test_a_trial_has_the_limits_of_the_shared_workers_and_one_thread() -> None:

@@ -7,6 +7,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from agent.cli.models import language_conversion
+from agent.foundation.errors import UsageError
 from agent.serving.onnx.attention_window import BEYOND_WINDOW
 from agent.serving.onnx.graph import read_graph
 from agent.serving.onnx.half_attention import with_half_attention
@@ -22,6 +24,7 @@ from agent.workers.runtime.exceptions import RunFailed
 from tests.unit.workers.memory_of_a_gpu import HostMemory
 from tests.unit.workers.small_gguf import small_gguf
 from tests.unit.workers.tiny_generators import (
+    add_tokenizer,
     as_gguf,
     change_config,
     change_tensors,
@@ -150,6 +153,20 @@ def test_older_configurations_are_read_as_transformers_reads_them(
     )  # fmt: skip
     change_config(tmp_path, *left_out, **older)
     check_folder(tmp_path)
+
+
+def test_a_model_that_is_too_large_with_the_default_gets_four_bits(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tiny_generator(tmp_path, "llama")
+    add_tokenizer(tmp_path)
+    main(tmp_path, tmp_path / "small", "int4")
+    length = (tmp_path / "small/model.onnx.data").stat().st_size
+    monkeypatch.setattr(language_conversion, "BLOB_BYTES_MAX", length)
+    with language_conversion.converted(tmp_path) as (_, weights):
+        assert weights.bytes == length
+    with pytest.raises(UsageError, match="too large with int8"), language_conversion.converted(tmp_path, None, "int8"):  # fmt: skip
+        pass
 
 
 def test_a_trained_head_is_used_although_the_configuration_ties_it(tmp_path: Path) -> None:

@@ -1,6 +1,8 @@
 """Sound files of the usual formats become the same samples, and the spectrogram is that of transformers."""
 
 import io
+import tracemalloc
+import wave
 
 import av
 import numpy as np
@@ -19,11 +21,11 @@ def go_on() -> None: ...
 
 def tone(container: str, codec: str, seconds: float = 1) -> bytes:
     """Return 440 Hz in stereo."""
-    wave = (np.sin(np.arange(48_000 * seconds) * 2 * np.pi * 440 / 48_000) / 2).astype(np.float32)
+    sine = (np.sin(np.arange(48_000 * seconds) * 2 * np.pi * 440 / 48_000) / 2).astype(np.float32)
     file = io.BytesIO()
     with av.open(file, "w", container) as written:
         stream = written.add_stream(codec, 48_000)
-        frame = av.AudioFrame.from_ndarray(np.stack([wave, wave]), "fltp", "stereo")
+        frame = av.AudioFrame.from_ndarray(np.stack([sine, sine]), "fltp", "stereo")
         frame.sample_rate, frame.pts = 48_000, 0
         written.mux(stream.encode(frame) + stream.encode(None))
     return file.getvalue()
@@ -46,6 +48,20 @@ def test_other_files_and_endless_recordings_are_refused(monkeypatch: pytest.Monk
     monkeypatch.setattr(recordings, "RECORDING_S_MAX", 1)
     with pytest.raises(UsageError, match="longer than 1 s"):
         read_recording(tone("flac", "flac", 2), go_on)
+
+
+def test_a_single_frame_that_lasts_too_long_is_refused_before_it_takes_memory(monkeypatch) -> None:
+    monkeypatch.setattr(recordings, "RECORDING_S_MAX", 1)
+    with wave.open(file := io.BytesIO(), "w") as written:
+        written.setparams((1, 2, 10, 0, "NONE", ""))
+        written.writeframes(bytes(2000))
+    tracemalloc.start()
+    try:
+        with pytest.raises(UsageError, match="longer than 1 s"):
+            read_recording(file.getvalue(), go_on)
+        assert tracemalloc.get_traced_memory()[1] < 2 * RATE * 4
+    finally:
+        tracemalloc.stop()
 
 
 def test_the_spectrogram_of_a_long_recording_is_that_of_transformers() -> None:

@@ -43,15 +43,31 @@ def test_the_caches_together_keep_to_the_memory_for_texts(
 
 def test_pictures_need_a_projector_and_must_be_in_the_request() -> None:
     request = {"messages": about("data:image/png;base64,AAAA")}
-    model(1, PROJECTOR).check(request)
+    model(1, PROJECTOR).prepare(request)
     with pytest.raises(UsageError, match="takes no pictures"):
-        model().check(request)
+        model().prepare(request)
     for url in ("https://example.org/a.png", "file:///a.png"):
         with pytest.raises(UsageError, match="fetches nothing"):
-            model(1, PROJECTOR).check({"messages": about(url)})
-    model().check({"messages": [{"content": "https://example.org"}, None, 3, {"type": []}]})
+            model(1, PROJECTOR).prepare({"messages": about(url)})
+    model().prepare({"messages": [{"content": "https://example.org"}, None, 3, {"type": []}]})
 
 
 def test_a_request_for_another_task_is_told_the_right_path() -> None:
     with pytest.raises(UsageError, match="/v1/chat/completions"):
-        model().check({"task": "embedding", "input": "text"})
+        model().prepare({"task": "embedding", "input": "text"})
+
+
+def test_a_tool_that_is_forced_is_the_only_one_and_required() -> None:
+    f, g = ({"type": "function", "function": {"name": name}} for name in "fg")
+    model().prepare(request := {"tools": [f, g], "tool_choice": g})
+    assert request == {"tools": [g], "tool_choice": "required"}
+    for choice in (g, {}, {"type": "allowed_tools"}):
+        with pytest.raises(UsageError, match="names no function"):
+            model().prepare({"tools": [f, 3], "tool_choice": choice})
+
+
+@pytest.mark.parametrize("name", ["echo", "dimensions", "return_documents"])
+def test_a_parameter_that_the_server_would_ignore_is_refused(name: str) -> None:
+    model().prepare({name: None})
+    with pytest.raises(UsageError, match=f"{name} is not supported"):
+        model().prepare({name: 1})
