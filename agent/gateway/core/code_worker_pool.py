@@ -22,7 +22,7 @@ from agent.serving.admission import Admission, Ticket, flow_requests_max
 from agent.serving.error_responses import OK, DeadlineExceeded, RequestLost
 from agent.serving.fair_queue import QueueTurn
 from agent.serving.language.model_interface import UPSTREAM
-from agent.serving.language.token_cost import SLOWING, TokenMeter, TokenTimes
+from agent.serving.language.token_cost import FADE_S, SLOWING, TokenMeter, TokenTimes
 from agent.serving.model_signature import LANGUAGE, signature_of_metadata
 from agent.serving.python_function_signature import kinds_of
 from agent.wire.gateway_control_messages import LocalModel
@@ -82,7 +82,7 @@ class CodeWorkerPool:
         """Whether a request may get several answers."""
         self.meter: TokenMeter | None = None
         """Measures the times of a language model; None for code."""
-        self._measured_at = monotonic_s()
+        self._measured_at, self._has_measured = monotonic_s(), False
         self._metadata = ""
         self._places: FairPlaces[CodeProcess] = FairPlaces(flow_max=_flow_processes_max)
         self._servers = servers
@@ -101,6 +101,12 @@ class CodeWorkerPool:
     def is_up(self) -> bool:
         """Whether requests are accepted."""
         return bool(self._processes) or self._restart is not None
+
+    @property
+    def awaits_measurement(self) -> bool:
+        """Whether it is idle, and no recent answer has shown how fast it is."""
+        is_known = self._has_measured and monotonic_s() - self._measured_at < FADE_S
+        return not (is_known or self.admission.in_flight)
 
     @property
     def token_times(self) -> TokenTimes | None:
@@ -144,7 +150,7 @@ class CodeWorkerPool:
     def measure(self, reply: Reply, ticket: Ticket) -> None:
         """Learn from the last answer how long a language model takes."""
         if self.meter is not None and reply.status == OK:
-            self._measured_at = monotonic_s()
+            self._measured_at, self._has_measured = monotonic_s(), True
             running = 1 + sum(one.turn is not None for one in self._processes)
             self.meter.add(reply.ran, min(max(running, 2 - ticket.is_alone), self.runners))
 

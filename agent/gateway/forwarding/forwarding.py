@@ -145,6 +145,10 @@ class Forwarding:
         key, state = routing.model.key, self._state
         if routing.hops or not state.router.is_served_elsewhere(key):
             return False
+        pool = state.code.pools.get(key) if routing.model.kind.passes_through else None
+        if pool is not None and pool.awaits_measurement:
+            # A model server's speed is only assumed, and would stay so if its requests went elsewhere.
+            return False
         admission, runners = state.queue(key)
         wait_ms = admission.wait_s(runners) * 1000
         if (service_us := state.text_us(routing)) is not None:

@@ -190,18 +190,20 @@ def test_a_model_survives_the_end_of_its_servers_and_a_damaged_file(
     assert server_of(berlin, "phi:1").pid != killed.pid
 
     # A request that crashes a server is not tried at the next one.
-    crashing, other = server_of(berlin, "phi:1"), server_of(munich, "phi:1")
-    wait_for(lambda: written(berlin, "phi")[0] == "berlin", 30, of=sites)
-    crashing.suspend()
+    servers = {site: server_of(site, "phi:1") for site in (berlin, munich)}
+    for server in servers.values():
+        server.suspend()
     with ThreadPoolExecutor() as pool:
         asked = pool.submit(ask, berlin, "phi", prompt=PROMPT, user="x" * 2 * CHECK_BYTES_MAX)
-        wait_for(lambda: has_request(crashing.parent()), 30, of=sites)
-        crashing.send_signal(signal.SIGABRT)
-        crashing.resume()
+        (chosen,) = wait_for(lambda: [site for site, one in servers.items() if has_request(one.parent())], 30, of=sites)  # fmt: skip
+        servers[chosen].send_signal(signal.SIGABRT)
+        for server in servers.values():
+            server.resume()
         status, _, text = asked.result()
     assert (status, "ended its process" in text) == (500, True), text
-    assert server_of(munich, "phi:1") == other
-    wait_for(lambda: written(berlin, "phi")[0] == "berlin", 60, of=sites)
+    for site, server in servers.items():
+        wait_for(lambda site=site, server=server: (server_of(site, "phi:1") == server) == (site is not chosen), 60, of=sites)  # fmt: skip
+    wait_until_ready(sites, "phi", WITH)
 
     # The server fails to start again, so the site checks the files and fetches the damaged one.
     os.truncate(damaged := blob(berlin, row["more_files"][-1]), 100)

@@ -15,6 +15,7 @@ from agent.gateway.forwarding.prefix_aware_routing import PrefixAwareRouting
 from agent.routing.site_eligibility import RoutingRequest, evaluate_local
 from agent.serving.admission import Admission
 from agent.serving.language.model_interface import language_signature
+from agent.serving.shared_memory_doorbell import NOT_RUN
 from agent.wire.gateway_control_messages import (
     KnownModel,
     LocalModel,
@@ -61,11 +62,11 @@ class Site:
         self.texts = PrefixAwareRouting(self.state)
         self.forwarding = Forwarding(self.state, Mock(under_way={}), Mock())
 
-    def ask(self, prompt: str, answered_by: str) -> str:
+    def ask(self, prompt: str, answered_by: str, model: KnownModel = MODEL) -> str:
         """Return the site that is best for a request, which another one answers."""
         content = json.dumps({"prompt": prompt, "max_tokens": 10})
         body = json.dumps({"inputs": [{"data": [content]}]}).encode()
-        request = InferenceRequest("r", RoutingRequest(MODEL), None, body, time.monotonic() + 9)
+        request = InferenceRequest("r", RoutingRequest(model), None, body, time.monotonic() + 9)
         text = self.texts.read(request)
         routing = replace(request.routing, text=text.length)
         local = evaluate_local(self.state.view, routing, is_worker_up=True)
@@ -78,6 +79,14 @@ class Site:
 def test_a_long_prompt_goes_to_a_faster_site(words: int, best: str) -> None:
     site = Site(remote(1, times_faster=1), remote(2, times_faster=2))
     assert site.ask("word " * words, "home") == best
+
+
+@pytest.mark.parametrize("kind", ["gguf", "upstream"])
+def test_a_model_server_gets_a_request_before_it_counts_as_slow(kind: str) -> None:
+    site, model = Site(remote(1, times_faster=9)), replace(MODEL, kind_name=kind)
+    assert site.ask("one " * 1000, "home", model) == "home"
+    site.state.code.pools[KEY].measure(Mock(status=200, ran=NOT_RUN), Mock(is_alone=True))
+    assert site.ask("two " * 1000, "s1", model) == "s1"
 
 
 def test_a_conversation_returns_to_where_it_was() -> None:
