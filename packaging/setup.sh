@@ -160,7 +160,7 @@ requirements_of_demo() {
 import tomllib
 project = tomllib.load(open("pyproject.toml", "rb"))["project"]
 wanted = project["dependencies"] + project["optional-dependencies"]["demo"]
-print(*(one for one in wanted if not one.startswith(("llguidance", "tokenizers"))), sep="\n")'
+print(*(one for one in wanted if not one.startswith(("huggingface-hub", "llguidance", "tokenizers"))), sep="\n")'
 }
 
 install_for_demo() {

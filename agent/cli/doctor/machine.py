@@ -22,13 +22,13 @@ SQLITE_MIN = (3, 37, 0)
 """STRICT tables (sqlite.org/stricttables.html)."""
 ONNXRUNTIME_PACKAGES = ("onnxruntime", "onnxruntime-gpu")
 PACKAGES = (
-    "aiohttp", "cryptography", "grpcio", "iso3166", "jinja2", "llguidance", "msgpack", "numpy",
-    "nvidia-ml-py", "orjson", "packaging", "protobuf", "psutil", "python-multipart", "rich",
+    "aiohttp", "cryptography", "grpcio", "huggingface-hub", "iso3166", "jinja2", "llguidance", "msgpack",
+    "numpy", "nvidia-ml-py", "orjson", "packaging", "protobuf", "psutil", "python-multipart", "rich",
     "sqlite-utils", "tokenizers", "uvloop", "zeroconf",
 )  # fmt: skip
 """What the package itself needs; a test compares them with pyproject.toml."""
-LANGUAGE_PACKAGES = frozenset({"llguidance", "tokenizers"})
-"""Those of them that only language models need, and that `make demo` leaves out."""
+LANGUAGE_PACKAGES = frozenset({"huggingface-hub", "llguidance", "tokenizers"})
+"""Those of them that only language models and ``hf:`` need, and that `make demo` leaves out."""
 DEMO_STAMP = ".ready-for-demo"
 """The file with which ``packaging/setup.sh`` marks the demo's virtual environment."""
 TRAINING_PACKAGES = ("torch", "safetensors", "onnx", "onnxscript")

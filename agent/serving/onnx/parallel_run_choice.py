@@ -11,8 +11,8 @@ SLOW_US = 5000
 GAIN_MIN = 0.9
 """Several threads must take at most this share of the CPU time that one takes."""
 SMOOTHING = 0.25
-PAUSE_S = 10.0
-"""Time until several threads are tried again, after they were not faster."""
+PAUSE_RUNS, PAUSE_S_MAX = 50, 10.0
+"""Several threads that were not faster are tried again after so many times their last run, so that trying costs little."""
 MEASURE_AGAIN_RUNS = 500
 """After so many runs on several threads, one has a single thread again: too seldom for the 99th percentile. The former
 time may be that of a cold run, or of another version."""
@@ -76,5 +76,6 @@ class ParallelChoice:
         times.parallel = known + SMOOTHING * (run_us / (input_bytes or 1) - known)
         times.runs += 1
         if times.parallel > GAIN_MIN * times.single:
-            times.parallel, times.paused_until = 0.0, now + PAUSE_S
+            pause_s = min(PAUSE_RUNS * run_us / 1e6, PAUSE_S_MAX)
+            times.parallel, times.paused_until = 0.0, now + pause_s
         return round(times.single * (input_bytes or 1))

@@ -136,7 +136,8 @@ def write_decoder(weights: DecoderWeights, folder: Path, precision: str = "int8"
 def _layers(graph: _Graph) -> tuple[int, int]:
     """Add everything from the tokens to their scores; return the numbers of tokens and of heads with keys."""
     shape, node = graph.shape, graph.node
-    one, last = graph.constant("one", np.array([1])), graph.constant("last", np.array([-1]))
+    one = graph.constant("one", np.array([1]))
+    graph.constant("last", np.array([-1]))
     lengths = node("ReduceSum", ["attention_mask", one], "lengths", keepdims=0)
     node("Cast", [node("Sub", [lengths, one], "before")], "seqlens", to=TensorProto.INT32)
     total = node("Shape", ["attention_mask"], "total_long", start=1)
@@ -153,6 +154,9 @@ def _layers(graph: _Graph) -> tuple[int, int]:
         layer = f"model.layers.{number}"
         x, normed = _added(graph, x, branch, f"{layer}.input_layernorm")
         branch, kv_heads = _attention(graph, normed, number)
+        if number == len(shape.layers) - 1:  # only the last token's scores are of interest
+            x, branch = (node("Gather", [each, "last"], f"{each}.last", axis=1) for each in (x, branch))  # fmt: skip
+        branch = graph.projection(branch, f"{layer}.self_attn.o_proj")[0]
         norm = f"{layer}.post_attention_layernorm"
         if shape.is_gemma:
             branch, norm = _normed(graph, branch, norm), f"{layer}.pre_feedforward_layernorm"
@@ -161,9 +165,7 @@ def _layers(graph: _Graph) -> tuple[int, int]:
         if shape.is_gemma:
             branch = _normed(graph, branch, f"{layer}.post_feedforward_layernorm")
     _, normed = _added(graph, x, branch, "model.norm")
-    # Only the last token's scores are of interest.
-    final = node("Gather", [normed, last], "final", axis=1)
-    scores = graph.product(final, head, "uncapped" if shape.score_cap else "logits")
+    scores = graph.product(normed, head, "uncapped" if shape.score_cap else "logits")
     if shape.score_cap:
         shares = node("Tanh", [graph.times(scores, 1 / shape.score_cap, "shares")], "capped")
         graph.times(shares, shape.score_cap, "logits")
@@ -171,7 +173,7 @@ def _layers(graph: _Graph) -> tuple[int, int]:
 
 
 def _attention(graph: _Graph, x: str, number: int) -> tuple[str, int]:
-    """Add a layer's attention; return its result and the number of heads with keys.
+    """Add a layer's attention up to its last matrix; return its result and the number of heads with keys.
 
     Queries get their factor in their weights. Only without a factor of its own does ONNX Runtime's attention multiply a single
     query by the keys where they are. Otherwise it copies them first.
@@ -203,7 +205,7 @@ def _attention(graph: _Graph, x: str, number: int) -> tuple[str, int]:
         num_heads=shape.heads, kv_num_heads=kv_heads, do_rotary=1, local_window_size=own.window,
         rotary_interleaved=int(shape.is_interleaved), scale=1.0, softcap=float(shape.attention_cap) or None,
     )  # fmt: skip
-    return graph.projection(attention, f"{name}.o_proj")[0], kv_heads
+    return attention, kv_heads
 
 
 def _gated(graph: _Graph, x: str, layer: str) -> str:

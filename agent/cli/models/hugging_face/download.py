@@ -7,6 +7,7 @@ import shutil
 import tempfile
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
@@ -56,6 +57,8 @@ def downloaded(reference: str, *, wants_projector: bool = False) -> Iterator[Dow
         )
     repository, revision, wanted = parts[1], parts[2], parts[3] or ""
     os.environ.setdefault("HF_HUB_DISABLE_TELEMETRY", "1")
+    if find_spec("huggingface_hub") is None:  # as in the demo's environment
+        raise UsageError("hf: needs the package huggingface-hub", mend="run `make venv`")
     import huggingface_hub as hub  # noqa: PLC0415 - it takes half a second
 
     with contextlib.ExitStack() as stack:

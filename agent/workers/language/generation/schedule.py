@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 BESIDE_S, ALONE_S = 0.15, 0.4
 """Duration of a piece while others generate, and while nobody does: others wait for it, and so do new requests."""
-PIECE_MIN, PIECE_MAX = 8, 64
+PIECE_MIN, PIECE_MAX = 8, 128
 """Fewest and most tokens of a piece: shorter ones take almost as long, and longer ones need more memory."""
 GPU_PIECE_MAX = 512
 """The same on a GPU, which is busy only with hundreds of tokens, and whose attention takes little memory; llama.cpp's default."""

@@ -1,6 +1,8 @@
 """Several threads are used for a run only while that is measured to be faster."""
 
-from agent.serving.onnx.parallel_run_choice import PAUSE_S, ParallelChoice
+import pytest
+
+from agent.serving.onnx.parallel_run_choice import ParallelChoice
 
 SMALL, LARGE = 1000, 1_000_000
 
@@ -24,14 +26,15 @@ def test_several_threads_stay_while_they_are_faster_even_after_one_slow_run() ->
         assert choice.is_worthwhile(LARGE, 0.0)
 
 
-def test_several_threads_that_gain_nothing_pause_and_are_tried_again() -> None:
+@pytest.mark.parametrize(("run_us", "pause_s"), [(100_000, 5), (900_000, 10)])
+def test_several_threads_that_gain_nothing_pause_and_are_tried_again(run_us, pause_s) -> None:
     choice, runs = measured(), 0
     while choice.is_worthwhile(LARGE, 5.0) and runs < 100:
-        choice.record_parallel(LARGE, 100_000, 5.0)
+        choice.record_parallel(LARGE, run_us, 5.0)
         runs += 1
     assert runs < 10
-    assert not choice.is_worthwhile(LARGE, 4.0 + PAUSE_S)
-    assert choice.is_worthwhile(LARGE, 5.0 + PAUSE_S)
+    assert not choice.is_worthwhile(LARGE, 4.0 + pause_s)
+    assert choice.is_worthwhile(LARGE, 5.0 + pause_s)
 
 
 def test_a_time_that_was_measured_too_long_is_corrected() -> None:

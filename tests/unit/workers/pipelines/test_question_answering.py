@@ -13,6 +13,7 @@ import transformers
 from transformers.pipelines.document_question_answering import select_starts_ends
 
 from agent.foundation.errors import UsageError
+from agent.workers.pipelines.question_answering import ANSWERS_MAX
 from tests.unit.workers.small_pipelines import CONTEXT, TEXT, converted, like, text_folder
 
 pytestmark = pytest.mark.slow
@@ -76,3 +77,8 @@ def test_what_cannot_be_answered_is_refused(
 ) -> None:
     with pytest.raises(UsageError, match=told):
         ours.answer(question, context)
+
+
+def test_more_answers_than_the_limit_are_refused(ours: Any) -> None:
+    with pytest.raises(UsageError, match="top_k"):
+        ours.answer(TEXT, CONTEXT, top_k=ANSWERS_MAX + 1)
