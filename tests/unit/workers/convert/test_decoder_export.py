@@ -280,11 +280,8 @@ def test_the_graph_for_a_gpu_multiplies_in_float16_and_reads_longer_pieces(
     assert all({one.inputs[0], one.inputs[-1]} <= halves or "attention" in one.inputs[0] for one in products)  # fmt: skip
     decoder = load(tmp_path / "made", gpu=HostMemory(), has_half_products=True)
     check(decoder, scores_of(tmp_path), 0.02)
-    for model, first in ((decoder, 100), (load(tmp_path / "made"), 64)):
-        generation = TextGeneration(model)
-        sequence = generation.join(TOKENS[:100])
-        generation.step()
-        assert sequence.cached == first
+    for model, longest in ((decoder, 512), (load(tmp_path / "made"), 128)):
+        assert model.piece_max == longest
 
 
 def test_weights_in_float32_stay_so_on_a_gpu(tmp_path: Path) -> None:

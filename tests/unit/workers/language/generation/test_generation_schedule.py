@@ -4,7 +4,7 @@ import random
 
 from agent.workers.language.generation.schedule import TOKEN_S, Schedule, Step, TokenSequence
 
-PIECE_BESIDE, PIECE_ALONE = 48, 64
+PIECE_BESIDE, PIECE_ALONE = 48, 128
 """Tokens of a piece at the speed that is assumed first."""
 
 
@@ -53,7 +53,7 @@ def test_a_short_prompt_passes_a_long_one_that_has_just_begun_but_not_one_that_i
 
 
 def test_a_slower_model_reads_shorter_pieces_and_a_faster_one_longer() -> None:
-    for token_s, piece in ((0.02, 20), (0.0002, 64)):
+    for token_s, piece in ((0.02, 20), (0.0002, 128)):
         schedule = Schedule(2)
         joined(schedule, 5000)
         steps = [advance(schedule, token_s) for _ in range(9)]
