@@ -22,6 +22,8 @@ LINES_MAX: Final = 100_000
 """Lines of a report, one for each receiver and label; together about 30 MB."""
 
 ANSWERED: Final = "200"
+STATISTICS_OF: Final = "statistics of "
+"""Start of the detail of an entry for the sums of a data set. Its kind is ``other``, which every release can read."""
 
 
 class Receiver(NamedTuple):
@@ -110,6 +112,8 @@ class EgressReport:
             return  # the data of other sites
         if one.kind == "outcome":
             kind, counted = "forward", Sum(0, 0, one.detail == ANSWERED, one.bytes)
+        elif one.kind == "other" and one.detail.startswith(STATISTICS_OF):
+            kind, counted = "statistics", Sum(1, one.bytes)
         else:
             kind, counted = one.kind, Sum(1, one.bytes)
         key = _Key(kind, one.label, one.receiver, one.name, folded(one.place), one.allowed_by)

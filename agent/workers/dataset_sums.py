@@ -68,7 +68,9 @@ def main() -> None:
     given = unpack(SumsRequest, sys.stdin.buffer.read())
     found: DataSums | SumsFailed
     try:
-        confine(read=paths_read(Path(given.data.path)), memory_bytes=given.memory_bytes or None)
+        if not (path := Path(given.data.path)).exists():
+            raise Unsuitable("the file or folder of its data set is missing")
+        confine(read=paths_read(path), memory_bytes=given.memory_bytes or None)
         found = sums_of(given.data, given.allowed, parse_request(given.request))
     except (AtollError, OSError, MemoryError) as error:
         found = SumsFailed(str(error)[:1000], summary_of(error))

@@ -4,6 +4,7 @@ import asyncio
 import logging
 from dataclasses import replace
 
+from agent.audit.egress_report import STATISTICS_OF
 from agent.audit.hash_chain import Decision
 from agent.audit.refusals import TEXT_CHARS_MAX, RefusedRequests, decision_about
 from agent.config.settings import DatasetPart, SiteSettings
@@ -95,7 +96,7 @@ class StatisticsContribution:
         request, who = self.checked(sender, wanted)
         if (bound := self._settings.datasets.get(request.dataset)) is None:
             return NoSumsYet(has_data=False)
-        what = f"statistics of {request.dataset}"
+        what = STATISTICS_OF + request.dataset
         if why := self._refusal(sender, request, bound):
             refusal = RefusedRequests(what, f"site {name_of(self._site, sender)}", f"{who}: {why}")
             self._audit.note(decision_about(refusal, self._site.me), int(wall_s() * 1000))

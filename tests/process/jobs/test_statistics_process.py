@@ -68,7 +68,7 @@ def bind(site: Daemon, hub: Daemon) -> None:
     settings += {
         "hub": f'[datasets.private]\npath = "{path}"\n',
         "berlin": f'[datasets.private]\npath = "{damaged}"\nstatistics = ["*"]\n{hidden}',
-        "paris": f'residency = ["FR"]\n{hidden}',
+        "paris": f'residency = ["FR"]\n[datasets.private]\npath = "{path}.gone"\nstatistics = ["*"]\n{hidden}',
     }.get(site.name, "")
     site.configure(settings + seeds)
 
@@ -118,6 +118,8 @@ def test_a_submitter_gets_the_statistics_of_the_pooled_rows(sites: list[Daemon])
 
     (flow,) = audited(berlin)["flows"]
     assert (flow["site"], flow["jurisdiction"]) == ("paris", "FR")
+    (line,) = berlin.json("audit", "report")["rows"]
+    assert (line["kind"], line["bytes"]) == ("statistics", flow["bytes"])
     assert flow["bytes"] > 1000
     entries = (base64.b64decode(one["entry"]) for one in berlin.get("/1/audit/entries")["rows"])
     assert b"asked by anna: 250 rows, 5 columns: age, bmi, seen, target, ward" in b"".join(entries)
@@ -142,6 +144,7 @@ def test_statistics_are_off_by_default_and_an_error_tells_no_cell(sites: list[Da
     assert (done.returncode, done.stdout) == (1, "")
     assert 'hub: its operator can allow it with statistics = ["*"]' in done.stderr
     assert "berlin: the site's data set cannot be read" in done.stderr
+    assert "paris: the file or folder of its data set is missing" in done.stderr
     assert "Secret" not in done.stderr + sites[1].log()
 
 
