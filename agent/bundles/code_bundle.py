@@ -21,6 +21,8 @@ RECIPE: Final = "code"
 
 CHECKPOINT: Final = "checkpoint"
 """An argument of ``train`` that the site gives it, if it has one: the path of a file for its checkpoint."""
+ROUND: Final = "round"
+"""Another one: the round's number. Code of earlier versions keeps its default or the job's value for that name."""
 
 WORD_CHARS_MAX: Final = 32
 """As the names of metrics."""
@@ -32,6 +34,10 @@ NEEDS_TYPES: Final = "a version of Atoll that knows types in job files"
 """Stands among the packed ``needs`` of a bundle with ``types``. Versions that would ignore them refuse the job for it."""
 NEEDS_GROUPS: Final = "a version of Atoll that knows group_column in job files"
 """As ``NEEDS_TYPES``."""
+NEEDS_ROUNDS: Final = (
+    "a version of Atoll that knows patience, start, evaluate_only and the round's number"
+)
+"""The same for a bundle with ``controls_rounds``."""
 PROCESSES_MAX: Final = 16
 """The most GPUs that a machine usually has."""
 
@@ -89,10 +95,16 @@ class CodeBundle:
     """Columns that do not get their default type, each with one of ``TYPES``."""
     group_column: Text = omitted("")
     """Rows with one value in this column are all held out, or none; empty: each row is a group."""
+    controls_rounds: bool = omitted(False)
+    """Its job has ``patience``, ``start`` or ``evaluate_only``, or its ``train`` takes ``ROUND``."""
 
     def packed(self) -> bytes:
         """The blob's bytes."""
-        used = {NEEDS_TYPES: self.types, NEEDS_GROUPS: self.group_column}
+        used = {
+            NEEDS_TYPES: self.types,
+            NEEDS_GROUPS: self.group_column,
+            NEEDS_ROUNDS: self.controls_rounds,
+        }
         return pack(replace(self, needs=(*self.needs, *filter(used.get, used))))
 
 
@@ -120,7 +132,10 @@ def parse_bundle(content: bytes) -> CodeBundle:
             f"the code names the type {min(unknown)!r}", why="a newer version may know it"
         )
     return replace(
-        bundle, needs=tuple(one for one in bundle.needs if one not in (NEEDS_TYPES, NEEDS_GROUPS))
+        bundle,
+        needs=tuple(
+            one for one in bundle.needs if one not in (NEEDS_TYPES, NEEDS_GROUPS, NEEDS_ROUNDS)
+        ),
     )
 
 

@@ -32,6 +32,8 @@ from agent.foundation.ids import Digest
 from agent.foundation.toml_reading import Between, Each, Keys, LengthLimit, Matches, read_toml
 from agent.foundation.valid_name_patterns import JURISDICTION, MODEL, NAME, SCOPE
 from agent.wire.catalog_documents import (
+    COLUMN_CHARS_MAX,
+    COLUMNS_MAX,
     PATIENCE_S,
     Body,
     Deployment,
@@ -127,6 +129,12 @@ class ModelTable:
     more_files: Annotated[tuple[str, ...], LengthLimit(MODEL_FILES_MAX - 2), Each(_IS_DIGEST)] = ()
 
 
+_IS_TEXT = Matches(
+    re.compile(rf".{{1,{COLUMN_CHARS_MAX}}}"), f"it must have 1 to {COLUMN_CHARS_MAX} characters"
+)
+_Texts = Annotated[tuple[str, ...], LengthLimit(COLUMNS_MAX), Each(_IS_TEXT)]
+
+
 @dataclass(frozen=True, slots=True)
 class RolloutTable:
     """``[deployment.MODEL.rollout]``: a ``Rollout`` without the fields that the command line fills in."""
@@ -143,6 +151,9 @@ class RolloutTable:
     accuracy_min: Annotated[float, Between(0.0, 1.0)] = 0.0
     holdout: Annotated[str, _IS_NAME_OR_EMPTY] = ""
     patience_s: Annotated[float, Between(0.0, 604_800.0)] = PATIENCE_S
+    target: Annotated[str, LengthLimit(COLUMN_CHARS_MAX)] = ""
+    inputs: _Texts = ()
+    classes: _Texts = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,6 +207,7 @@ class SubmitterTable:
 _JOB_KEYS_ADDED = (
     "is_paused", "begin_by_s", "end_by_s", "code", "best", "proximal", "round_s_max", "base",
     "precision", "wheels", "has_seed_zero", "sites_per_round", "publish_as",
+    "patience", "evaluate_only", "start", "start_job",
 )  # fmt: skip
 """Omitted if they have their default, because programs compare the output of `atoll get` with earlier ones."""
 Policies = Annotated[Mapping[str, PolicyTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_NAME)]

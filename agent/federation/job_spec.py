@@ -108,6 +108,13 @@ class JobSpec:
     """The metric that selects the best round; ``-mae``: the lowest."""
     proximal: float = 0.0
     """FedProx: how strongly local training is drawn to the round's parameters."""
+    start: Annotated[str, LengthLimit(4096)] = ""
+    """The first parameters: a job's id, perhaps with ``:best`` or ``:final``, or a safetensors file beside the job file; for
+    the agent, the digest of their blob."""
+    evaluate_only: bool = False
+    """Evaluate the first parameters at the sites, and do not train."""
+    patience: int = 0
+    """Stop after so many rounds that are no better than the best, which is then the result; 0 = never."""
     rounds: int = 10
     epochs: int = 1
     """Local epochs a round."""
@@ -159,6 +166,11 @@ class JobSpec:
     end_within_days: Annotated[float, Between(0.0, DAYS_MAX)] = 0.0
     """A job that is not over by then fails; 0 = it may take as long as it needs."""
 
+    @property
+    def controls_rounds(self) -> bool:
+        """Whether it has keys that sites of 0.1 would ignore, with a wrong result."""
+        return bool(self.patience or self.start or self.evaluate_only)
+
     def job(
         self,
         *,
@@ -169,11 +181,11 @@ class JobSpec:
         """The document's body, with what only the site can add; it has no end date yet.
 
         Raises:
-            UsageError: ``code``, ``base`` or ``wheels`` is still a path.
+            UsageError: ``code``, ``base``, ``wheels`` or ``start`` is still a path.
         """
         values = {one.name: getattr(self, one.name) for one in fields(Job) if one.name in _KEYS}
         values |= {"code": b"", "seed": self.seed or 0, "has_seed_zero": self.seed == 0}
-        for name, digest in (("base", self.base), ("wheels", self.wheels)):
+        for name, digest in (("base", self.base), ("wheels", self.wheels), ("start", self.start)):
             values[name] = _digest(name, digest) if digest else b""
         if self.code:
             values |= {"recipe": RECIPE, "code": _digest("code", self.code)}
@@ -191,6 +203,7 @@ class JobSpec:
             self,
             code=bundle.hex(),
             base="",
+            start="",
             needs=(),
             wheels="",
             classes={},
@@ -218,6 +231,7 @@ class JobSpec:
             self.time_column,
             types=tuple(self.types.items()),
             group_column=self.group_column,
+            controls_rounds=self.controls_rounds,
         )
 
     def dated(self, job: Job, now_s: float) -> Job:
@@ -237,6 +251,11 @@ def _digest(key: str, text: str) -> bytes:
     return bytes.fromhex(text)
 
 
+_WITHOUT_TRAINING: dict[str, Any] = {
+    "rounds": 1, "patience": 0, "staleness_max": 0, "outer": "none", "correction": "none", "ranges": 1, "regions": (),
+    "local_rounds_max": 0,
+}  # fmt: skip
+"""What ``evaluate_only`` sets, so that the file of a job that has trained can be used again."""
 _OF_REGIONS = {"region_sites_min", "local_rounds_max"}
 _OF_OUTER = {"outer_rate", "outer_momentum", "outer_second", "outer_floor"}
 
@@ -282,6 +301,8 @@ def parse_job_spec(raw: Mapping[str, Any], text: str = "") -> JobSpec:
             why=listed(problems, text),
             mend="correct them and submit the job again",
         )
+    if spec.evaluate_only:
+        spec = replace(spec, **_WITHOUT_TRAINING)
     return replace(
         spec,
         residency=_unique(spec.residency),
@@ -313,6 +334,17 @@ def _problems_of_sampling(raw: Mapping[str, Any]) -> Iterator[Problem]:
         yield Problem((key,), f"{key} {text}; try proximal = 0.01 instead")
 
 
+def _problems_of_evaluation(raw: Mapping[str, Any]) -> Iterator[Problem]:
+    if raw.get("evaluate_only") is not True:
+        return
+    if not raw.get("start") and not raw.get("base"):
+        text = 'would evaluate random parameters; add start = "ID" of a job, or a file'
+        yield Problem(("evaluate_only",), f"evaluate_only {text}")
+    if raw.get("publish"):
+        text = "does not go with evaluate_only, which makes no model; remove it"
+        yield Problem(("publish",), f"publish {text}")
+
+
 def _problems_together(raw: Mapping[str, Any]) -> Iterator[Problem]:
     """Problems of keys that do not fit together."""
     yield from problems_of_code(raw)
@@ -324,6 +356,7 @@ def _problems_together(raw: Mapping[str, Any]) -> Iterator[Problem]:
         text = "local_rounds_max needs staleness_max: such rounds count late"
         yield Problem(("local_rounds_max",), text)
     yield from _problems_of_sampling(raw)
+    yield from _problems_of_evaluation(raw)
     if raw.get("correction", "none") != "none":
         for key in ("regions", "staleness_max"):
             if raw.get(key):

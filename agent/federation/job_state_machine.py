@@ -35,6 +35,7 @@ from agent.federation.rounds.aggregator_watch import (
     Watchers,
     answer,
 )
+from agent.federation.rounds.early_stopping import result_of
 from agent.federation.rounds.evaluation import Evaluator
 from agent.federation.rounds.participant import Participant, Update
 from agent.federation.rounds.region_job_bridge import RegionDelegate, WholeJobLink
@@ -101,7 +102,7 @@ from agent.federation.state.job_register_transitions import (
 from agent.federation.state.region import RegionPlace, region_of, regional
 from agent.federation.state.tombstone import ended
 from agent.federation.state.tombstone import of as tombstone_of
-from agent.federation.submitted_file_fetch import BaseCopy, CodeCopy, WheelsCopy
+from agent.federation.submitted_file_fetch import BaseCopy, CodeCopy, StartCopy, WheelsCopy
 from agent.federation.time_left import TimeLeft
 from agent.foundation.database_write_requests import Put, Scalar
 from agent.foundation.ids import Digest, SiteId
@@ -209,7 +210,7 @@ class JobMachine:
         self.committee_change = CommitteeChange(env, self.register, self._adopt)
         self._submitted = [
             kind(env, rng, self._sources_of_submitted, self._files_arrived)
-            for kind in (CodeCopy, BaseCopy, WheelsCopy)
+            for kind in (CodeCopy, BaseCopy, WheelsCopy, StartCopy)
             if kind.named(job)
         ]
         self._claims = AggregatorClaim(env, self.register, rng, self._on_claimed)
@@ -396,6 +397,8 @@ class JobMachine:
         if self.is_over and self._me not in keepers:
             # These files can be large, and only a later export needs them.
             named -= {Digest(self.job.base), Digest(self.job.wheels)}
+        if self.is_over:
+            named.discard(Digest(self.job.start))
         named |= {one.contributions for one in self.history.rounds.values()} | self.history.sought()
         for value in (self.value, self.register.accepted()):
             if value is not None:
@@ -919,6 +922,7 @@ class JobMachine:
         if notice.evaluate is not None and not reason:
             is_known = self.value is not None and self.value.parameters == notice.evaluate
             if notice.model is not None and self.value is not None:
+                is_known |= result_of(self.job, self.value.best, Digest(b"")) == notice.evaluate
                 is_known &= self.value.aggregator == sender and self.value.state == "exporting"
             # Evaluate nothing before the register names these parameters, and no file but the aggregator's.
             reply = (

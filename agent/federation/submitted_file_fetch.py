@@ -1,4 +1,4 @@
-"""Brings the files to this site that were submitted with a job: its code, the fixed part of its model, and packages.
+"""Brings the files to this site that were submitted with a job: its code, packages, and parameters.
 
 The code is fetched to be read, approved, and run; the others only where the code may run and needs them, because they
 can be large.
@@ -163,6 +163,23 @@ class BaseCopy(_NeededCopy):
     def is_public(data: bytes) -> bool:
         """Whether the file was not made by a job: parameters of another job must stay within that job's residency."""
         return not safetensors_header.parse_tensor_file(data).is_from_a_job
+
+
+class StartCopy(_NeededCopy):
+    """The job's first parameters."""
+
+    bytes_max = safetensors_header.FILE_BYTES_MAX
+
+    @staticmethod
+    def named(job: Job) -> bytes:
+        """See ``SubmittedCopy``."""
+        return job.start
+
+    @staticmethod
+    def is_public(data: bytes) -> bool:
+        """See ``SubmittedCopy``."""
+        safetensors_header.check_submitted(data)
+        return True
 
 
 class WheelsCopy(_NeededCopy):

@@ -135,6 +135,8 @@ class JobRecording:
     invitations: set[tuple[int, SiteId]] = field(default_factory=set)
     """(epoch, site) of every site that acted as the aggregator."""
     sites_per_round: int = 0
+    patience: int = 0
+    evaluate_only: bool = False
     asked: set[tuple[SiteId, int]] = field(default_factory=set)
     """(site, round) of every invitation that was sent."""
     trained: set[tuple[SiteId, int]] = field(default_factory=set)
@@ -167,6 +169,7 @@ def violations(evidence: JobRecording) -> list[str]:
         *_counting(evidence),
         *_sampled(evidence),
         *_best(evidence),
+        *_stopped(evidence),
         *_sites_agree(evidence),
         *_beliefs(evidence),
         *_told(evidence),
@@ -317,23 +320,54 @@ def _sampled(evidence: JobRecording) -> Iterator[str]:
             yield f"round {number} counts {on_time} sites, not {evidence.sites_per_round}"
 
 
+def _scores(evidence: JobRecording) -> dict[int, float]:
+    """The mean score of each round's result, as far as the next round tells it."""
+    scores: dict[int, float] = {}
+    for number, (_, content) in sorted(chain(evidence)[0].items()):
+        known = [dict(entry.metrics) for entry in content.entries if not entry.round]
+        told = [(one["score"], one["holdout"]) for one in known if "score" in one]
+        if told and number > 1:
+            total = sum(weight for _, weight in told)
+            scores[number - 1] = sum(score * weight for score, weight in told) / total
+    return scores
+
+
+def last_round(evidence: JobRecording) -> int:
+    """The round after which the job has to stop, by the scores that were committed so far."""
+    scores, best = _scores(evidence) if evidence.patience else {}, 0
+    for number, score in scores.items():
+        if not best or score > scores[best]:
+            best = number
+        elif number - best >= evidence.patience:
+            return number + 1
+    return evidence.rounds
+
+
+def _stopped(evidence: JobRecording) -> Iterator[str]:
+    """Check that a job with patience stops neither early nor late, and publishes its best round."""
+    if not evidence.patience or not evidence.chosen:
+        return
+    value = max(evidence.chosen, key=lambda choice: choice.ballot).value
+    due = last_round(evidence)
+    if value.round > due or (value.state in ("exporting", "finished") and value.round != due):
+        yield f"the job has made {value.round} rounds, and had to stop after {due}"
+    if value.exported is not None and value.best is not None:
+        made = chain(evidence)[0][value.best.round][1].parameters
+        if not evidence.blobs[value.exported].endswith(made):
+            yield f"the published model is not that of the best round, {value.best.round}"
+
+
 def _best(evidence: JobRecording) -> Iterator[str]:
     """Check that the best round is the one with the highest mean score over all hold-outs."""
     last = max(evidence.chosen, key=lambda choice: choice.ballot, default=None)
     if last is None or evidence.region or last.value.recoveries:
         return  # regions have none; a recovery may lose rounds
-    scores: dict[int, float] = {}
+    scores = _scores(evidence)
     for number, (_, content) in chain(evidence)[0].items():
-        on_time = [entry for entry in content.entries if not entry.round]
-        for entry in on_time:
+        for entry in (entry for entry in content.entries if not entry.round):
             measured = metrics_of(entry.site, content.base)
             if not entry.region and entry.metrics != tuple(m for m in measured if m[1] == m[1]):
                 yield f"round {number} tells other metrics of a site than it found"
-        known = [dict(entry.metrics) for entry in on_time]
-        told = [(one["score"], one["holdout"]) for one in known if "score" in one]
-        if told and number > 1:
-            total = sum(weight for _, weight in told)
-            scores[number - 1] = sum(score * weight for score, weight in told) / total
     final, best = last.value.final, last.value.best
     if final is not None and "score" in (of_it := dict(final.metrics)):
         scores[final.round] = of_it["score"]
@@ -398,13 +432,16 @@ def _made(
         for e in content.entries
     ]
     mean = mean_of(content.base, weighed, None if before is None else before.carried)
-    if content.parameters != named(mean):
+    if evidence.evaluate_only:
+        if content.parameters != content.base:
+            yield "a job that only evaluates has changed the parameters"
+    elif content.parameters != named(mean):
         yield f"the parameters of round {number} are not the mean of what it counts"
     if content.above:
         pass  # of the whole job, whose own checks cover it
     elif before is not None and before.parameters != content.base:
         yield f"round {number} starts from other parameters than round {number - 1} ended with"
-    carries = evidence.has_outer and number < evidence.rounds
+    carries = evidence.has_outer and number < last_round(evidence)
     if content.carried != (named(carried_of(mean)) if carries else None):
         yield f"round {number} leaves to the next what is not its own optimizer's"
 

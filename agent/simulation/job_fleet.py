@@ -89,6 +89,9 @@ class JobScenario:
     before it has been replaced."""
     sites_min: int = 2
     sites_per_round: int = 0
+    patience: int = 0
+    evaluate_only: bool = False
+    """The job starts from a file that comes with its code; it needs ``has_code``, one round and no ``publish``."""
     staleness_max: int = 0
     regions: int = 0
     """If there are any, one more region holds sites that take part by themselves."""
@@ -152,6 +155,7 @@ AGAIN_AFTER_S = 2.0
 CODE = CodeBundle("model.py", (SourceFile("model.py", b"class Model: ...\n"),)).packed()
 _HEADER = b'{"a":{"dtype":"F32","shape":[],"data_offsets":[0,4]}}'
 BASE = len(_HEADER).to_bytes(8, "little") + _HEADER + bytes(4)
+START = BASE[:-1] + b"\1"
 
 
 class TightLoop(Exception):
@@ -192,7 +196,8 @@ class Fleet:
             residency=(), staleness_max=scenario.staleness_max, outer=scenario.outer,
             regions=tuple(regions), local_rounds_max=scenario.local_rounds_max,
             ranges=scenario.ranges, correction=scenario.correction, best="score",
-            sites_per_round=scenario.sites_per_round,
+            sites_per_round=scenario.sites_per_round, patience=scenario.patience,
+            evaluate_only=scenario.evaluate_only, start=named(START) if scenario.evaluate_only else b"",
         )  # fmt: skip
         if scenario.has_code:
             self.job = replace(self.job, recipe=RECIPE, code=named(CODE), base=named(BASE))
@@ -200,6 +205,10 @@ class Fleet:
             committee, scenario.rounds, scenario.staleness_max, carries(self.job)
         )
         self.evidence.sites_per_round = scenario.sites_per_round
+        self.evidence.patience, self.evidence.evaluate_only = (
+            self.job.patience,
+            self.job.evaluate_only,
+        )
         self.books = {JOB: self.evidence}
         """Evidence of the whole job, and of each region."""
         self.committees = {JOB: committee}

@@ -85,12 +85,12 @@ class SimulatedContext:
         return not job.code or (self._site.has_approved and job.code in self._site.blobs)
 
     def has_base(self, job: Job) -> bool:
-        """Whether the fixed part of the job's model is here, if it has one."""
-        return not job.base or job.base in self._site.blobs
+        """Whether the fixed part of the job's model and its first parameters are here, if it has them."""
+        return self._site.blobs.issuperset(self.needed(job))
 
     def needed(self, job: Job) -> tuple[Digest, ...]:
-        """The fixed part of the job's model."""
-        return (Digest(job.base),) if job.base else ()
+        """The fixed part of the job's model, and its first parameters."""
+        return tuple(Digest(one) for one in (job.base, job.start) if one)
 
     def awaits_approval(self, job: Job) -> bool:
         """Whether the operator has not approved the code yet."""

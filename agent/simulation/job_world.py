@@ -17,10 +17,19 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.simulation.job_checks import (
     JobRecording,
     NetworkCut,
+    last_round,
     named,
     violations,
 )
-from agent.simulation.job_fleet import BASE, CODE, Fleet, JobScenario, JobsUnderTest, TightLoop
+from agent.simulation.job_fleet import (
+    BASE,
+    CODE,
+    START,
+    Fleet,
+    JobScenario,
+    JobsUnderTest,
+    TightLoop,
+)
 from agent.simulation.job_site import JobSite
 
 JUMP_S = 1e7
@@ -90,7 +99,7 @@ class JobWorld(Fleet):
         if not self.scenario.has_code:
             return
         author = self.rng.choice(self.sites)
-        for file in (CODE, BASE):
+        for file in (CODE, BASE, START) if self.job.start else (CODE, BASE):
             self._effects.hold(author, named(file), file)
 
         def approve(site: JobSite) -> None:
@@ -124,7 +133,7 @@ class JobWorld(Fleet):
 
     @property
     def _rounds_expected(self) -> int:
-        return 0 if self.scenario.faulty_code >= len(self.sites) else self.scenario.rounds
+        return 0 if self.scenario.faulty_code >= len(self.sites) else last_round(self.evidence)
 
     def _is_complete(self) -> bool:
         wanted = 0 if self.scenario.cancel else self._rounds_expected
@@ -374,6 +383,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     parser.add_argument("--sites", type=int, default=8)
     parser.add_argument("--committee", type=int, default=3, choices=(1, 3, 5))
     parser.add_argument("--rounds", type=int, default=4)
+    parser.add_argument("--patience", type=int, default=0, help="stop early, as in a job file")
     parser.add_argument("--seconds", type=float, default=60.0, help="virtual seconds of trouble")
     parser.add_argument("--cancel", action="store_true", help="cancel the job on the way")
 
@@ -382,7 +392,7 @@ def run(args: Namespace) -> int:
     """``python -m agent.simulation job``: 0 if every seed's job kept every rule and ended."""
     scenario = JobScenario(
         sites=args.sites, committee=args.committee, rounds=args.rounds, seconds=args.seconds,
-        cancel=args.cancel, gone=1 if args.sites > 3 else 0,  # noqa: PLR2004 - three sites need all
+        patience=args.patience, cancel=args.cancel, gone=1 if args.sites > 3 else 0,  # noqa: PLR2004 - three sites need all
     )  # fmt: skip
     bad = 0
     for seed in range(args.seed, args.seed + args.runs):

@@ -136,9 +136,11 @@ class SiteJobContext:
         reason = self.code.refusal(job, allowed) or self._label_refusal(job)
         missing = [] if reason else [one for one in self.needed(job) if not self.is_held(one)]
         if missing:
-            what = (
-                "the fixed part of the job's model" if job.base in missing else "the job's packages"
-            )
+            names = {
+                job.base: "the fixed part of the job's model",
+                job.start: "the parameters that the job starts from",
+            }
+            what = names.get(missing[0], "the job's packages")
             reason = f"this site still fetches {what}"
         return reason or ("this site is draining" if self.is_draining else self.resting_because)
 
@@ -179,7 +181,7 @@ class SiteJobContext:
     def needed(self, job: Job) -> tuple[Digest, ...]:
         """See ``JobContext``."""
         wheels = job.wheels if self.code.needs_wheels(Digest(job.code)) else b""
-        return tuple(Digest(one) for one in (job.base, wheels) if one)
+        return tuple(Digest(one) for one in (job.base, wheels, job.start) if one)
 
     def awaits_approval(self, job: Job) -> bool:
         """Whether the operator lets code run on the job's data set, and has not approved this one."""

@@ -320,6 +320,12 @@ class Judged:
 
     holdout: str
     accuracy_min: float
+    target: str = ""
+    inputs: tuple[str, ...] = ()
+    classes: tuple[str, ...] = ()
+    """These three are as in ``Rollout``."""
+    is_approved: bool = False
+    """The operator has approved the version's code."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -38,13 +38,16 @@ NOT_RUN: Final = "the exported model cannot be run"
 NO_EXAMPLE: Final = "the export needs an input of the model: define example"
 NO_SHAPE: Final = "lazy layers get their shape from an input of the model: define example"
 BASE_DIFFERS: Final = "the base does not fit the code's model; atoll job try says where"
+START_DIFFERS: Final = (
+    "start does not have the names and shapes of the model; atoll job try says where"
+)
 NOT_EXPORTED: Final = "the model cannot be exported to ONNX"
 NO_MEMORY: Final = "the job's code needs more memory than there is"
 EXCEEDED: Final = "the job's code exceeded this site's resource limits"
 COLUMN_UNCLEAR: Final = "the site's data are unclear in a column that the code uses"
 SUMMARIES: Final = frozenset(
     {COLUMN_UNCLEAR, NOTHING_SHARED, NO_METRICS, NO_MODEL, NEEDS_DATA, CANNOT_TRAVEL, DIVERGED, NO_LOSS, MISSING_VALUES, NOT_PAIRS, OWN_LOOP,
-     NOT_SCORES, NO_PREDICTION, NOT_EQUAL, NOT_RUN, NO_EXAMPLE, NO_SHAPE, BASE_DIFFERS, NOT_EXPORTED, EXCEEDED}
+     NOT_SCORES, NO_PREDICTION, NOT_EQUAL, NOT_RUN, NO_EXAMPLE, NO_SHAPE, BASE_DIFFERS, START_DIFFERS, NOT_EXPORTED, EXCEEDED}
 )  # fmt: skip
 """Texts about a job's own code that other sites may see."""
 

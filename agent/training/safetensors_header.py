@@ -81,6 +81,16 @@ def parse_tensor_file(content: bytes | memoryview) -> TensorFile:
     return TensorFile(LABEL in about, tensors)
 
 
+def check_submitted(content: bytes) -> None:
+    """Check that a job's ``start`` was uploaded by its author, who removes the label; ``content``: as above.
+
+    Raises:
+        Malformed: it is a blob of another job, which this one must not carry beyond that job's residency.
+    """
+    if parse_tensor_file(content).is_from_a_job:
+        raise Malformed("it is a blob of another job, and was not submitted with this one")
+
+
 def _tensor(name: str, entry: Mapping[str, Any], start: int) -> StoredTensor:
     dtype, shape, (begin, end) = entry["dtype"], tuple(entry["shape"]), entry["data_offsets"]
     if dtype not in TYPE_BYTES:

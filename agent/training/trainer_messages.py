@@ -115,7 +115,7 @@ class LoadRequest:
 
 @dataclass(frozen=True, slots=True)
 class InitialiseRequest:
-    """Write random initial parameters from the job's seed; answered by ``Written``."""
+    """Write initial parameters, from the job's seed or else from the safetensors file in the descriptor; answered by ``Written``."""
 
     file: FileName
 
@@ -134,6 +134,8 @@ class TrainRequest:
     """Unique names of the files in the descriptors; a blob's name is its digest."""
     room_bytes: Counter = 0
     """How much may be written to the job's folder, checkpoints included."""
+    whole_round: Counter = 0
+    """The number that the job's code gets, if not ``round``: a region counts its own rounds."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -119,6 +119,10 @@ PATIENCE_S = 600.0
 """Twice the time that a site has to become healthy after an upgrade; enough for 1 GB at 15 Mbit/s."""
 ATTEMPT_BITS = 53
 """Random bits of an attempt's number: two attempts of one version never get the same, and JavaScript can read it."""
+COLUMNS_MAX = 1000
+"""Inputs or classes of a rollout; as many as ImageNet has classes."""
+COLUMN_CHARS_MAX = 200
+ColumnName = Annotated[str, AtMost(COLUMN_CHARS_MAX)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,6 +158,13 @@ class Rollout:
     """Name of the local data set with which sites measure accuracy."""
     patience_s: Annotated[float, Range(0.0, WAIT_S_MAX)] = omitted(PATIENCE_S)
     """How much longer than ``observe_s`` a wave waits for its slow sites; 0: without limit, as older sites do."""
+    target: ColumnName = omitted("")
+    """The column of ``holdout`` with the expected answers. Empty: only ONNX models are judged, by IDX files; older sites
+    always do so."""
+    inputs: Annotated[tuple[ColumnName, ...], AtMost(COLUMNS_MAX)] = omitted(())
+    """The columns that the model gets, in this order; empty: those that its inputs name, or else all others."""
+    classes: Annotated[tuple[ColumnName, ...], AtMost(COLUMNS_MAX)] = omitted(())
+    """The names of the model's class numbers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -282,6 +293,15 @@ class Job:
     publish_as: Name = omitted("")
     """The kind of the published model (``wire/model_kinds.py``); empty: ONNX. Older sites refuse its file, which is a joined
     one (``serving/onnx/joined_files.py``), and forward its requests."""
+    patience: Annotated[int, Range(0, 10_000)] = omitted(0)
+    """Stop after so many rounds that are no better than the best, which is then the result
+    (``agent.federation.rounds.early_stopping``); 0: never. For this field and the next ones see ``CodeBundle.controls_rounds``."""
+    evaluate_only: bool = omitted(False)
+    """Its only round evaluates the first parameters, and no site trains."""
+    start: OptionalDigest = omitted(b"")
+    """Manifest digest of a safetensors file with the first parameters; empty: they are random."""
+    start_job: Annotated[str, AtMost(80)] = omitted("")
+    """For display: the job whose result that file is."""
 
     @property
     def rule(self) -> str:

@@ -183,6 +183,8 @@ class AttachWorker:
     model's calls of other models."""
     residency: Jurisdictions = ()
     """Residency label of that model version, for calls that the code makes while it is loaded (empty = any)."""
+    stays_here: bool = False
+    """The code gets rows of a data set, so its calls go only to this site's models that are neither code nor upstream."""
 
 
 @dataclass(frozen=True, slots=True)

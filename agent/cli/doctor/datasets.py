@@ -39,7 +39,8 @@ def dataset_finding(name: str, bound: DatasetPart) -> Finding:
     if images is not None:
         count = sum(1 for _ in islice(path.iterdir(), 1000))
         return fine(f"{path}, {count} entries")
-    if bound.code == "none" and not bound.statistics:
+    is_for_rollouts = bound.models not in ((), ("*",))
+    if bound.code == "none" and not (bound.statistics or is_for_rollouts):
         held = instead(path) if path.is_dir() else f"it is {format_of(path)}"
         return problem(
             f"{path} has no images that a recipe can read: {held}",

@@ -4,9 +4,11 @@
 """
 
 import ast
+import sys
+from dataclasses import replace
 from pathlib import Path
 
-from agent.bundles.code_bundle import CHECKPOINT, CodeBundle, SourceFile, parse_bundle, words
+from agent.bundles.code_bundle import CHECKPOINT, ROUND, CodeBundle, SourceFile, parse_bundle, words
 from agent.cli.bundles.source_files import (
     Advice,
     compile_sources,
@@ -26,6 +28,9 @@ ADVICE = Advice(
 )
 OWN_ARGUMENTS = 2
 """``train`` gets model and data first."""
+ROUND_KEEPS_DEFAULT = (
+    "the argument round of train keeps its default; remove that to get the round's number"
+)
 DEFAULT_METRICS = COMPUTED - {"chance"}
 """Metrics of code without ``evaluate``."""
 
@@ -41,6 +46,8 @@ def make_bundle(spec: JobSpec, job_file: Path) -> CodeBundle:
     bundle = spec.bundle(main_file(path, files, ("main.py",), "Model, train and evaluate"), files)
     packed = pack_sources(path, bundle)
     _check(spec, bundle)
+    if _check_train(spec, next(one for one in bundle.files if one.path == bundle.main)):
+        packed = pack_sources(path, replace(bundle, controls_rounds=True))
     return parse_bundle(packed)  # as each site will
 
 
@@ -53,7 +60,6 @@ def _check(spec: JobSpec, bundle: CodeBundle) -> None:
             f"{bundle.main} has no Model",
             mend="define a class Model, or a function model() that returns a torch.nn.Module",
         )
-    _check_train(spec, next(one for one in bundle.files if one.path == bundle.main))
     best = spec.best.removeprefix("-")
     has_built_in = "evaluate" not in known or "targets" in known
     computed = built_in_metrics.NAMES if has_built_in else DEFAULT_METRICS
@@ -64,13 +70,17 @@ def _check(spec: JobSpec, bundle: CodeBundle) -> None:
         )
 
 
-def _check_train(spec: JobSpec, main: SourceFile) -> None:
-    """If the main file defines ``train``, compare its arguments with the job's, and refuse what is for the default one."""
+def _check_train(spec: JobSpec, main: SourceFile) -> bool:
+    """If the main file defines ``train``, compare its arguments with the job's, and refuse what is for the default one.
+
+    Returns:
+        Whether it gets the round's number.
+    """
     given = spec.arguments
     functions = (one for one in ast.parse(main.content).body if isinstance(one, ast.FunctionDef))
     train = next((one.args for one in functions if one.name == "train"), None)
     if train is None:
-        return
+        return False
     if spec.correction == "scaffold":
         raise UsageError(
             OWN_LOOP, mend="leave out correction in the job file, or train in the code"
@@ -85,11 +95,12 @@ def _check_train(spec: JobSpec, main: SourceFile) -> None:
     for one, default in zip(train.kwonlyargs, train.kw_defaults, strict=True):
         taken.append(one.arg)
         needed |= set() if default else {one.arg}
-    needed.discard(CHECKPOINT)
+    if ROUND in {*taken} - needed - {*given}:
+        print(f"atoll: {ROUND_KEEPS_DEFAULT}", file=sys.stderr)
     what = ""
     if unknown := [] if train.kwarg else sorted({*given} - {*taken}):
         what = f"train does not take the argument {unknown[0]!r}"
-    elif missing := sorted(needed - {*given}):
+    elif missing := sorted(needed - {*given, CHECKPOINT, ROUND}):
         what = f"the job has no value for the argument {missing[0]!r} of train"
     if what:
         raise UsageError(
@@ -97,3 +108,4 @@ def _check_train(spec: JobSpec, main: SourceFile) -> None:
             why=f"after model and data, it takes: {', '.join(taken) or 'nothing'}",
             mend="correct [arguments] in the job file",
         )
+    return ROUND in needed - {*given}

@@ -71,6 +71,8 @@ def site_rows(answer: Mapping[str, Any], names: list[str]) -> tuple[list[tuple[o
         for one in answer.get("final_sites", [])
         if one["metrics"]
     ]
+    if found and answer.get("evaluate_only"):  # its round has the same numbers
+        return found, False
     for row in reversed(answer["rounds_done"]):
         evaluated = [one for one in row["counted"] if any(name in one for name in names)]
         if found and len(found) + len(evaluated) > SITE_ROWS_MAX:

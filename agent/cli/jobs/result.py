@@ -12,16 +12,21 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from agent.cli.jobs.experiment_tracking import log_to_mlflow, steps_of
 from agent.cli.jobs.metrics_formatting import MEAN, means_in, metrics_of, names_in, note_on, number
 from agent.cli.jobs.svg_line_chart import Chart, svg
+from agent.cli.jobs.tensorboard_events import event_file
+from agent.cli.shared.catalog_document_submission import find_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.csv_tables import csv_text
 from agent.cli.shared.output import clean, print_json, size
 from agent.foundation.errors import AtollError, NotFound, UsageError
+from agent.wire.catalog_documents import Job
 
 ABOUT = "job.json"
 """Tells whose results a folder holds, so that those of another job are never written over."""
+EVENTS = "events.out.tfevents.0.atoll"
 DRAWN_MAX = 1e100
 """A site may report any number; the chart's axes are computed from their differences."""
 PARTS = {"final.safetensors": "final", "best.safetensors": "best", "model.onnx": "model"}
@@ -41,6 +46,8 @@ class WrittenFiles:
     missing: dict[str, AtollError] = field(default_factory=dict)
     left_out: dict[str, str] = field(default_factory=dict)
     """Files that such a job does not have, and why; that is no error."""
+    runs: dict[str, str] = field(default_factory=dict)
+    """Where TensorBoard and MLflow find the job."""
 
 
 def result(args: argparse.Namespace) -> int:
@@ -64,10 +71,31 @@ def result(args: argparse.Namespace) -> int:
     _prepare_folder(done.folder, answer["id"], {*tables, *PARTS})
     for name, text in tables.items():
         _write(done, name, [text.encode()])
-    for name, part in PARTS.items():
+    for name, part in () if answer.get("evaluate_only") else PARTS.items():
         _fetch(client, done, name, part, answer)
+    _track(client, done, answer, args)
     _print_result(done, answer, as_json=args.json)
     return 1 if done.missing else 0
+
+
+def _track(
+    client: AdminClient, done: WrittenFiles, answer: dict[str, Any], args: argparse.Namespace
+) -> None:
+    """Hand the metrics to the tools that the command names."""
+    if args.tensorboard is not None:
+        run = WrittenFiles(args.tensorboard / args.job)
+        _prepare_folder(run.folder, answer["id"], set())
+        _write(run, EVENTS, event_file(steps_of(answer)))
+        if run.files:
+            done.runs["tensorboard"] = str(run.folder.absolute())
+        else:
+            done.left_out["TensorBoard run"] = "the job has no metrics"
+    if args.mlflow:
+        try:
+            job = find_body(client, Job, "job", answer["id"])
+            done.runs["mlflow"] = log_to_mlflow(args.mlflow, answer, job)
+        except UsageError as error:
+            done.missing["MLflow run"] = error
 
 
 def _prepare_folder(folder: Path, job: str, names: set[str]) -> None:
@@ -87,7 +115,7 @@ def _prepare_folder(folder: Path, job: str, names: set[str]) -> None:
         ) from None
     except OSError as error:
         raise _unwritable(folder, error) from None
-    if ABOUT in present and _job_in(folder / ABOUT) == job:
+    if ABOUT in present and job_in(folder / ABOUT) == job:
         return
     if taken := sorted(present & names):
         raise UsageError(
@@ -95,7 +123,8 @@ def _prepare_folder(folder: Path, job: str, names: set[str]) -> None:
         )  # fmt: skip
 
 
-def _job_in(path: Path) -> str:
+def job_in(path: Path) -> str:
+    """The id in a result's ``ABOUT``; empty if there is no such file."""
     try:
         found = json.loads(path.read_bytes())
     except (OSError, ValueError):
@@ -120,6 +149,7 @@ def _tables(answer: dict[str, Any]) -> Iterator[tuple[str, str]]:
     sites += [  # no round starts from the last parameters; they have the number of the one that would
         _site(answer["round"] + 1, {**one["metrics"], "name": one["name"]}, others)
         for one in answer.get("final_sites", [])
+        if not answer.get("evaluate_only")  # its round has the same numbers
     ]
     yield "sites.csv", csv_text((*_SITE, *(f"{name}_before" for name in others)), sites)
     for name, file in zip(names, _distinct(map(_file_name, names)), strict=True):
@@ -245,12 +275,14 @@ def _print_result(done: WrittenFiles, answer: dict[str, Any], *, as_json: bool) 
                 "id": answer["id"], "state": answer["state"], "folder": str(done.folder.absolute()),
                 "files": [path.name for path in done.files],
                 "missing": {name: str(error) for name, error in done.missing.items()},
-                "left_out": done.left_out,
+                "left_out": done.left_out, **done.runs,
                 "final": answer.get("final"), "best": answer.get("best"), "mean_over_sites": means_in(answer),
             }
         )  # fmt: skip
         return
     for path in done.files:
         print(f"{path}  {size(path.stat().st_size)}")
+    for tool, place in done.runs.items():
+        print(f"{tool}: {place}")
     for name, why in (done.missing | done.left_out).items():
         print(f"atoll: no {name}: {why}", file=sys.stderr)

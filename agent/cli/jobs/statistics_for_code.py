@@ -44,6 +44,8 @@ def with_statistics_of_sites(
     """
     if bundle is None or not spec.statistics:
         return bundle
+    if (of_start := _with_those_of_start(bundle, spec, job_file)) is not None:
+        return of_start
     path = _kept_path(spec, job_file)
     asked = _request(spec, bundle)
     key = {**asked, "cluster": admin_client(args).get("/1/status")["cluster"]}
@@ -75,6 +77,8 @@ def with_statistics_of_sample(
     Raises:
         UsageError: it cannot be read, or a column that the job names is not described.
     """
+    if (of_start := _with_those_of_start(bundle, spec, job_file)) is not None:
+        return of_start
     text = json.dumps(_request(spec, bundle))
     totals = Totals(parse_request(text))
     sums = asyncio.run(read_sums(SumsRequest(sample, (ALL,), text)))
@@ -82,6 +86,22 @@ def with_statistics_of_sample(
         raise UsageError(f"there are no statistics of {sample.path}", why=sums.reason)
     totals.add(sums)
     return _added(bundle, spec, job_file, describe(totals))
+
+
+def _with_those_of_start(bundle: CodeBundle, spec: JobSpec, job_file: Path) -> CodeBundle | None:
+    """Add the kept statistics to a job with ``start``, also for another data set: its parameters were trained with them."""
+    if not spec.start:
+        return None
+    path, asked = _kept_path(spec, job_file), _request(spec, bundle)
+    kept = _read_kept(path)
+    before = kept.get("request", {})
+    if any(before.get(key) != asked[key] for key in ("columns", "classes", "types")):
+        _tell(
+            f"WARNING: {path} does not have these statistics; new ones may differ from those that start was trained with"
+        )
+        return None
+    _tell(f"{_extent(kept)}, as of {utc(kept['at'])}; a job with start keeps those in {path}")
+    return _added(bundle, spec, job_file, kept)
 
 
 def _request(spec: JobSpec, bundle: CodeBundle) -> dict[str, Any]:

@@ -122,6 +122,8 @@ def show(args: argparse.Namespace) -> int:
 def _settings(answer: dict[str, Any]) -> Iterator[str]:
     if code := answer.get("code"):
         yield f"code: {clean(code[:12])}"
+    if start := answer.get("start"):
+        yield f"{'only evaluates' if answer['evaluate_only'] else 'starts from'}: {clean(start)}"
     if sampled := answer.get("sites_per_round"):
         yield f"sites per round: {sampled}, drawn at random; each round's metrics come from one such sample"
 
@@ -179,8 +181,13 @@ def _print_rounds(answer: dict[str, Any]) -> None:
 
 def _outcome(answer: dict[str, Any]) -> list[str]:
     """Metrics of the job's result; agents of older versions do not report them."""
-    lines = []
-    for name, label in (("final", "the result"), ("best", "the best round")):
+    lines = [*_early_stop(answer)]
+    labels = {"final": "the result", "best": "the best round"}
+    if answer.get("evaluate_only"):
+        labels = {"final": "the evaluation"}
+    elif answer.get("patience") and answer.get("best"):
+        labels = {"final": "the last round", "best": "the best round, which is the result"}
+    for name, label in labels.items():
         one = answer.get(name)
         if one is None or not (metrics := metrics_of(one)):
             continue
@@ -188,7 +195,7 @@ def _outcome(answer: dict[str, Any]) -> list[str]:
             f"{label} (round {one['round']}): {listed(metrics, means=means_in(answer))} on {one['images']} samples held out,"
             f" parameters {clean(one['parameters'])[:12]}"
         )
-        if name == "final" and one["is_at_chance"]:
+        if "result" in label and one["is_at_chance"]:
             lines.append(
                 f"NOTHING WAS LEARNED: guessing would be right for {one['chance']:.4f} of the"
                 " samples; try another learning_rate, more rounds, or outer = 'none', and look at the data's labels"
@@ -205,7 +212,9 @@ def _outcome(answer: dict[str, Any]) -> list[str]:
             "PERSONAL: these metrics need tensors that stay at each site; the result's files lack them"
         )
     if answer.get("published"):
-        lines.append(f"published as {clean(answer['published'])}")
+        best = answer.get("best") if answer.get("patience") else None
+        which = f" (round {best['round']})" if best else ""
+        lines.append(f"published as {clean(answer['published'])}{which}")
         sites = final.get("checked_by")
         lines.append(
             f"the published file reaches these metrics at {sites} site{'s' * (sites != 1)}"
@@ -213,6 +222,12 @@ def _outcome(answer: dict[str, Any]) -> list[str]:
             else "NOT CHECKED: no site has evaluated the published file"
         )
     return lines
+
+
+def _early_stop(answer: dict[str, Any]) -> Iterator[str]:
+    done, most = answer["round"], answer["rounds"]
+    if answer.get("patience") and answer["state"] == "finished" and done < most:
+        yield f"stopped early after round {done} of {most} (patience = {answer['patience']})"
 
 
 def _left_out(answer: dict[str, Any]) -> list[str]:

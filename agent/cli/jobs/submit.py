@@ -10,6 +10,7 @@ from pathlib import Path
 from agent.cli.bundles.wheel_locking import locked_wheels, wheels_folder
 from agent.cli.jobs.base_model_checks import check_base, find_base
 from agent.cli.jobs.code_bundling import make_bundle
+from agent.cli.jobs.start_parameters import uploaded_start
 from agent.cli.jobs.statistics_for_code import with_statistics_of_sites
 from agent.cli.jobs.status import follow
 from agent.cli.shared.catalog_document_submission import load_signer, submit_bodies, unpack_body
@@ -40,6 +41,7 @@ def submit(args: argparse.Namespace) -> int:
         check_base(spec, code.packed(), base)
     signer = load_signer(args)
     client = admin_client(args)
+    raw |= uploaded_start(spec, Path(args.file), client, code, base)
     if code is not None:
         raw = {key: value for key, value in raw.items() if key not in (*BUNDLED, "wheels")}
         with locked_wheels(spec.needs, wheels_folder(spec, Path(args.file))) as wheels:

@@ -25,9 +25,11 @@ from agent.cli.jobs.portability import (
     unnamed_packages,
 )
 from agent.cli.jobs.result import ABOUT
+from agent.cli.jobs.start_parameters import prepared_start
 from agent.cli.jobs.statistics_for_code import with_statistics_of_sample
 from agent.cli.jobs.submit import FILE_BYTES_MAX
 from agent.cli.jobs.trial_runner import JobTrial, SiteFailed, TriedRound
+from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json, size
 from agent.cli.shared.text_files import read_text
 from agent.drivers.system.installed_packages import version_of
@@ -77,7 +79,7 @@ def try_job(args: argparse.Namespace) -> int:
     file = Path(args.file)
     text = read_text(file, FILE_BYTES_MAX)
     spec = parse_job_spec(parse_toml(text, args.file), text)
-    if args.rounds:
+    if args.rounds and not spec.evaluate_only:
         spec = replace(spec, rounds=args.rounds)
     if not args.data.exists():
         raise UsageError(f"there is no {args.data}", mend="name a file or folder with sample data")
@@ -88,27 +90,31 @@ def try_job(args: argparse.Namespace) -> int:
         bundle = with_statistics_of_sample(bundle, spec, file, sample)
     # The simulated sites have the packages of this machine.
     needs = spec.needs if lacking(spec.needs, version_of) else ()
-    with locked_wheels(needs, wheels_folder(spec, file)) as wheels:
+    with (
+        prepared_start(spec, file, lambda: admin_client(args)) as start,
+        locked_wheels(needs, wheels_folder(spec, file)) as wheels,
+    ):
         if bundle is not None:
             bundle = replace(bundle, wheels=wheels.lock)
             spec = spec.with_code(blob_digest(bundle.packed()))
-        job = spec.job(identifier=JobId(spec.name), committee=())
-        return asyncio.run(_try(job, bundle, base, wheels, sample, args))
+        job = replace(spec, start="").job(identifier=JobId(spec.name), committee=())
+        return asyncio.run(_try(job, bundle, base, wheels, sample, args, start and start.path))
 
 
 async def _try(
     job: Job, bundle: CodeBundle | None, base: Path | None, wheels: LockedWheels,
-    sample: LocalData, args: argparse.Namespace,
+    sample: LocalData, args: argparse.Namespace, start: Path | None,
 ) -> int:  # fmt: skip
     results = _Results()
     with tempfile.TemporaryDirectory(prefix="atoll-try-") as scratch:
-        trial = JobTrial(job, bundle, base, wheels.path, sample, args.sites, Path(scratch))
+        trial = JobTrial(job, bundle, base, wheels.path, sample, args.sites, Path(scratch), start)
         try:
-            await _train(trial, results, job.sites_per_round, as_json=args.json)
+            await _train(trial, results, job, as_json=args.json)
             _show_printed(trial, 0)
             results.warnings = await _warnings(trial)
-            await _export(trial, results, publish=job.publish, as_json=args.json)
-            if args.out is not None:
+            if not job.evaluate_only:
+                await _export(trial, results, publish=job.publish, as_json=args.json)
+            if args.out is not None and trial.files:
                 _copy_results(trial, args.out)
         except SiteFailed as failed:
             _show_printed(trial, failed.site)
@@ -125,19 +131,19 @@ async def _try(
             results.problems += [*unnamed_packages(bundle), *column_problems(columns, bundle)]
             if hint := time_series_hint(columns, bundle):
                 print(f"atoll: {hint}", file=sys.stderr)
-        _conclude(trial, job.best, results, args)
+        _conclude(trial, job, results, args)
     return 1 if results.problems else 0
 
 
-async def _train(
-    trial: JobTrial, results: _Results, sites_per_round: int, *, as_json: bool
-) -> None:
+async def _train(trial: JobTrial, results: _Results, job: Job, *, as_json: bool) -> None:
     results.samples = [*await trial.samples()]
-    if not as_json:
+    if not as_json and job.evaluate_only:
+        print(f"{len(results.samples)} sites evaluate on their held-out samples")
+    elif not as_json:
         print(
             f"{len(results.samples)} sites train on {', '.join(map(str, results.samples))} samples"
         )
-        if sampled := _sampling(sites_per_round, len(results.samples)):
+        if sampled := _sampling(job.sites_per_round, len(results.samples)):
             print(sampled)
     async for one in trial.rounds():
         results.rounds.append(one)
@@ -221,8 +227,8 @@ def _show_printed(trial: JobTrial, site: int) -> None:
         print(f"--- printed at site {site + 1}\n{text}\n---", file=sys.stderr)
 
 
-def _conclude(trial: JobTrial, best_by: str, results: _Results, args: argparse.Namespace) -> None:
-    best = trial.best
+def _conclude(trial: JobTrial, job: Job, results: _Results, args: argparse.Namespace) -> None:
+    best, best_by = trial.best, "" if job.evaluate_only else job.best
     if args.json:
         print_json(
             {
@@ -238,13 +244,17 @@ def _conclude(trial: JobTrial, best_by: str, results: _Results, args: argparse.N
             }
         )  # fmt: skip
         return
+    if len(results.rounds) < job.rounds:
+        print(
+            f"stopped early after round {len(results.rounds)} of {job.rounds} (patience = {job.patience})"
+        )
     if best is not None:
-        print(f"the best round is {best.round}")
+        print(f"the best round is {best.round}" + ", which is the result" * bool(job.patience))
     elif best_by:
         print(
             f"no round is the best: {best_by.removeprefix('-')!r} has no value; perhaps too few samples are held out"
         )
-    if args.out is not None:
+    if args.out is not None and trial.files:
         print(f"{', '.join(trial.files)} are in {args.out}")
     for warning in results.warnings:
         print(f"\nWARNING: {warning}")

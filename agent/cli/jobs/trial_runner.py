@@ -18,6 +18,7 @@ from agent.drivers.training.aggregation_process import Aggregated, WeightedUpdat
 from agent.drivers.training.code_resource_monitor import LIMITS
 from agent.drivers.training.processes import Exported, Trainers
 from agent.drivers.training.trainer_client import JobFiles
+from agent.federation.rounds.early_stopping import has_stalled
 from agent.federation.rounds.evaluation import PERSONAL, not_reached
 from agent.federation.rounds.sampling import sampling_order
 from agent.federation.state.job_register_transitions import Evaluation, better
@@ -58,15 +59,15 @@ class JobTrial:
 
     def __init__(
         self, job: Job, code: CodeBundle | None, base: Path | None, wheels: Path, sample: LocalData,
-        sites: int, folder: Path,
+        sites: int, folder: Path, start: Path | None = None,
     ) -> None:  # fmt: skip
         """``code``: None if the job names a recipe. ``base``: the fixed part of the model. ``folder``: for all files.
 
-        ``wheels``: the packages that the code brings.
+        ``wheels``: the packages that the code brings. ``start``: the first parameters; None: random ones.
         """
         self._jobs = [replace(job, id=JobId(f"site-{number + 1}")) for number in range(sites)]
         self._data = [replace(sample, part=number, parts=sites) for number in range(sites)]
-        self._job, self._folder = job, folder
+        self._job, self._folder, self._start = job, folder, start
         self._code = None if code is None else JobFiles(folder / "code", base, wheels)
         if code is not None:
             (folder / "code").write_bytes(code.packed())
@@ -117,17 +118,27 @@ class JobTrial:
             SiteFailed: training or evaluation failed.
         """
         job = self._jobs[0]
-        first = await self._at(0, self._trainers.initialise(job, self._data[0], self._code))
-        now = Aggregated(first, None)
-        for number in range(1, job.rounds + 1):
+        first = await self._at(
+            0, self._trainers.initialise(job, self._data[0], self._code, self._start)
+        )
+        if job.evaluate_only:
             began = time.monotonic()
+            yield TriedRound(1, await self._evaluate(first), time.monotonic() - began)
+            return
+        now, is_stalled = Aggregated(first, None), False
+        for number in range(1, job.rounds + 1):
+            # A cluster learns a round's metrics only at the end of the next one.
+            began, is_last = time.monotonic(), is_stalled
             now, metrics = await self._round(number, now)
             self._keep("final.safetensors", now.parameters)
+            is_stalled = has_stalled(job, self.best, number, metrics)
             best = better(self.best, number, NO_DIGEST, metrics, job.best)
             if best is not self.best:
                 self.best = best
                 self._keep("best.safetensors", now.parameters)
             yield TriedRound(number, metrics, time.monotonic() - began, tuple(self.cohort(number)))
+            if is_last:
+                return
 
     def cohort(self, round_: int) -> list[int]:
         """The sites that train in a round, from 0."""
@@ -147,22 +158,26 @@ class JobTrial:
             self._jobs[0], number, weighted, base, start.carried
         )
         made = await self._at(0, averaging)
+        return made, await self._evaluate(made.parameters)
+
+    async def _evaluate(self, parameters: Path) -> Metrics:
         found = await self._everywhere(
-            lambda job, data: trainers.evaluate(job, data, made.parameters, code)
+            lambda job, data: self._trainers.evaluate(job, data, parameters, self._code)
         )
         pooled = metrics_from(pooled_counts(CountsPool(), dict(enumerate(found))))
         metrics = combine_metrics(((0, dict(one.metrics), False) for one in found), pooled).metrics
         self.means |= {name: None for name in measured(metrics) if name not in dict(pooled)}
         self._is_personal = any(one.is_personal for one in found)
-        return made, metrics
+        return metrics
 
     async def export(self) -> Exported:
-        """Export the last parameters as an ONNX model, into ``files`` if it reaches the metrics at every site.
+        """Export the job's result as an ONNX model, into ``files`` if it reaches the metrics at every site.
 
         Raises:
             SiteFailed: PyTorch cannot export the model, or its outputs or metrics differ.
         """
-        final, data = self.files["final.safetensors"], self._data[0]
+        is_best = self._job.patience and self.best is not None
+        final, data = self.files[f"{'best' if is_best else 'final'}.safetensors"], self._data[0]
         made = await self._at(0, self._trainers.export(self._jobs[0], final, data, self._code))
         model = made.path.rename(self._folder / "model.onnx")
         found = await self._everywhere(

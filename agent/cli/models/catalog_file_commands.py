@@ -32,6 +32,7 @@ from agent.wire.catalog_documents import (
     ModelVersion,
     Policy,
     Release,
+    Rollout,
     Stamp,
     UnknownDocument,
     key_of,
@@ -232,6 +233,30 @@ def _submit_order(body: Body) -> int:
             return 1
 
 
+def _check_accuracy_terms(model: str, terms: Rollout) -> None:
+    if bool(terms.accuracy_min) != bool(terms.holdout):
+        raise UsageError(
+            f"the rollout of {model} has only one of accuracy_min and holdout",
+            why="accuracy is measured on the data set that holdout names, at the sites that have it",
+            mend="give both, or neither",
+        )
+    if terms.target and not terms.holdout:
+        raise UsageError(
+            f"the rollout of {model} has a target, and measures no accuracy",
+            mend="add accuracy_min and holdout",
+        )
+    if (terms.inputs or terms.classes) and not terms.target:
+        raise UsageError(
+            f"the rollout of {model} has inputs or classes, and no target",
+            mend='name the column with the expected answers, such as target = "label"',
+        )
+    if terms.target.casefold() in map(str.casefold, terms.inputs):
+        raise UsageError(
+            f"the rollout of {model} gives the model its target",
+            mend=f"remove {terms.target!r} from inputs",
+        )
+
+
 def _check_versions(wanted: dict[Key, Body], present: dict[Key, Body]) -> None:
     """Refuse documents that would silently do nothing, such as a deployment of an unpublished version."""
     for body in wanted.values():
@@ -241,13 +266,8 @@ def _check_versions(wanted: dict[Key, Body], present: dict[Key, Body]) -> None:
                 mend='give it answer_in = ["DE"] or needs_label = true, or end it with'
                 " is_active = false",
             )
-        terms = body.rollout if isinstance(body, Deployment) else None
-        if terms is not None and bool(terms.accuracy_min) != bool(terms.holdout):
-            raise UsageError(
-                f"the rollout of {key_of(body).name} has only one of accuracy_min and holdout",
-                why="accuracy is measured on the data set that holdout names, at the sites that have it",
-                mend="give both, or neither",
-            )
+        if isinstance(body, Deployment) and body.rollout is not None:
+            _check_accuracy_terms(body.model, body.rollout)
         if isinstance(body, Deployment) and body.is_active:
             key = Key("model", f"{body.model}:{body.version}")
             version = wanted.get(key, present.get(key))

@@ -129,7 +129,9 @@ def _conditions(terms: Mapping[str, Any]) -> str:
     if terms["p99_ratio_max"]:
         conditions.append(f"p99 <= {terms['p99_ratio_max']:g} x the previous version's")
     if terms["accuracy_min"]:
-        conditions.append(f"accuracy >= {terms['accuracy_min']:g} on {terms['holdout']}")
+        target = terms.get("target")
+        how = f" (column {clean(target)})" if target else ""
+        conditions.append(f"accuracy >= {terms['accuracy_min']:g} on {terms['holdout']}{how}")
     if terms["requests_min"]:
         conditions.append(f"{terms['requests_min']} requests in each wave")
     return ", ".join(conditions)

@@ -323,7 +323,9 @@ class EffectRunner:
     # --- jobs ------------------------------------------------------------------------------------
     async def _initialise(self, effect: job.Initialise) -> _Output:
         data, code = self._data(effect.job), await self._code(effect.job)
-        return _Output(await self._trainers.initialise(effect.job, data, code), is_temporary=False)
+        start = await self._path(Digest(effect.job.start) or None)
+        first = await self._trainers.initialise(effect.job, data, code, start)
+        return _Output(first, is_temporary=False)
 
     async def _aggregate(self, effect: job.Aggregate) -> _Output:
         mean = await self._trainers.aggregation.aggregate(
@@ -375,7 +377,7 @@ class EffectRunner:
                         the_job.id, job.Advanced(effect.round, said.done, said.samples, said.is_guess)
                     )
                 ),
-                await self._code(the_job),
+                await self._code(the_job), effect.whole_round,
             )  # fmt: skip
             report = await self._trainers.report(the_job)
             digest, parts = await self._store_update(the_job, trained.update)

@@ -18,6 +18,7 @@ from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.core.store_queries import read_rows
+from agent.daemon.jobs.draft_checks import check_recipe_is_understood, check_start_residency
 from agent.daemon.jobs.election import election
 from agent.daemon.jobs.job_warnings import job_warnings
 from agent.daemon.jobs.metrics import (
@@ -46,6 +47,7 @@ from agent.federation.state.tombstone import Tombstone
 from agent.foundation.errors import Busy
 from agent.foundation.ids import JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER
+from agent.foundation.valid_name_patterns import JOB_ID
 from agent.membership.member_addresses import is_hidden, is_reachable
 from agent.site.jobs import without_data
 from agent.site.site import Site
@@ -266,7 +268,8 @@ class AdminJobs:
         metrics, chance (the accuracy of guesses), held_out (samples; also as images), is_at_chance; of final also is_personal (the
         metrics need tensors that stay at the sites) and checked_by (sites at which the exported file reaches them)),
         mean_over_sites, best_unknown (why
-        no round can be the best; empty if one can), and published (name:version, or None). Also trained and left_s.
+        no round can be the best; empty if one can), and published (name:version, or None). Also trained and left_s, and of the
+        job's file: patience (or None), evaluate_only, and start (a job's id, ``a file``, or None).
 
         Raises:
             NotFound: no such job; raised by the first step.
@@ -315,12 +318,17 @@ class AdminJobs:
             "sites": by_site(machine, self._name),
         }  # fmt: skip
 
-    async def draft_job(self, spec: JobSpec) -> Job:
+    async def draft_job(self, spec: JobSpec, start_job: str = "") -> Job:
         """The job for an admin to sign: a fresh id, and a committee chosen and pinned.
+
+        ``start_job``: the job whose result ``spec.start`` is.
 
         Raises:
             Busy: no committee can be formed now.
+            Refused: see ``agent.daemon.jobs.draft_checks``.
         """
+        check_start_residency(self._site, spec, start_job)
+        check_recipe_is_understood(self._site, spec)
         nonce = os.urandom(8)
         mark = hashlib.sha256(nonce + repr(spec).encode()).hexdigest()[:8]
         identifier = JobId(f"{spec.name}-{mark}")
@@ -330,7 +338,7 @@ class AdminJobs:
                 "no site may be in this job's committee",
                 why=f"none that is alive is in {', '.join(spec.residency) or 'the cluster'}",
             )
-        if spec.sites_per_round:  # the committee is first to aggregate
+        if spec.sites_per_round or spec.controls_rounds:  # the committee is first to aggregate
             older = set(self._without_sampling(spec.residency))
             newer = [seat for seat in allowed if seat.site not in older]
             allowed = newer if len(newer) >= min(SIZES) else allowed
@@ -339,8 +347,8 @@ class AdminJobs:
             identifier=identifier, committee=committee,
             regions=choose_regions(identifier, spec.regions, allowed),
         )  # fmt: skip
-        if job.code or job.base:
-            job = replace(job, origin=self._site.me)
+        if job.code or job.base or job.start:
+            job = replace(job, origin=self._site.me, start_job=start_job)
         return spec.dated(job, wall_s())
 
     def _without_sampling(self, residency: tuple[str, ...]) -> list[SiteId]:
@@ -401,7 +409,10 @@ class AdminJobs:
             return await stream_json(request, self.watch_job(request.match_info["job"]))
 
         async def draft(request: web.Request) -> web.Response:
-            job = await self.draft_job(parse_job_spec(await read_object(request)))
+            raw = await read_object(request)
+            start_job = str(raw.pop("start_job", ""))
+            spec = parse_job_spec(raw)
+            job = await self.draft_job(spec, start_job if JOB_ID.fullmatch(start_job) else "")
             return answer(
                 {
                     "id": job.id,

@@ -21,8 +21,13 @@ SITES_SHOWN_MAX = 20
 def outcome(machine: JobMachine) -> Json:
     """The evaluation of the job's parameters, and the name under which its model is published."""
     job, value = machine.job, machine.value
+    settings = {
+        "patience": job.patience or None, "evaluate_only": job.evaluate_only,
+        "start": (job.start_job or "a file") if job.start else None,
+    }  # fmt: skip
     if value is None:
         return {
+            **settings,
             "final": None,
             "best": None,
             "best_unknown": "",
@@ -31,6 +36,7 @@ def outcome(machine: JobMachine) -> Json:
         }
     is_published = job.publish and value.exported is not None and not job.is_cancelled
     return {
+        **settings,
         "final": _evaluation(job, value.final),
         "best": _evaluation(job, value.best),
         "best_unknown": _unknown_best(machine),

@@ -13,7 +13,7 @@ from aiohttp import web
 from agent.foundation.errors import NotFound
 
 Part: TypeAlias = Literal["final", "best", "model"]
-"""The last round's parameters, the most accurate ones (both safetensors), and the last as ONNX."""
+"""The last round's parameters, the most accurate ones (both safetensors), and the job's model as ONNX."""
 
 
 class ResultOperations(Protocol):

@@ -14,6 +14,7 @@ from agent.drivers.mesh.client import MeshClient, RemoteBlobs
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
 from agent.federation.job_state_machine import JobMachine
+from agent.federation.rounds.early_stopping import result_of
 from agent.federation.rounds.evaluation import (
     PERSONAL,
     SiteEvaluation,
@@ -81,7 +82,7 @@ class AdminJobResults:
                 f"a model of {job} would not reach the job's metrics",
                 why=PERSONAL if findings.is_personal else value.reason,
             )
-        return await self._exported(machine, value.parameters)
+        return await self._exported(machine, result_of(machine.job, value.best, value.parameters))
 
     async def by_site(self, machine: JobMachine) -> tuple[SiteEvaluation, ...]:
         """Each site's evaluation of the last parameters; empty if there is none, or it cannot be fetched now."""
@@ -151,7 +152,7 @@ class AdminJobResults:
         """Export the parameters to ONNX and evaluate the file here; the blob is kept like any that nothing refers to."""
         path, code, data = await self._here(machine, parameters), None, None
         if machine.job.code:
-            site_jobs, whole = self._driver.site.site_jobs, machine.job
+            site_jobs, whole = self._driver.site.site_jobs, replace(machine.job, start=b"")
             # Other files than the code are fetched below.
             if why := site_jobs.refusal(replace(whole, base=b"", wheels=b"")):
                 raise Refused(

@@ -7,7 +7,7 @@ It runs at the lowest priority with one thread, so that it does not delay reques
 import asyncio
 import contextlib
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 
 from agent.daemon.models.child_process import Callbacks, ChildProcess
@@ -70,13 +70,24 @@ class ModelTrial:
             UsageError: it cannot be served; says why.
             Busy: it cannot be tried at this site.
         """
+        async with self.running(message, descriptors) as loaded:
+            return loaded
+
+    @contextlib.asynccontextmanager
+    async def running(
+        self, message: worker_messages.LoadModel, descriptors: Sequence[int]
+    ) -> AsyncIterator[worker_messages.ModelLoaded]:
+        """As ``run``, but the process keeps the model until the block ends."""
         life = asyncio.create_task(self._child.run(), name="model-trial")
         try:
-            answer = await self._await_result(message, descriptors)
+            yield self._loaded(await self._await_result(message, descriptors))
         finally:
             await self._child.stop()
             with contextlib.suppress(asyncio.CancelledError):
                 await life
+
+    @staticmethod
+    def _loaded(answer: TrialResult) -> worker_messages.ModelLoaded:
         if isinstance(answer, worker_messages.ModelLoaded):
             return answer
         if _is_out_of_memory(answer.reason):

@@ -183,7 +183,17 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
         site_name=site_name,
         logs_dir=settings.model_logs_dir,
         unload_after_s=serving.queue_max_s + UNLOAD_AFTER_S,
-        holdouts={name: Holdout(one.path, one.models) for name, one in settings.datasets.items()},
+        holdouts={
+            name: Holdout(
+                one.path,
+                one.models,
+                one.query,
+                one.holdout,
+                one.code,
+                settings.training.code.memory_mib << 20,
+            )
+            for name, one in settings.datasets.items()
+        },
     )
 
 

@@ -13,6 +13,7 @@ from typing import Any
 from aiohttp import web
 
 from agent.daemon.api.json_bodies import answer
+from agent.daemon.models.accuracy_gate import AccuracyGate
 from agent.daemon.models.dedicated_workers import DedicatedWorkers
 from agent.daemon.models.delayed_unloads import DelayedUnloads
 from agent.daemon.models.model_files import ModelFiles, closed_afterwards
@@ -67,6 +68,7 @@ class Workers:
         self.shared = SharedWorkers(plan, self._site, to_gateway, self._dedicate)
         self._dedicated: dict[bytes, DedicatedWorkers] = {}
         self._numbers = itertools.count(DEDICATED_INDEX_MIN)
+        self._gate = AccuracyGate(plan, self._site, to_gateway, self._numbers, self._log_of)
         self._gpus = itertools.cycle(plan.gpus)
         self._crashes = 0
         """Dedicated workers that have ended without being told to."""
@@ -89,7 +91,7 @@ class Workers:
         """End all workers."""
         self._is_stopping = True
         self.unloads.stop()
-        ends = [worker.stop() for worker in self.shared.workers]
+        ends = [self._gate.stop(), *(worker.stop() for worker in self.shared.workers)]
         ends += [end for key in tuple(self._dedicated) for end in self._stop_group(key)]
         await _all_of(ends)
 
@@ -117,10 +119,14 @@ class Workers:
     # --- models ----------------------------------------------------------------------------------
     def model(self, effect: LoadModel | UnloadModel) -> None:
         """Load or unload a model version."""
-        key = effect.key
         if isinstance(effect, UnloadModel):
-            self.unloads.begin(key, is_at_once=effect.is_at_once)
-            return
+            self._gate.forget(effect.key)
+            self.unloads.begin(effect.key, is_at_once=effect.is_at_once)
+        else:
+            self._gate.admit(effect, self._load)
+
+    def _load(self, effect: LoadModel) -> None:
+        key = effect.key
         self.unloads.cancel(key)
         version = effect.version
         if (group := self._dedicated.get(key)) is not None:
@@ -214,13 +220,13 @@ class Workers:
         return self._logs.begin(version.name, self._names())
 
     def _names(self) -> set[str]:
-        return {group.source.version.name for group in self._dedicated.values()}
+        return {group.source.version.name for group in self._dedicated.values()} | self._gate.names
 
     async def _follow_logs(self) -> None:
         while True:
             await asyncio.sleep(LOGS_EVERY_S)
-            if self._dedicated:
-                await asyncio.to_thread(self._logs.shorten, self._names())
+            if names := self._names():
+                await asyncio.to_thread(self._logs.shorten, names)
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""

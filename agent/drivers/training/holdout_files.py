@@ -15,6 +15,16 @@ class Holdout:
     folder: Path
     models: tuple[str, ...]
     """Names, ``*`` for any."""
+    query: str = ""
+    share: float = 0.1
+    code: str = "none"
+    """These three are ``query``, ``holdout`` and ``code`` of the data set's settings."""
+    memory_bytes: int = 0
+    """Limit of the process that reads the data; 0: none."""
+
+    def may_run(self, *, is_approved: bool) -> bool:
+        """Whether the operator lets a model's code see the data."""
+        return self.code == "signers" or (self.code == "approved" and is_approved)
 
     def may_judge(self, model: str) -> bool:
         """Whether the operator allows the data to be used for the model."""

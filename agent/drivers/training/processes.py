@@ -39,6 +39,8 @@ from agent.drivers.training.worker_process import WorkerProcess
 from agent.foundation.errors import Malformed
 from agent.foundation.valid_name_patterns import JOB_ID
 from agent.training import built_in_metrics
+from agent.training.code_report_filter import START_DIFFERS
+from agent.training.safetensors_header import HEAD_BYTES_MAX, check_submitted
 from agent.training.trainer_messages import (
     SILENCE_S_MIN,
     AttemptFailed,
@@ -185,6 +187,7 @@ class Trainers:
         carried: Path | None = None,
         advanced: Callable[[TrainProgress], object] = lambda _: None,
         code: JobFiles | None = None,
+        whole_round: int = 0,
     ) -> TrainingResult:
         """Train from ``base`` for one round, as long as it makes progress or the job's ``round_s_max`` allows.
 
@@ -192,7 +195,7 @@ class Trainers:
         the time that this site grants.
 
         ``carried``: the state after the previous round, for jobs with SCAFFOLD. ``advanced``: called with the
-        progress. ``code``: as for ``warm``.
+        progress. ``code``: as for ``warm``. ``whole_round``: as in ``TrainRequest``.
 
         Raises:
             AttemptFailed: training failed; a later call starts again.
@@ -202,7 +205,7 @@ class Trainers:
             room_bytes = await asyncio.to_thread(trainer.room_bytes)
             start = " ".join(one.name for one in (base, carried) if one)
             request = TrainRequest(
-                round, site_seed, f"update-{round}.safetensors", start, room_bytes
+                round, site_seed, f"update-{round}.safetensors", start, room_bytes, whole_round
             )
             with contextlib.ExitStack() as files:
                 given = [files.enter_context(opened(one)) for one in (base, carried) if one]
@@ -281,18 +284,25 @@ class Trainers:
             return await trainer.ask(request, expect=LoadCheckReply, timeout_s=PREPARE_S_MAX)
 
     async def initialise(
-        self, job: Job, data: LocalData | None = None, code: JobFiles | None = None
+        self,
+        job: Job,
+        data: LocalData | None = None,
+        code: JobFiles | None = None,
+        start: Path | None = None,
     ) -> Path:
-        """Create the job's random initial parameters.
+        """Create the job's initial parameters.
 
         Args:
             job: defines seed and recipe.
             data: may define the model's shape; None = 28 x 28 for recipes.
             code: as for ``warm``.
+            start: a safetensors file with their values; None: they are random.
 
         Raises:
-            AttemptFailed: the recipe is unknown, or the process failed.
+            AttemptFailed: the recipe is unknown, ``start`` does not fit, or the process failed.
         """
+        if start is not None:
+            await asyncio.to_thread(_check_start, start)
         holder = (
             self._single_use_trainer(job, None, code)
             if data is None
@@ -300,7 +310,14 @@ class Trainers:
         )
         async with holder as trainer:
             request = InitialiseRequest("initial.safetensors")
-            await trainer.ask(request, expect=Written, timeout_s=PREPARE_S_MAX)
+            with contextlib.ExitStack() as files:
+                given = [] if start is None else [files.enter_context(opened(start))]
+                try:
+                    await trainer.ask(request, given, expect=Written, timeout_s=PREPARE_S_MAX)
+                except AttemptFailed as error:
+                    if error.summary == START_DIFFERS:  # also with a recipe, no other try helps
+                        error.cause = "code"
+                    raise
         return self._result(job, request.file)
 
     async def export(
@@ -592,6 +609,16 @@ async def _start_together(
             for one in workers:
                 await one.end()
     return workers
+
+
+def _check_start(start: Path) -> None:
+    """Check the file before any code of the job sees it."""
+    try:
+        with start.open("rb") as file:
+            check_submitted(file.read(HEAD_BYTES_MAX))
+    except Malformed as error:
+        what = f"the job cannot start from its file: {error}"
+        raise AttemptFailed(what, summary=what, cause="code") from None
 
 
 def _folders(parent: Path) -> list[str]:

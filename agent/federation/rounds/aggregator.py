@@ -5,6 +5,7 @@ Phases, and what leads from one to the next:
     waiting      -- new parameters of the whole job, or it is cut off --> securing | committing
     initialising -- the first parameters are made ----------------------> securing
     collecting   -- enough updates are here ----------------------------> averaging
+    collecting   -- the same, in a job that only evaluates -------------> securing
     collecting   -- no more updates can come ---------------------------> committing
     averaging    -- an update cannot be fetched or counted -------------> collecting
     averaging    -- the mean is made -----------------------------------> securing
@@ -38,12 +39,14 @@ from agent.distribution.fetch_schedule import SHARED_CHUNKS_MIN
 from agent.election.committee_reconfiguration import CommitteeRoster
 from agent.federation.rounds.aggregator_takeover import SuccessorSearch
 from agent.federation.rounds.deadline import ASK_BEFORE_S, ASK_EVERY_S
+from agent.federation.rounds.early_stopping import has_stalled, result_of
 from agent.federation.rounds.evaluation import (
     EvaluationRequests,
     Evaluator,
     SiteEvaluation,
     SiteEvaluations,
     judged,
+    of_only_round,
 )
 from agent.federation.rounds.job_failure_conditions import StalledRound, ends_at_s, over_because
 from agent.federation.rounds.region_job_bridge import Plan, WholeJobLink
@@ -79,13 +82,16 @@ from agent.federation.state.job_register_transitions import (
     Contributions,
     JobValue,
     LeftOut,
+    Metrics,
     adopt_above,
+    better,
     blob_digest,
     commit_round,
     fail,
     finish,
     go_on_alone,
     initialise,
+    together,
     under,
 )
 from agent.federation.state.metric_averaging import metrics_of_round, pooled_counts
@@ -107,6 +113,8 @@ STUCK_S = 30.0
 """If no majority has answered for this long, this site resigns: another one may be able to reach the committee."""
 OUT_OF_REACH_S = 10.0
 """This site resigns after this time if the missing updates are at living sites that it cannot call."""
+BEST_SOUGHT_S = 600.0
+"""How long the best round's parameters are looked for: unlike the last ones, a new committee need not have them."""
 DATE_LOOK_S = 3600.0
 LOOK_PER_SITE_S = 0.0002
 """Looking at a round goes through all its sites. A large round is looked at once in this time for each of them, and
@@ -189,6 +197,9 @@ class Aggregator:
         """This site makes every range itself."""
         self._made: tuple[Digest, Contributions] | None = None
         # The result of the job.
+        self._result: Digest | None = None
+        """The parameters to export; None until they are chosen, which with ``patience`` waits for the evaluation."""
+        self._chosen_at = NEVER
         self._exported: tuple[Digest, int] | None = None
         self._not_exported_because = ""
         # What is to be committed.
@@ -212,7 +223,7 @@ class Aggregator:
         """Go on from ``value``: initialise, collect the next round, or export."""
         self._value = value
         self.close()
-        self._exported, self._not_exported_because = None, ""
+        self._result, self._exported, self._not_exported_because = None, None, ""
         self._is_alone = False
         self.waiting_for, self._token, self._work = "", -1, None
         self._failures = self._resignations = 0
@@ -266,14 +277,26 @@ class Aggregator:
     def _end_job(self, parameters: Digest, now: float) -> None:
         """After the last round, have the sites evaluate the result while this one exports it."""
         self.phase = "exporting"
-        if self._has_base(now) and self._job.publish:
-            self._start("export", now)
+        if not self._job.patience:
+            self._export(parameters, now)
         notice = replace(self._notice(self._value), evaluate=parameters)
         self._evaluation.begin(self._cohort.evaluators(self._value.round), notice, now)
+
+    def _export(self, result: Digest, now: float) -> None:
+        """Export these parameters as soon as they are here, if the job publishes a model."""
+        self._result, self._chosen_at = result, now
+        if self._job.publish and self._has_base(now):
+            self._start("export", now)
 
     def _finish(self, now: float) -> None:
         """End the job once its result is evaluated and, if it is to be published, exported and checked."""
         evaluation, check = self._evaluation, self._export_check
+        if self.phase == "exporting" and evaluation.is_done and self._result is None:
+            value = self._value
+            assert value.parameters is not None, "a round was committed"
+            metrics, _ = evaluation.combined()
+            best = better(value.best, value.round, value.parameters, metrics, self._job.best)
+            self._export(result_of(self._job, best, value.parameters), now)
         digest, size = self._exported or (None, 0)
         is_exported = not self._job.publish or digest or self._not_exported_because
         self.waiting_for = evaluation.waiting_for or check.waiting_for
@@ -281,9 +304,7 @@ class Aggregator:
             return
         if digest is not None and not check.is_done:
             if not check.has_begun:
-                notice = replace(
-                    self._notice(self._value), evaluate=self._value.parameters, model=digest
-                )
+                notice = replace(self._notice(self._value), evaluate=self._result, model=digest)
                 check.begin(tuple(evaluation.replies), notice, now)
                 self.waiting_for = check.waiting_for
             return
@@ -292,7 +313,7 @@ class Aggregator:
             findings, why = judged(check.replies.values(), findings)
             if why:
                 digest, size, reason = None, 0, f"no model was published: {why}"
-        by_site = self._evaluations_stored()
+        by_site = self._evaluations_stored(evaluation.by_site)
         change = finish(
             digest, size, self.epoch, self._outbox.operation(), metrics, reason, self._job.best,
             by_site, findings,
@@ -302,9 +323,9 @@ class Aggregator:
         else:
             self._commit(change, now)
 
-    def _evaluations_stored(self) -> Digest | None:
+    def _evaluations_stored(self, found: Mapping[SiteId, Metrics]) -> Digest | None:
         """Store each site's evaluation of the result; None if there is none, or it is too large to read."""
-        by_site = sorted(self._evaluation.by_site.items())
+        by_site = sorted(found.items())
         data = pack(SiteEvaluations(self._job.id, tuple(SiteEvaluation(*one) for one in by_site)))
         return self._store(data) if by_site and len(data) <= MESH_BODY_BYTES_MAX else None
 
@@ -370,6 +391,8 @@ class Aggregator:
     def _base(self) -> tuple[Digest, ...]:
         value, up = self._value, self._value.above
         started = [value.parameters, value.carried]
+        if self._result not in started:
+            started.append(self._result)
         if up is not None and value.is_waiting:
             started += [up.parameters, up.told]
         return tuple(one for one in started if one is not None)
@@ -380,8 +403,8 @@ class Aggregator:
         self._timers.pop("base", None)
         if self.phase == "collecting":
             self._consider(now)
-        elif self.phase == "exporting" and self._job.publish and self._work is None:
-            self._start("export", now)
+        elif self.phase == "exporting" and self._result is not None and self._work is None:
+            self._export(self._result, now)
 
     # --- collecting ------------------------------------------------------------------------------
     def invite(self, now: float) -> None:
@@ -457,6 +480,11 @@ class Aggregator:
         if digest in self._base() or self.phase == "waiting":
             for timer in self._timers.keys() & {"base", "adopt"}:
                 self._timers[timer] = now + RETRY_S
+        is_best = digest == self._result and digest != self._value.parameters
+        if is_best and self.phase == "exporting" and now - self._chosen_at > BEST_SOUGHT_S:
+            why = "no living site has the parameters of the best round"
+            self._not_exported_because = not_published(self._job.id, why)
+            self._finish(now)
         self._cohort.blob_missing(digest, now)
         self._consider(now)
 
@@ -595,6 +623,10 @@ class Aggregator:
     def _average(self, sites: tuple[SiteId, ...], now: float) -> None:
         self.waiting_for = ""
         self._counted = self._all_counted = self._cohort.counted(sites)
+        if self._job.evaluate_only:
+            assert self._value.parameters is not None, "a round has parameters to start from"
+            self._secure_round(self._value.parameters, None, self._outbox.operation(), now)
+            return
         is_remote = any(self.entries[site].is_remote for site in sites)
         self._start("sum ranges" if is_remote else "aggregate", now)
 
@@ -640,7 +672,8 @@ class Aggregator:
                         value.carried,
                     )
                 case "export":
-                    self.phase, effect = "exporting", Export(token, self._job, value.parameters)
+                    assert self._result is not None, "chosen by ``_export``"
+                    self.phase, effect = "exporting", Export(token, self._job, self._result)
         self._outbox.emit(effect, Progressed())
 
     def _ranges_ended(self, ended: RangesEnded, now: float) -> None:
@@ -688,7 +721,6 @@ class Aggregator:
         if carried is not None:
             self._blob_pins.made(carried)
             self._outbox.emit(Label(carried, self._job.residency))
-        kept = carried if round_ < self._job.rounds else None  # no round follows the last
         pool = self._cohort.pool
         own = [(one, pool.put(one.site, one.offer.counts)) for one in self._counted]
         counts = pooled_counts(
@@ -698,12 +730,16 @@ class Aggregator:
         content = Contributions(
             self._job.id, round_, self.epoch, self._me, value.parameters, parameters,
             tuple(one.contribution(found if pooled else ()) for one, found in own),
-            value.contributions, kept,
+            value.contributions, carried,
             value.above.round + 1 if value.above is not None and not value.alone else 0,
             self.left_out, pooled, counts if self._whole_job else None,
             self._cohort.data_check(round_, self._counted),
         )  # fmt: skip
         metrics = () if self._whole_job else metrics_of_round(content).metrics
+        is_stalled = has_stalled(self._job, value.best, value.round, metrics)
+        rounds = round_ if is_stalled else self._job.rounds
+        kept = carried if round_ < rounds else None  # no round follows the last
+        content = whole = replace(content, carried=kept)
         data = pack(content)
         if len(data) > MESH_BODY_BYTES_MAX:  # no site could read it: many sites, many metrics
             entries = tuple(replace(entry, metrics=(), built_in=()) for entry in content.entries)
@@ -713,11 +749,19 @@ class Aggregator:
         self._made = (digest, content)
         change = commit_round(
             round_, parameters, digest, self.epoch, operation,
-            rounds=self._job.rounds, has_end=self._whole_job is None, base=value.parameters,
+            rounds=rounds, has_end=self._whole_job is None, base=value.parameters,
             carried=kept, samples=sum(one.offer.samples for one in self._counted),
             metrics=metrics, best_by=self._job.best,
         )  # fmt: skip
-        named = (parameters, digest) if kept is None else (parameters, digest, kept)
+        by_site = None
+        if self._job.evaluate_only:  # the sites have evaluated the result already
+            metrics, findings, of_sites = of_only_round(whole)
+            by_site = self._evaluations_stored(of_sites)
+            end = finish(
+                None, 0, self.epoch, self._outbox.operation(), metrics, "", self._job.best, by_site, findings
+            )  # fmt: skip
+            change = together(change, end)
+        named = tuple(one for one in (parameters, digest, kept, by_site) if one is not None)
         self._secure(named, change, now)
 
     def work_failed(

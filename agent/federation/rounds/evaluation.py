@@ -24,8 +24,13 @@ from agent.federation.state.events import (
     Label,
     Metrics,
 )
-from agent.federation.state.job_register_transitions import Findings
-from agent.federation.state.metric_averaging import combine_metrics, finite, pooled_counts
+from agent.federation.state.job_register_transitions import Contributions, Findings
+from agent.federation.state.metric_averaging import (
+    combine_metrics,
+    finite,
+    metrics_of_round,
+    pooled_counts,
+)
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.built_in_metrics import CountsPool, metrics_from
@@ -73,6 +78,18 @@ class SiteEvaluations:
 
     job: JobName
     sites: Annotated[tuple[SiteEvaluation, ...], AtMost(10_000)]
+
+
+def of_only_round(content: Contributions) -> tuple[Metrics, Findings, dict[SiteId, Metrics]]:
+    """As ``combined`` and ``by_site`` of ``EvaluationRequests``, for a job whose only round is its evaluation."""
+    by_site = {
+        one.site: tuple(dict(one.built_in + one.metrics).items())[:SENT_MAX]
+        for one in content.entries
+        if one.metrics
+    }
+    found = metrics_of_round(content).metrics
+    metrics = (*found, ("sites", float(len(content.entries)))) if found else ()
+    return metrics, Findings(bool(content.pooled)), by_site
 
 
 class Evaluator:

@@ -233,7 +233,9 @@ class Participant:
             self._training, self._awaiting = (round_, frozenset(needed)), None
             self._activity = "training"
             self._outbox.emit(*(Label(one, self._job.residency) for one in needed))
-            self._outbox.emit(Train(self._job, round_, base, carried))
+            above = None if self._value is None else self._value.above
+            whole_round = 0 if above is None else above.round + 1
+            self._outbox.emit(Train(self._job, round_, base, carried, whole_round))
         elif self._awaiting != missing:
             self._awaiting = missing
             self._activity = "fetching parameters"

@@ -328,6 +328,8 @@ class Train:
     base: Digest
     carried: Digest | None = None
     """Control variates of the round before, if the job corrects the sites' steps by them."""
+    whole_round: int = 0
+    """In a region, which counts its own rounds: the whole job's round that the update is for."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -486,6 +486,16 @@ def finish(
     return _fenced(epoch, operation, apply)
 
 
+def together(first: Change, second: Change) -> Change:
+    """Make two changes in one step; ``second`` must be one that ``first`` makes possible."""
+
+    def change(value: bytes | None) -> bytes | Refusal:
+        after = first(value)
+        return after if isinstance(after, Refusal) else second(after)
+
+    return change
+
+
 def fail(reason: str, epoch: int, operation: bytes) -> Change:
     """End the job without a result."""
 

@@ -305,7 +305,9 @@ class ControlChannel:
             return
         link = WorkerLink(message.index, doorbell, slots, GRACE_S)
         doorbell, slots = socket.socket(fileno=descriptors[2]), SharedSlots(descriptors[3])
-        calls = CallsLink(doorbell, slots, message.residency, self.answer_call)
+        calls = CallsLink(
+            doorbell, slots, message.residency, self.answer_call, stays_here=message.stays_here
+        )
         self._state.code.attach(CodeProcess(link, calls, partial(self._stuck, message.index)))
 
     def _stuck(self, index: int) -> None:

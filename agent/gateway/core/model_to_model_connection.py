@@ -47,6 +47,8 @@ class Call:
     """The request that the code is answering; None if it is being loaded."""
     residency: tuple[str, ...]
     """Where the calls of code that is being loaded may be answered."""
+    stays_here: bool = False
+    """See ``AttachWorker``."""
 
 
 class CallsLink:
@@ -58,15 +60,17 @@ class CallsLink:
         slots: SharedSlots,
         residency: tuple[str, ...],
         answer: Callable[[Call], Awaitable[InferenceResponse]],
+        *,
+        stays_here: bool = False,
     ) -> None:
         """Take ownership of ``doorbell`` and ``slots``; needs a running loop.
 
-        ``residency``: see ``Call``.
+        ``residency``, ``stays_here``: see ``Call``.
         """
         doorbell.setblocking(False)
         self._doorbell, self._slots = doorbell, slots
         self._memory = IdleSlotMemory(slots, lambda _: self._may_call)
-        self._residency, self._answer = residency, answer
+        self._residency, self._answer, self._stays_here = residency, answer, stays_here
         self._running: dict[int, asyncio.Task[InferenceResponse]] = {}
         """Calls by slot."""
         self._request: InferenceRequest | None = None
@@ -172,7 +176,8 @@ class CallsLink:
         name = str(slot[: ring.name_bytes], "utf-8", "replace")
         body = slot[ring.offset : ring.offset + ring.body_bytes]
         call = Call(
-            number, name, body, ring.header_bytes, slot, self._request, self._residency  # type: ignore[arg-type]
+            number, name, body, ring.header_bytes, slot, self._request, self._residency,  # type: ignore[arg-type]
+            self._stays_here,
         )  # fmt: skip
         response = await self._answer(call)
         if len(response.body) > self._slots.slot_bytes:

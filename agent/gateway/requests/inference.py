@@ -56,6 +56,14 @@ class InferenceHandler:
         self._state.metrics.replayed += response.is_replayed
         return response
 
+    def is_here(self, routing: RoutingRequest) -> bool:
+        """Whether this site may and can answer."""
+        return not self._local(routing).removed
+
+    async def answer_here(self, request: InferenceRequest) -> InferenceResponse:
+        """As ``answer``, but never by another site; check ``is_here`` first."""
+        return await self._run_here(request, is_patient=True)
+
     async def stream(self, request: InferenceRequest) -> AsyncGenerator[InferenceResponse, None]:
         """Yield every answer of a model that gives several, and the only one of any other model.
 

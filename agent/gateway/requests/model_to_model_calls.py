@@ -14,7 +14,7 @@ import os
 from dataclasses import dataclass, replace
 
 from agent.drivers.system.clock import monotonic_s
-from agent.foundation.errors import Busy, Unreachable, UsageError
+from agent.foundation.errors import Busy, Refused, Unreachable, UsageError
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.model_to_model_connection import Call
 from agent.gateway.core.shared_state import SiteState
@@ -91,13 +91,16 @@ class ModelCallServer:
                 why="each call would take one more of its processes",
                 mend="call the function itself",
             )
+        if call.stays_here:
+            self._check_here(routing)
         if not call.body:
             signature = await self._metadata.signature(routing, caller.request_id)
             return InferenceResponse(200, signature.metadata(), None, self._state.view.name)
         with self._inference.recorder.call(caller.request_id, routing.model) as outcome:
             if caller.trace is not None:
                 outcome.trace = caller.trace.passed_on(os.urandom(SPAN_BYTES))
-            response = await self._inference.answer(
+            answer = self._inference.answer_here if call.stays_here else self._inference.answer
+            response = await answer(
                 InferenceRequest(
                     id=caller.request_id,
                     routing=routing,
@@ -114,6 +117,15 @@ class ModelCallServer:
             )
             outcome.answered(response)
             return response
+
+    def _check_here(self, routing: RoutingRequest) -> None:
+        """Refuse a call through which a data set's rows could leave the site, or reach code that goes on running."""
+        kind = routing.model.kind
+        if kind.needs_approval or kind.needs_upstream or not self._inference.is_here(routing):
+            raise Refused(
+                f"model {routing.model.name!r} may not be called while accuracy is measured",
+                why="held-out rows go only to models that this site serves, and that are neither code nor upstream",
+            )
 
     def _caller(self, request: InferenceRequest, number: int) -> _Caller:
         """Return the properties that a call takes over from the request that the code is answering."""

@@ -412,4 +412,11 @@ class SiteBlobs:
         terms = body.rollout
         if body.version != version.version or not terms.accuracy_min or not terms.holdout:
             return None
-        return Judged(terms.holdout, terms.accuracy_min)
+        if not terms.target:
+            return Judged(terms.holdout, terms.accuracy_min)
+        if self.rollouts.has_passed(body):  # a restart must not take minutes, nor end the version
+            return None
+        return Judged(
+            terms.holdout, terms.accuracy_min, terms.target, terms.inputs, terms.classes,
+            version.manifest in self.site_models.permission.approved,
+        )  # fmt: skip

@@ -15,6 +15,7 @@ from agent.catalog.catalog import Catalog
 from agent.catalog.deployment_site_matching import Placement, SiteProperties, place_of, selects
 from agent.catalog.rollout import (
     GONE_BACK,
+    GONE_ON,
     TABLE,
     LocalVersion,
     RolloutPeer,
@@ -127,6 +128,11 @@ class Rollouts:
         else:
             is_new = has_ended_elsewhere(self._index.stages(rollout_id(deployment)))
         return deployment.version if is_new else deployment.rollout.previous
+
+    def has_passed(self, deployment: Deployment) -> bool:
+        """Whether the deployment's version has passed all gates at this site."""
+        part = self._part(deployment) if is_rollout(deployment) else None
+        return part is not None and part.state.stage in GONE_ON
 
     def default_version(self, deployment: Deployment) -> str:
         """The version that answers by default here: the new one as soon as it is ready."""

@@ -13,7 +13,7 @@ from typing import Any
 
 from torch import nn
 
-from agent.bundles.code_bundle import CodeBundle, keyword_arguments
+from agent.bundles.code_bundle import CHECKPOINT, ROUND, CodeBundle, keyword_arguments
 from agent.foundation.errors import AtollError
 from agent.training.code_report_filter import NEEDS_DATA, NO_MODEL
 from agent.training.trainer_messages import AttemptFailed
@@ -96,6 +96,16 @@ class JobCode:
                 mend="see `atoll job logs`",
                 fault=fault,
             ) from None
+
+
+def site_arguments(train: Callable[..., Any], checkpoint: Path, round_: int) -> dict[str, Any]:
+    """What the site gives ``train`` after model and data; the job's own arguments replace these."""
+    taken = inspect.signature(train).parameters
+    found: dict[str, Any] = {CHECKPOINT: checkpoint} if CHECKPOINT in taken else {}
+    one = taken.get(ROUND)
+    if one is not None and one.default is one.empty and ROUND not in [*taken][:2]:
+        found[ROUND] = round_
+    return found
 
 
 def takes_table(build: Callable[..., Any]) -> bool:

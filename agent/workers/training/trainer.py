@@ -8,7 +8,6 @@ A job's own code may do anything in this process. So the control process checks 
 (``agent.drivers.training.trainer_client``).
 """
 
-import inspect
 import os
 import shutil
 import sys
@@ -23,7 +22,7 @@ import torch
 from torch import Tensor, distributed, nn
 from torch.nn.parameter import is_lazy
 
-from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, CHECKPOINT, CodeBundle, parse_bundle
+from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, parse_bundle
 from agent.drivers.processes.blocking_channel import BlockingChannel
 from agent.foundation.errors import Malformed, UsageError
 from agent.training.built_in_metrics import all_metrics
@@ -89,11 +88,12 @@ from agent.workers.training.default_loop import check_complete, evaluate, scaled
 from agent.workers.training.export import Inputs, call, mixes_rows, named_inputs, to_onnx
 from agent.workers.training.export_check import ExportCheck
 from agent.workers.training.fedprox import proximal_term
-from agent.workers.training.job_code import JobCode, takes_table
+from agent.workers.training.job_code import JobCode, site_arguments, takes_table
 from agent.workers.training.load_check import check_load
 from agent.workers.training.metrics_validation import differing, results
 from agent.workers.training.recipes import shipped as recipes
 from agent.workers.training.seeding import seed_everything, seed_secretly
+from agent.workers.training.start_parameters import start_from
 from agent.workers.training.state_dicts import (
     fill,
     freeze_statistics,
@@ -190,8 +190,8 @@ class Trainer:
                 return self._use.reply(has_gpu=has_gpu)
             case LoadCheckRequest(), []:
                 return self._check_load()
-            case InitialiseRequest(file=file), []:
-                return self._initialise(file)
+            case InitialiseRequest(file=file), [*start]:
+                return self._initialise(file, start)
             case TrainRequest() as train, [base, *carried]:
                 return self._train(train, base, carried)
             case EvaluateRequest(), [parameters]:
@@ -314,8 +314,11 @@ class Trainer:
             call(model.eval(), inputs)  # BatchNorm does not count it
         model.train()
 
-    def _initialise(self, file: str) -> Written:
-        parameters = parameters_of(*self._initial(), self._share)
+    def _initialise(self, file: str, start: Sequence[int]) -> Written:
+        model, label = self._initial()
+        if start:
+            start_from(bytes(mapped(start[0])), model, self._share)
+        parameters = parameters_of(model, label, self._share)
         check_finite(parameters)
         return self._write(parameters, file)
 
@@ -326,6 +329,9 @@ class Trainer:
         parameters = read(base)
         model = self._model(parameters, train.round)
         found = self._evaluate(model, train.round)
+        if job.evaluate_only:  # an update with the round's own digest travels nowhere
+            self._write(parameters, train.file)
+            return TrainReply(found.metrics, 0.0, found.counts)
         model.to(self._device(code.function("train")))
         corrected = None
         if job.correction == "scaffold":
@@ -347,8 +353,7 @@ class Trainer:
             proximal_term(model, job.proximal),
         ):
             if (own := code.function("train")) is not None:
-                takes_it = CHECKPOINT in inspect.signature(own).parameters
-                more = {CHECKPOINT: checkpoint} if takes_it else {}
+                more = site_arguments(own, checkpoint, train.whole_round or train.round)
                 own(model, self._loaded[0], **more | code.arguments)
                 if distributed.is_initialized():  # the next round does it again
                     distributed.destroy_process_group()

@@ -363,7 +363,7 @@ class CannedSite:
     def job_warning(self, job: Job) -> str:
         return "this site has no 'wein', but 'weine'" if job.dataset == "wein" else ""
 
-    async def draft_job(self, spec: JobSpec) -> Job:
+    async def draft_job(self, spec: JobSpec, _start_job: str = "") -> Job:
         return spec.job(identifier=JobId(f"{spec.name}-00000001"), committee=(SiteId(b"\1" * 32),))
 
     async def test(self) -> list[Json]:

@@ -132,6 +132,8 @@ function showJob(place, site, id) {
       ["Committee", job.committee.join(", ")],
     ];
     if (job.sites_per_round) told.push(["Sites per round", `${job.sites_per_round}, drawn at random`]);
+    if (job.start) told.push([job.evaluate_only ? "Only evaluates" : "Starts from", job.start]);
+    if (job.patience && job.best) told.push(["Early stopping", `after ${job.patience} rounds without progress; the result is the best round, ${job.best.round}`]);
     const election = job.election ?? job.region?.election;
     if (election) {
       const since = new Date(election.since * 1000).toLocaleString();

@@ -2,10 +2,12 @@ import os
 
 import pytest
 
-from agent.bundles.code_bundle import parse_bundle
+from agent.bundles.code_bundle import CodeBundle, parse_bundle
+from agent.bundles.missing_packages import lacking
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.federation.job_spec import parse_job_spec
 from agent.foundation.errors import UsageError
+from agent.wire.messagepack_codec import unpack
 
 SOURCE = """\
 import torch
@@ -123,3 +125,22 @@ def test_scaffold_is_refused_for_code_with_its_own_loop(folder):
     assert "SCAFFOLD corrects the steps of the default training" in (
         refused(folder, correction="scaffold")
     )
+
+
+@pytest.mark.parametrize(
+    ("taken", "keys", "is_refused"),
+    [
+        ("round", {}, True),
+        ("round=7", {}, False),
+        ("round", {"arguments": {"round": 7}}, False),
+        ("", {}, False),
+        ("", {"patience": 2}, True),
+        ("", {"start": "a-00000001"}, True),
+    ],
+)
+def test_sites_of_0_1_refuse_what_they_would_ignore(folder, capsys, taken, keys, is_refused):
+    (folder / "main.py").write_text(SOURCE + f"def train(model, data, {taken}): ...\n")
+    bundle = made(folder, **keys)
+    assert bool(lacking(unpack(CodeBundle, bundle.packed()).needs, lambda _: None)) == is_refused
+    assert bundle.needs == ()
+    assert ("keeps its default" in capsys.readouterr().err) == (taken == "round=7")

@@ -53,3 +53,11 @@ def test_a_file_of_the_code_is_not_replaced(tmp_path: Path) -> None:
     (tmp_path / "statistics.json").write_text("{}")
     with pytest.raises(UsageError, match="rename the file"):
         files(tmp_path, code=".")
+
+
+def test_a_job_with_start_keeps_the_statistics_on_other_data(tmp_path: Path, capsys) -> None:
+    first, more = files(tmp_path), {"start": "a-00000001", "dataset": "other"}
+    assert files(tmp_path, **more)["statistics.json"] == first["statistics.json"]
+    assert "WARNING" not in capsys.readouterr().err
+    files(tmp_path, statistics=["*"], **more)
+    assert "new ones may differ from those that start was trained with" in capsys.readouterr().err

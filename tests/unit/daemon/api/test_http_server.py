@@ -109,7 +109,7 @@ class Site:
     def job_warning(self, job: Job) -> str:
         return f"no {job.dataset} here"
 
-    async def draft_job(self, spec: JobSpec) -> Job:
+    async def draft_job(self, spec: JobSpec, _start_job: str = "") -> Job:
         self._note("draft", spec.name)
         return spec.job(identifier=JobId("digits-00000001"), committee=(SiteId(b"\1" * 32),))
 

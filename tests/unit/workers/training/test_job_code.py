@@ -522,3 +522,23 @@ def evaluate(model, data):
     trained(tmp_path, data, **job)
     found = asked(prepared(tmp_path, data, **job), EvaluateRequest(), tmp_path / "0")
     assert found.metrics == (("weight", load_file(tmp_path / "0")["0.weight"][0, 0].item()),)
+
+
+@pytest.mark.parametrize(
+    ("taken", "arguments", "whole_round", "wanted"),
+    [
+        ("round", "", 0, 4),
+        ("*, round", "", 9, 9),
+        ("round=7", "", 0, 7),
+        ("round", '{"round": 7}', 0, 7),
+    ],
+)
+def test_train_gets_the_rounds_number_unless_the_name_has_a_value(
+    data: LocalData, tmp_path: Path, capsys, *, taken, arguments, whole_round, wanted
+) -> None:
+    main = f"{MAIN}\ndef train(model, data, {taken}):\n    print('ROUND', round)\n"
+    trainer = prepared(tmp_path, data, main, arguments=arguments)
+    trainer.answer(InitialiseRequest("0"), [])
+    with (tmp_path / "0").open("rb") as base:
+        trainer.answer(TrainRequest(4, 5, "4", whole_round=whole_round), [base.fileno()])
+    assert f"ROUND {wanted}\n" in capsys.readouterr().out

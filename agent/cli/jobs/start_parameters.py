@@ -1,0 +1,149 @@
+"""Gets the parameters that a job starts from, ``start`` in the job file: an earlier job's result, or a file.
+
+Sites get a copy without Atoll's label, and take no file that has it. So a job can start only from parameters that its
+author may download, and never from the digest of another job's blob.
+"""
+
+import asyncio
+import json
+import shutil
+import sys
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from importlib.util import find_spec
+from pathlib import Path
+
+from agent.bundles.code_bundle import CodeBundle
+from agent.bundles.missing_packages import lacking
+from agent.cli.jobs.result import ABOUT, job_in
+from agent.cli.shared.client import AdminClient
+from agent.cli.shared.text_files import unreadable
+from agent.drivers.system.installed_packages import version_of
+from agent.drivers.training.processes import Trainers
+from agent.drivers.training.trainer_client import JobFiles
+from agent.federation.job_spec import JobSpec
+from agent.foundation.errors import Malformed, UsageError
+from agent.foundation.ids import ID_BYTES, Digest, JobId
+from agent.foundation.valid_name_patterns import JOB_ID
+from agent.training.code_report_filter import START_DIFFERS
+from agent.training.parameter_header import ALIGNMENT, LENGTH_BYTES
+from agent.training.safetensors_header import FILE_BYTES_MAX, HEAD_BYTES_MAX, parse_tensor_file
+from agent.training.trainer_messages import AttemptFailed
+
+SUFFIX = ".safetensors"
+PERSONAL = "has trained tensors that stayed at its sites; this job begins them anew"
+
+
+@dataclass(frozen=True, slots=True)
+class Start:
+    """A job's first parameters."""
+
+    path: Path
+    """A temporary file."""
+    job: str
+    """The job whose result they are; empty if that is not known."""
+
+
+@contextmanager
+def prepared_start(
+    spec: JobSpec, job_file: Path, client: Callable[[], AdminClient]
+) -> Iterator[Start | None]:
+    """Yield what ``start`` names; None if the job has none. ``client`` is called only for a job's result.
+
+    Raises:
+        AtollError: there is no such file or result, it may not be at this site, or it is damaged.
+    """
+    if not spec.start:
+        yield None
+        return
+    with tempfile.TemporaryDirectory(prefix="atoll-start-") as scratch:
+        if spec.start.endswith(SUFFIX):
+            source = job_file.parent / spec.start
+            job = job_in(source.with_name(ABOUT))
+        else:
+            source = Path(scratch, "result")
+            job = _download(client, spec.start, source)
+        copy = Path(scratch, f"start{SUFFIX}")
+        _copy_without_label(source, copy)
+        yield Start(copy, job)
+
+
+def _download(connect: Callable[[], AdminClient], start: str, path: Path) -> str:
+    """Write a job's parameters to ``path``; return the job's id."""
+    job, _, part = start.partition(":")
+    if not JOB_ID.fullmatch(job) or part not in ("", "best", "final"):
+        raise UsageError(
+            f"start is {start!r:.100}",
+            mend=f"write the id of a job, ID:best, ID:final, or the path of a {SUFFIX} file",
+        )
+    client = connect()
+    shown = client.get(f"/1/jobs/{job}")
+    part = part or ("best" if shown.get("patience") and shown.get("best") else "final")
+    with path.open("wb") as file:
+        file.writelines(client.download(f"/1/jobs/{job}/result/{part}"))
+    if (shown.get("final") or {}).get("is_personal"):
+        print(f"atoll: {job} {PERSONAL}", file=sys.stderr)
+    return job
+
+
+def _copy_without_label(source: Path, copy: Path) -> None:
+    try:
+        size = source.stat().st_size
+        if size > FILE_BYTES_MAX:
+            raise UsageError(
+                f"{source} is too large", why=f"the limit is {FILE_BYTES_MAX >> 30} GiB"
+            )
+        with source.open("rb") as file, copy.open("wb") as out:
+            head = file.read(HEAD_BYTES_MAX)
+            parse_tensor_file(head).check_size(size)
+            end = LENGTH_BYTES + int.from_bytes(head[:LENGTH_BYTES], "little")
+            header = json.loads(head[LENGTH_BYTES:end])
+            header.pop("__metadata__", None)
+            text = json.dumps(header, separators=(",", ":")).encode()
+            text += b" " * (-len(text) % ALIGNMENT)
+            out.write(len(text).to_bytes(LENGTH_BYTES, "little") + text)
+            file.seek(end)
+            shutil.copyfileobj(file, out)
+    except OSError as error:
+        raise unreadable(source, error) from None
+    except Malformed as error:
+        raise UsageError(
+            f"a job cannot start from {source}",
+            why=str(error),
+            mend="name a file of atoll job result, or save a state dict with safetensors.torch.save_file",
+        ) from None
+
+
+def uploaded_start(
+    spec: JobSpec, job_file: Path, client: AdminClient, bundle: CodeBundle | None, base: Path | None
+) -> dict[str, str]:
+    """Upload what ``start`` names, and return the keys for the job's draft; none if the job has no ``start``.
+
+    The model is built once with these parameters, if that is possible here and without data; else the sites find out.
+
+    Raises:
+        AtollError: as ``prepared_start``, or they do not fit the model.
+    """
+    with prepared_start(spec, job_file, lambda: client) as start:
+        if start is None:
+            return {}
+        if bundle is not None and find_spec("torch") and not lacking(spec.needs, version_of):
+            (code := start.path.with_name("code")).write_bytes(bundle.packed())
+            asyncio.run(_build(spec, JobFiles(code, base), start.path, code.with_name("jobs")))
+        with start.path.open("rb") as file:
+            stored = client.upload("/1/blobs", file, start.path.stat().st_size)
+    return {"start": stored["digest"], "start_job": start.job}
+
+
+async def _build(spec: JobSpec, files: JobFiles, start: Path, folder: Path) -> None:
+    trainers = Trainers(jobs_dir=folder)
+    try:
+        job = spec.with_code(Digest(bytes(ID_BYTES))).job(identifier=JobId("site-1"), committee=())
+        await trainers.initialise(job, code=files, start=start)
+    except AttemptFailed as error:
+        if error.summary == START_DIFFERS:
+            raise UsageError(error.what, why=error.why, mend=error.mend) from None
+    finally:
+        await trainers.close()

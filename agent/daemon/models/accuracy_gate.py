@@ -1,0 +1,232 @@
+"""Measures a version's accuracy on this site's held-out rows before it is loaded, if its rollout names a ``target``.
+
+The version runs in a worker of its own that ends with the measurement, so its code cannot keep a row for later requests.
+A confined process reads the rows and asks that worker in the gateway's place (``agent.workers.accuracy``); this process
+gets only counts. Calls that the code makes of other models stay at this site.
+"""
+
+import asyncio
+import logging
+import os
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
+from importlib.util import find_spec
+from pathlib import Path
+
+from agent.daemon.models.child_process import bare_environment
+from agent.daemon.models.model_files import closed_afterwards
+from agent.daemon.models.trial import ModelTrial
+from agent.daemon.models.worker_gateway_links import DEDICATED_SLOTS, GatewayLinks, ToGateway
+from agent.daemon.models.worker_plan import WorkerPlan
+from agent.daemon.models.worker_process import Supervision
+from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
+from agent.drivers.system.python_command import module_command
+from agent.drivers.training.holdout_files import Holdout
+from agent.foundation.errors import AtollError, Busy, UsageError
+from agent.site.site_events_and_effects import BlobDamaged, Judged, LoadModel, ModelFailed
+from agent.wire.accuracy_messages import AccuracyReply, AccuracyRequest, AskedWorker
+from agent.wire.catalog_documents import ModelVersion, Rollout
+from agent.wire.gateway_control_messages import AttachWorker
+from agent.wire.messagepack_codec import pack, unpack
+
+MEASURING = "its accuracy on this site's held-out rows is being measured"
+MEASURING_S_MAX = 4 * 3600.0
+"""A minute for each text of a language model."""
+RETRY_S = 10.0
+TRIES_MAX = 3
+"""To load a version that needs no model server; one that does is tried until its server answers."""
+
+_log = logging.getLogger("atoll.processes")
+
+
+class AccuracyGate:
+    """The measurements of one site, one at a time."""
+
+    def __init__(
+        self,
+        plan: WorkerPlan,
+        supervision: Supervision,
+        to_gateway: ToGateway,
+        numbers: Iterator[int],
+        log_of: Callable[[ModelVersion], Path],
+    ) -> None:
+        """``numbers``: for connections to the gateway. ``log_of`` returns a model's log."""
+        self._plan, self._site = plan, supervision
+        self._to_gateway, self._numbers, self._log_of = to_gateway, numbers, log_of
+        self._running: dict[bytes, tuple[LoadModel, asyncio.Task[object]]] = {}
+        self._passed: dict[bytes, LoadModel] = {}
+        """So that a version is not measured again when its worker restarts."""
+        self._turn = asyncio.Lock()
+
+    @property
+    def names(self) -> set[str]:
+        """The models that are being measured."""
+        return {wanted.version.name for wanted, _ in self._running.values()}
+
+    def admit(self, wanted: LoadModel, load: Callable[[LoadModel], None]) -> None:
+        """Call ``load`` once the version has passed or needs no measurement; else tell the site that it has failed."""
+        judged, key = wanted.judged, wanted.key
+        if key in self._running and self._running[key][0] == wanted:
+            return
+        has_passed = self._passed.get(key) == wanted
+        self.forget(key)
+        if judged is None or (not judged.target and wanted.version.kind.is_shared):  # by IDX files
+            load(wanted)
+        elif has_passed:
+            self._pass(wanted, load)
+        elif why := self._why_not(wanted.version, judged):
+            _log.info("model %s is not judged by accuracy here: %s", _label(wanted.version), why)
+            load(replace(wanted, judged=None))
+        else:
+            self._running[key] = wanted, self._site.spawn(self._judge(wanted, judged, load))
+
+    def forget(self, key: bytes) -> None:
+        """The version is no longer wanted."""
+        self._passed.pop(key, None)
+        if key in self._running:
+            self._running.pop(key)[1].cancel()
+
+    async def stop(self) -> None:
+        """End all measurements."""
+        tasks = [task for _, task in self._running.values()]
+        for key in tuple(self._running):
+            self.forget(key)
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _pass(self, wanted: LoadModel, load: Callable[[LoadModel], None]) -> None:
+        self._passed[wanted.key] = wanted
+        load(replace(wanted, judged=None))
+
+    def _why_not(self, version: ModelVersion, judged: Judged) -> str:
+        """Why the rows may not go to this version; empty if they may."""
+        if not judged.target:
+            return "its rollout names no target"
+        bound = self._plan.holdouts.get(judged.holdout)
+        if bound is None or not bound.may_judge(version.name):
+            return f"no data set {judged.holdout!r} for it"
+        if version.kind.needs_approval and not bound.may_run(is_approved=judged.is_approved):
+            return f"the setting code of data set {judged.holdout!r} does not allow its code"
+        server = self._plan.upstreams.get(version.upstream_name)
+        if version.kind.needs_upstream and server is not None and server.is_public:
+            return "its upstream is public, and rows do not leave the site"
+        return ""
+
+    async def _judge(
+        self, wanted: LoadModel, judged: Judged, load: Callable[[LoadModel], None]
+    ) -> None:
+        version, key = wanted.version, wanted.key
+        self._site.feed(ModelFailed(key, MEASURING, is_temporary=True))
+        try:
+            found = await self._measure_patiently(wanted, judged)
+        except (AtollError, OSError) as error:
+            found = AccuracyReply(problem=getattr(error, "why", "") or str(error))
+        damaged = await self._site.files.damaged(version) if found.problem else None
+        del self._running[key]
+        see = f"atoll model logs {version.name}"
+        of_rows = f"{found.rows} held-out rows of {judged.holdout!r}"
+        accuracy = found.right / max(1, found.rows)
+        if damaged is not None:
+            self._site.feed(BlobDamaged(damaged))
+        elif found.problem:
+            reason = f"it cannot be judged by {judged.holdout!r}: {found.problem}; see also {see}"
+            self._site.feed(ModelFailed(key, reason))
+        elif accuracy < judged.accuracy_min:
+            failed = f"; {found.failed} requests have failed, see {see}" * bool(found.failed)
+            reason = (
+                f"its accuracy on {of_rows} is {accuracy:.3f}; {judged.accuracy_min:g} is asked for"
+            )
+            self._site.feed(ModelFailed(key, reason + failed))
+        else:
+            _log.info("model %s: its accuracy on %s is %.3f", _label(version), of_rows, accuracy)
+            self._pass(wanted, load)
+
+    async def _measure_patiently(self, wanted: LoadModel, judged: Judged) -> AccuracyReply:
+        tries = 0
+        while True:
+            try:
+                async with self._turn:
+                    return await self._measure(wanted.version, judged)
+            except Busy as error:
+                tries += 1
+                if tries >= TRIES_MAX and not wanted.version.kind.keeps_trying:
+                    raise
+                self._site.feed(ModelFailed(wanted.key, error.why or error.what, is_temporary=True))
+            await asyncio.sleep(RETRY_S)
+
+    async def _measure(self, version: ModelVersion, judged: Judged) -> AccuracyReply:
+        if find_spec("torch") is None:
+            raise UsageError(
+                "the data are read with the packages for training; see docs/install.md"
+            )
+        async with AsyncExitStack() as stack:
+            workers = (await self._start(version, stack),)
+            request = _request(self._plan.holdouts[judged.holdout], judged, workers)
+            return await _run(request, self._log_of(version))
+
+    async def _start(self, version: ModelVersion, stack: AsyncExitStack) -> AskedWorker:
+        """Load the version in a worker that ends with ``stack``."""
+        plan, kind = self._plan, version.kind
+        ends = stack.enter_context(closed_afterwards())
+
+        def connect(message: object, descriptors: Sequence[int]) -> bool:
+            """Keep the connection for requests; the gateway gets only that for the code's calls."""
+            if not isinstance(message, AttachWorker):
+                return kind.needs_approval and self._to_gateway(message, descriptors)
+            ends.extend(map(os.dup, descriptors[:2]))
+            return kind.needs_approval and self._attach_calls(message, descriptors[2:])
+
+        links = GatewayLinks(connect, DEDICATED_SLOTS, plan.slot_bytes, self._numbers)
+        stack.callback(links.end)
+        trial = ModelTrial(
+            plan.trial(version), log=self._log_of(version), connect=links.renew,
+            needs_sandbox=kind.needs_approval,
+        )  # fmt: skip
+        providers = plan.providers if kind.is_shared or (kind.tries_gpu and plan.gpus) else ()
+        with closed_afterwards() as descriptors:
+            message = await self._site.files.open(version, providers, descriptors)
+            loaded = await stack.enter_async_context(trial.running(message, descriptors))
+        return AskedWorker(loaded, *ends[:2])
+
+    def _attach_calls(self, message: AttachWorker, calls: Sequence[int]) -> bool:
+        """Give the gateway a worker that takes no requests, and whose calls stay at this site."""
+        (ours, theirs), memory = doorbell_pair(), SharedSlots.create(1, 1)
+        try:
+            with ours, theirs:
+                given = (ours.fileno(), memory.fileno(), *calls)
+                return self._to_gateway(replace(message, stays_here=True), given)
+        finally:
+            memory.close()
+
+
+def _label(version: ModelVersion) -> str:
+    return f"{version.name}:{version.version}"
+
+
+def _request(bound: Holdout, judged: Judged, workers: tuple[AskedWorker, ...]) -> AccuracyRequest:
+    terms = Rollout(target=judged.target, inputs=judged.inputs, classes=judged.classes)
+    return AccuracyRequest(
+        str(bound.folder), bound.query, bound.share, bound.memory_bytes, terms, workers
+    )
+
+
+async def _run(request: AccuracyRequest, log: Path) -> AccuracyReply:
+    with await asyncio.to_thread(log.open, "ab") as output:
+        process = await asyncio.create_subprocess_exec(
+            *module_command("agent.workers.accuracy.measurement"),
+            pass_fds=[fd for one in request.workers for fd in (one.doorbell, one.memory)],
+            cwd="/", env=bare_environment(), process_group=0,
+            stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, stderr=output,
+        )  # fmt: skip
+    try:
+        async with asyncio.timeout(MEASURING_S_MAX):
+            reply, _ = await process.communicate(pack(request))
+    except TimeoutError:
+        return AccuracyReply(problem=f"it takes more than {MEASURING_S_MAX / 3600:g} hours")
+    finally:
+        with suppress(ProcessLookupError):
+            process.kill()
+        await process.wait()
+    if process.returncode:
+        raise Busy(f"the process that reads the data has ended with status {process.returncode}")
+    return unpack(AccuracyReply, reply)

@@ -1,0 +1,43 @@
+"""Messages between the control process and the process that measures a model's accuracy (``agent.workers.accuracy``)."""
+
+from dataclasses import dataclass
+from typing import Annotated
+
+from agent.wire.catalog_documents import Rollout
+from agent.wire.membership_records import Counter
+from agent.wire.messagepack_codec import AtMost
+from agent.wire.worker_messages import ModelLoaded
+
+
+@dataclass(frozen=True, slots=True)
+class AskedWorker:
+    """A worker that has loaded a model, and inherited descriptors with which to ask it in the gateway's place."""
+
+    loaded: ModelLoaded
+    doorbell: Counter
+    memory: Counter
+
+
+@dataclass(frozen=True, slots=True)
+class AccuracyRequest:
+    """The process's standard input."""
+
+    path: str
+    query: Annotated[str, AtMost(10_000)]
+    holdout: float
+    """These three are as in ``LocalData``."""
+    memory_bytes: Counter
+    terms: Rollout
+    workers: tuple[AskedWorker, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class AccuracyReply:
+    """Its standard output. Nothing in it comes from the data but these counts; details go to the model's log."""
+
+    rows: Counter = 0
+    right: Counter = 0
+    failed: Counter = 0
+    """Rows that the model has answered with an error; they count as wrong."""
+    problem: str = ""
+    """Why nothing was measured."""

@@ -1,0 +1,87 @@
+"""The process that measures: ``python -m agent.workers.accuracy.measurement``.
+
+It reads an ``AccuracyRequest`` and writes an ``AccuracyReply``. It is confined to reading the data set, and the model's
+worker gets only the inputs of the held-out rows, never their targets. Standard error is the model's log.
+"""
+
+import os
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+# OpenBLAS starts threads when numpy is imported; Landlock would not confine them.
+os.environ |= {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
+
+from agent.drivers.processes.blocking_channel import exit_with_parent
+from agent.foundation.errors import AtollError
+from agent.serving.model_signature import LANGUAGE
+from agent.training.data_format_detection import paths_read
+from agent.training.trainer_messages import LocalData
+from agent.wire.accuracy_messages import AccuracyReply, AccuracyRequest
+from agent.wire.catalog_documents import Rollout
+from agent.wire.messagepack_codec import pack, unpack
+from agent.workers.accuracy.answers import Prediction, count_right
+from agent.workers.accuracy.errors import RowFailed, Unmeasurable
+from agent.workers.accuracy.held_out_rows import HeldOutRows
+from agent.workers.accuracy.model_link import ModelLink
+from agent.workers.accuracy.questions import question_for
+from agent.workers.sandbox.sandbox import confine
+
+ROWS_MAX = 2000
+"""Enough for an accuracy within one percentage point."""
+TEXTS_MAX = 200
+"""For a language model, which takes seconds for each."""
+FAILED_FIRST_MAX = 20
+"""If so many rows fail before one is answered, the others would too."""
+LOGGED_MAX = 3
+NICENESS = 19
+
+
+def measure(data: LocalData, terms: Rollout, models: Sequence[ModelLink]) -> AccuracyReply:
+    """Ask the model about the held-out rows.
+
+    Raises:
+        Unmeasurable: they do not fit together.
+        ConfigError: the data cannot be read.
+    """
+    rows = HeldOutRows(data, terms.target)
+    ask = question_for(models[0], rows, terms.inputs)
+    chosen = rows.chosen(TEXTS_MAX if models[0].signature.platform == LANGUAGE else ROWS_MAX)
+    if not chosen:
+        raise Unmeasurable(f"no held-out row has a value in {terms.target!r}")
+    predictions: list[Prediction] = []
+    failed = 0
+    for row in chosen:
+        try:
+            predictions.append(ask(row))
+        except RowFailed as error:
+            predictions.append(None)
+            failed += 1
+            if failed <= LOGGED_MAX:
+                print(f"a held-out row has failed: {error}", file=sys.stderr)  # noqa: T201 - into the log
+            if failed == len(predictions) == min(FAILED_FIRST_MAX, len(chosen)):
+                raise Unmeasurable("it answers the rows with errors") from None
+    right = count_right(predictions, [*map(rows.expected, chosen)], terms.classes)
+    return AccuracyReply(len(chosen), right, failed)
+
+
+def main() -> None:
+    """Answer the request."""
+    exit_with_parent()
+    os.nice(NICENESS)
+    request = unpack(AccuracyRequest, sys.stdin.buffer.read())
+    models = [*map(ModelLink, request.workers)]
+    try:
+        confine(read=paths_read(Path(request.path)), memory_bytes=request.memory_bytes or None)
+        data = LocalData(request.path, request.query, request.holdout)
+        reply = measure(data, request.terms, models)
+    except Unmeasurable as error:
+        reply = AccuracyReply(problem=str(error))
+    except (AtollError, OSError, MemoryError) as error:  # the text may have cells
+        print(f"the held-out rows cannot be read: {error}", file=sys.stderr)  # noqa: T201 - into the log
+        reply = AccuracyReply(problem="the data cannot be read")
+    sys.stdout.buffer.write(pack(reply))
+
+
+if __name__ == "__main__":
+    main()

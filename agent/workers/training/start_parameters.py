@@ -1,0 +1,66 @@
+"""Sets a model's first parameters from the file that the job names as ``start``."""
+
+from collections.abc import Collection, Sequence
+
+import torch
+from torch import nn
+
+from agent.training.code_report_filter import START_DIFFERS
+from agent.training.trainer_messages import AttemptFailed
+from agent.workers.training.state_dicts import is_shared
+
+NAMES_SHOWN = 3
+
+
+def start_from(content: bytes, model: nn.Module, share: Sequence[str]) -> None:
+    """Copy the tensors of a safetensors file into the model.
+
+    The file must have exactly the tensors that the job shares. Others would not reach the sites, and missing ones would
+    be random.
+
+    Raises:
+        AttemptFailed: names or shapes differ; the text says which.
+    """
+    from safetensors import SafetensorError  # noqa: PLC0415 - few jobs need it
+    from safetensors.torch import load  # noqa: PLC0415
+
+    try:
+        given = load(content)
+    except SafetensorError as error:
+        raise _differs(f"it is no safetensors file: {error}", "name another one") from None
+    state = model.state_dict()
+    shared = {name: one for name, one in state.items() if is_shared(name, share)}
+    # Files have a tied weight under one of its names only.
+    places = {one.data_ptr() for name, one in shared.items() if name in given}
+    missing = [name for name, one in shared.items() if one.data_ptr() not in places]
+    shapes = [
+        f"{name} has {list(one.shape)} instead of {list(shared[name].shape)}"
+        for name, one in sorted(given.items())
+        if name in shared and one.shape != shared[name].shape
+    ]
+    faults = {
+        "it lacks ": missing,
+        "the model lacks ": sorted(given.keys() - state.keys()),
+        "share leaves out ": sorted(given.keys() & state.keys() - shared.keys()),
+        "": shapes,
+        "not all numbers are finite in ": sorted(
+            name for name, one in given.items() if not one.isfinite().all()
+        ),
+    }
+    if why := "; ".join(start + _some(names) for start, names in faults.items() if names):
+        mend = "keep Model and share as they were; to train only a part, name the file as base"
+        raise _differs(why, mend)
+    with torch.no_grad():
+        for name, one in given.items():
+            place = shared[name]
+            is_mean = one.is_floating_point() and not place.is_floating_point()
+            place.copy_(one.round() if is_mean else one)
+
+
+def _some(names: Collection[str]) -> str:
+    more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
+    return ", ".join([*names][:NAMES_SHOWN]) + more
+
+
+def _differs(why: str, mend: str) -> AttemptFailed:
+    return AttemptFailed("start does not fit the model", why=why, mend=mend, summary=START_DIFFERS)

@@ -1,0 +1,54 @@
+"""``start`` in a job file: sites get a copy without Atoll's label, and take no other."""
+
+import asyncio
+from pathlib import Path
+
+import numpy as np
+import pytest
+from safetensors.numpy import load_file, save_file
+
+from agent.cli.jobs.start_parameters import prepared_start
+from agent.drivers.training.processes import Trainers
+from agent.federation.job_spec import parse_job_spec
+from agent.federation.submitted_file_fetch import StartCopy
+from agent.foundation.errors import AtollError, Malformed
+from agent.training.trainer_messages import AttemptFailed
+from tests.unit.workers.recipes_bench import JOB
+
+
+def prepared(folder: Path, start: str):
+    spec = parse_job_spec({"name": "a", "dataset": "b", "recipe": "mnist-2nn", "start": start})
+    return prepared_start(spec, folder / "job.toml", pytest.fail)
+
+
+@pytest.fixture
+def result(tmp_path: Path) -> Path:
+    path = tmp_path / "final.safetensors"
+    save_file({"weight": np.arange(6, dtype=np.float32)}, path, {"atoll": "code/00"})
+    (tmp_path / "job.json").write_text('{"id": "earlier-00000001"}')
+    return path
+
+
+def test_the_copy_has_the_same_tensors_and_names_its_job(result: Path):
+    with prepared(result.parent, result.name) as start:
+        assert load_file(start.path)["weight"].tolist() == [*range(6)]
+        assert start.job == "earlier-00000001"
+        assert StartCopy.is_public(start.path.read_bytes())
+
+
+def test_a_blob_of_another_job_is_neither_passed_on_nor_used(result: Path):
+    with pytest.raises(Malformed):
+        StartCopy.is_public(result.read_bytes())
+    with pytest.raises(AttemptFailed, match="a blob of another job"):
+        asyncio.run(Trainers(jobs_dir=result.parent).initialise(JOB, start=result))
+
+
+@pytest.mark.parametrize(
+    ("start", "saying"),
+    [("model.pt/x", "write the id of a job"), ("a-00000001:last", "ID:best"), ("none.safetensors", "none.safetensors"),
+     ("cut.safetensors", "cut off")],
+)  # fmt: skip
+def test_a_wrong_start_is_explained(result: Path, start: str, saying: str):
+    result.with_name("cut.safetensors").write_bytes(result.read_bytes()[:-1])
+    with pytest.raises(AtollError, match=saying), prepared(result.parent, start):
+        pass

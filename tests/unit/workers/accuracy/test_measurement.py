@@ -1,0 +1,88 @@
+"""What a model gets of each row, with the real readers and conversions, and a function in the worker's place."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from agent.serving.datatypes import DATATYPES
+from agent.serving.model_signature import Signature, TensorSpec
+from agent.serving.python_function_signature import kinds_of
+from agent.training.trainer_messages import LocalData
+from agent.wire.catalog_documents import Rollout
+from agent.workers.accuracy.errors import RowFailed, Unmeasurable
+from agent.workers.accuracy.measurement import measure
+from agent.workers.accuracy.model_link import ModelLink
+
+ROW = "123456789012;1,5;;Rome;1\n"
+
+
+class Recorder(ModelLink):
+    """An ONNX model that answers with class 1, and keeps the inputs of the last request."""
+
+    def __init__(self, fails_every: int = 0, **inputs: tuple[str, tuple[int, ...]]) -> None:
+        specs = (TensorSpec(name, DATATYPES[kind], shape) for name, (kind, shape) in inputs.items())
+        output = TensorSpec("scores", DATATYPES["FP32"], (-1, 2))
+        self.signature = Signature("m", "1", tuple(specs), (output,))
+        self.kinds, self.asked, self._fails_every = kinds_of(self.signature), 0, fails_every
+
+    def infer(self, body: bytes, json_bytes: int | None) -> list[tuple[bytes, int | None]]:
+        self.asked += 1
+        if self._fails_every and not self.asked % self._fails_every:
+            raise RowFailed("status 500: Rome")
+        inputs = json.loads(body[:json_bytes])["inputs"]
+        self.given = {one["name"]: json.dumps(one["data"]) for one in inputs}
+        rows = inputs[0]["shape"][0]
+        output = {"name": "scores", "shape": [rows, 2], "data": [0.0, 1.0] * rows}
+        return [(json.dumps({"outputs": [output]}).encode(), None)]
+
+
+@pytest.fixture
+def data(tmp_path: Path) -> LocalData:
+    unlabelled = "1;2,5;3;Oslo;\n" * 20
+    (tmp_path / "rows.csv").write_text("Patient;dose;age;city;Ill\n" + unlabelled + ROW * 80)
+    return LocalData(str(tmp_path / "rows.csv"), holdout=0.5)
+
+
+def test_inputs_get_the_columns_of_their_names_with_all_digits(data: LocalData):
+    one = (-1, 1)
+    model = Recorder(
+        PATIENT=("INT64", one), dose=("FP32", one), age=("FP32", one), city=("BYTES", one)
+    )
+    found = measure(data, Rollout(target="ILL"), [model])
+    assert model.given == {
+        "PATIENT": "[[123456789012]]", "dose": "[[1.5]]", "age": "[[NaN]]", "city": '[["Rome"]]',
+    }  # fmt: skip
+    assert 30 < found.rows == found.right < 50, "rows without a target are left out"
+
+
+@pytest.mark.parametrize("batch", [-1, 1, 3])
+def test_one_tensor_gets_the_columns_in_the_order_given(data: LocalData, batch: int):
+    model = Recorder(x=("FP32", (batch, 2)))
+    found = measure(data, Rollout(target="ill", inputs=("dose", "age")), [model])
+    assert model.given["x"] == f"[{', '.join(['[1.5, NaN]'] * max(1, batch))}]"
+    assert found.rows == found.right
+
+
+def test_rows_that_fail_are_wrong_and_only_the_log_says_why(data: LocalData, capsys):
+    found = measure(data, Rollout(target="ill"), [Recorder(2, dose=("FP32", (-1, 1)))])
+    assert found.rows - found.right == found.failed == found.rows // 2
+    assert capsys.readouterr().err.count("Rome") == 3
+    with pytest.raises(Unmeasurable, match=r"^it answers the rows with errors$"):
+        measure(data, Rollout(target="ill"), [Recorder(1, dose=("FP32", (-1, 1)))])
+
+
+@pytest.mark.parametrize(
+    ("terms", "inputs", "saying"),
+    [
+        (Rollout(target="well"), ["x"], "no column 'well'"),
+        (Rollout(target="ill"), ["x"], "the order of its columns is not known"),
+        (Rollout(target="ill", inputs=("size",)), ["x"], "no column 'size'"),
+        (Rollout(target="ill"), ["dose", "size"], "it takes size"),
+        (Rollout(target="ill"), ["dose", "ill"], "it takes ill"),
+        (Rollout(target="city"), ["dose"], "the data have names"),
+    ],
+)
+def test_nothing_is_guessed(data: LocalData, terms: Rollout, inputs: list[str], saying: str):
+    with pytest.raises(Unmeasurable, match=saying):
+        measure(data, terms, [Recorder(**dict.fromkeys(inputs, ("FP32", (-1, 1))))])

@@ -1,0 +1,45 @@
+"""A model takes its first parameters from a file only if that has exactly what the job shares."""
+
+import pytest
+import torch
+from safetensors.torch import save
+from torch import nn
+
+from agent.training.code_report_filter import START_DIFFERS
+from agent.training.trainer_messages import AttemptFailed
+from agent.workers.training.start_parameters import start_from
+
+
+def network() -> nn.Module:
+    model = nn.Sequential(nn.Linear(2, 2), nn.BatchNorm1d(2), nn.Linear(2, 2))
+    model[2].weight = model[0].weight
+    return model
+
+
+def tensors() -> dict[str, torch.Tensor]:
+    return {name: torch.full(one.shape, 2.75) for name, one in network().state_dict().items()}
+
+
+def test_tied_weights_need_one_name_and_any_type_is_taken():
+    model, given = network(), {name: one.half() for name, one in tensors().items()}
+    del given["2.weight"]
+    start_from(save(given), model, ())
+    assert model[2].weight.eq(2.75).all()
+    assert model[1].num_batches_tracked == 3
+
+
+@pytest.mark.parametrize(
+    ("changes", "share", "saying"),
+    [
+        ({"0.bias": None}, (), "it lacks 0.bias"),
+        ({"head.bias": torch.ones(1)}, (), "the model lacks head.bias"),
+        ({"0.bias": torch.ones(1)}, (), "0.bias has [1] instead of [2]"),
+        ({"0.bias": torch.full((2,), torch.nan)}, (), "not all numbers are finite in 0.bias"),
+        ({}, ("2.*",), "share leaves out 0.bias, 0.weight, 1.bias and 4 more"),
+    ],
+)
+def test_what_does_not_fit_is_named(changes, share, saying):
+    given = {name: one for name, one in (tensors() | changes).items() if one is not None}
+    with pytest.raises(AttemptFailed) as caught:
+        start_from(save(given), network(), share)
+    assert (caught.value.why, caught.value.summary) == (saying, START_DIFFERS)
