@@ -3,7 +3,7 @@
 import logging
 import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -79,7 +79,7 @@ def _log_run(mlflow: Any, uri: str, answer: Mapping[str, Any], job: Job | None) 
         if earlier.info.status != "RUNNING":
             return
         client.delete_run(earlier.info.run_id)  # a command was interrupted
-    times_ms = [round(unix_s * 1000) for _, unix_s, _ in steps] or [None]
+    times_ms: Sequence[int | None] = [round(unix_s * 1000) for _, unix_s, _ in steps] or [None]
     tags = {
         JOB_TAG: answer["id"], "atoll.code": answer.get("code"), "atoll.published": answer.get("published"),
         "atoll.best_round": (answer.get("best") or {}).get("round"),

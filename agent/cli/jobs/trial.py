@@ -98,7 +98,9 @@ def try_job(args: argparse.Namespace) -> int:
             bundle = replace(bundle, wheels=wheels.lock)
             spec = spec.with_code(blob_digest(bundle.packed()))
         job = replace(spec, start="").job(identifier=JobId(spec.name), committee=())
-        return asyncio.run(_try(job, bundle, base, wheels, sample, args, start and start.path))
+        return asyncio.run(
+            _try(job, bundle, base, wheels, sample, args, start.path if start else None)
+        )
 
 
 async def _try(

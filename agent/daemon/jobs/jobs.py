@@ -409,7 +409,7 @@ class AdminJobs:
             return await stream_json(request, self.watch_job(request.match_info["job"]))
 
         async def draft(request: web.Request) -> web.Response:
-            raw = await read_object(request)
+            raw = dict(await read_object(request))
             start_job = str(raw.pop("start_job", ""))
             spec = parse_job_spec(raw)
             job = await self.draft_job(spec, start_job if JOB_ID.fullmatch(start_job) else "")
