@@ -38,6 +38,8 @@ NEEDS_ROUNDS: Final = (
     "a version of Atoll that knows patience, start, evaluate_only and the round's number"
 )
 """The same for a bundle with ``controls_rounds``."""
+NEEDS_BASE_FOLDER: Final = "a version of Atoll that knows a folder as base"
+"""The same for ``has_base_folder``."""
 PROCESSES_MAX: Final = 16
 """The most GPUs that a machine usually has."""
 
@@ -97,6 +99,8 @@ class CodeBundle:
     """Rows with one value in this column are all held out, or none; empty: each row is a group."""
     controls_rounds: bool = omitted(False)
     """Its job has ``patience``, ``start`` or ``evaluate_only``, or its ``train`` takes ``ROUND``."""
+    has_base_folder: bool = omitted(False)
+    """The job's base is a model's folder, whose settings are among ``files`` (``agent.bundles.base_folder``)."""
 
     def packed(self) -> bytes:
         """The blob's bytes."""
@@ -104,6 +108,7 @@ class CodeBundle:
             NEEDS_TYPES: self.types,
             NEEDS_GROUPS: self.group_column,
             NEEDS_ROUNDS: self.controls_rounds,
+            NEEDS_BASE_FOLDER: self.has_base_folder,
         }
         return pack(replace(self, needs=(*self.needs, *filter(used.get, used))))
 
@@ -134,7 +139,9 @@ def parse_bundle(content: bytes) -> CodeBundle:
     return replace(
         bundle,
         needs=tuple(
-            one for one in bundle.needs if one not in (NEEDS_TYPES, NEEDS_GROUPS, NEEDS_ROUNDS)
+            one
+            for one in bundle.needs
+            if one not in (NEEDS_TYPES, NEEDS_GROUPS, NEEDS_ROUNDS, NEEDS_BASE_FOLDER)
         ),
     )
 

@@ -97,7 +97,7 @@ class JobSpec:
     share: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_PATTERN)] = ()
     """Patterns of the parameters that travel; empty: all."""
     base: str = ""
-    """The fixed part of the model: a safetensors file beside the job file; for the agent, the digest of its blob."""
+    """The fixed part of the model: a safetensors file, a model's folder, or ``hf:OWNER/NAME``; for the agent, the digest of its blob."""
     processes: Annotated[int, Between(1, PROCESSES_MAX)] = 1
     """Processes that train together at a site that allows so many (``torch.distributed``)."""
     time_column: Annotated[str, IS_COLUMN] = ""

@@ -42,12 +42,15 @@ START_DIFFERS: Final = (
     "start does not have the names and shapes of the model; atoll job try says where"
 )
 NOT_EXPORTED: Final = "the model cannot be exported to ONNX"
+NOT_MERGED: Final = "the trained model cannot be saved as a folder for transformers"
+NOT_PUBLISHED: Final = "a job cannot publish this model of transformers; atoll job try says why"
 NO_MEMORY: Final = "the job's code needs more memory than there is"
 EXCEEDED: Final = "the job's code exceeded this site's resource limits"
 COLUMN_UNCLEAR: Final = "the site's data are unclear in a column that the code uses"
 SUMMARIES: Final = frozenset(
     {COLUMN_UNCLEAR, NOTHING_SHARED, NO_METRICS, NO_MODEL, NEEDS_DATA, CANNOT_TRAVEL, DIVERGED, NO_LOSS, MISSING_VALUES, NOT_PAIRS, OWN_LOOP,
-     NOT_SCORES, NO_PREDICTION, NOT_EQUAL, NOT_RUN, NO_EXAMPLE, NO_SHAPE, BASE_DIFFERS, START_DIFFERS, NOT_EXPORTED, EXCEEDED}
+     NOT_SCORES, NO_PREDICTION, NOT_EQUAL, NOT_RUN, NO_EXAMPLE, NO_SHAPE, BASE_DIFFERS, START_DIFFERS, NOT_EXPORTED, EXCEEDED,
+     NOT_MERGED, NOT_PUBLISHED}
 )  # fmt: skip
 """Texts about a job's own code that other sites may see."""
 

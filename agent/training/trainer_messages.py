@@ -34,6 +34,8 @@ Metrics = Annotated[tuple[tuple[Annotated[str, AtMost(32)], float], ...], AtMost
 COLUMNS_KNOWN_MAX = 65_536
 """More than a human has genes; further columns are not compared between sites."""
 ColumnNumbers = Annotated[tuple[Counter, ...], AtMost(COLUMNS_KNOWN_MAX)]
+PublishedKind = Literal["", "language", "pipeline"]
+"""As ``Job.publish_as``."""
 SILENCE_S_MIN = 60.0
 """Shortest time-out of a trainer: it loads and evaluates the parameters before its first progress report."""
 
@@ -148,6 +150,8 @@ class ExportRequest:
     """Export the parameters in the descriptor as ONNX; answered by ``Written``."""
 
     file: FileName
+    as_folder: bool = False
+    """Instead, write a tar file of the folder that transformers loads the model from."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,6 +195,11 @@ class PrepareReply:
 @dataclass(frozen=True, slots=True)
 class LoadReply:
     """The job's code can be used."""
+
+    has_folder: bool = False
+    """Its base is a folder and its model one of transformers, so the result can be a folder, too."""
+    kind: PublishedKind = ""
+    """What such a model is published as."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -372,6 +381,8 @@ class ForkRequest:
     rank: Rank = Rank()
     packages: PathText = ""
     """Folder with packages that the job's code brings; empty: none."""
+    base: PathText = ""
+    """The weights of a base that is a folder, which the code may open; empty: there is none."""
 
 
 @dataclass(frozen=True, slots=True)

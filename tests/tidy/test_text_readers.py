@@ -92,7 +92,6 @@ MACHINES = {
     "workers/pipelines/recordings.py": {"read_recording"},
     "workers/language/comparison/conversion_findings.py": {"require_memory"},
     "workers/language/comparison/decoder_comparison.py": {
-        "_scores",
         "compare_decoder",
         "original_scores",
     },
@@ -107,8 +106,15 @@ MACHINES = {
     "cli/models/gguf_files.py": {"_open", "is_gguf"},
     "cli/models/infer.py": {"_read"},  # for a model: a file of any kind
     "cli/models/model_files.py": {"_opened"},  # models and data sets: no text
-    "cli/jobs/base_model_checks.py": {"find_base"},
-    "cli/jobs/submit.py": {"submit"},
+    "cli/jobs/base_model_checks.py": {"_checked_file"},
+    "cli/jobs/base_folder_packing.py": {"_parts", "_pieces", "with_settings"},
+    "cli/jobs/fine_tuned_folder.py": {"unpack_folder"},
+    "workers/training/hugging_face/fine_tuned.py": {
+        "FineTuned._name_classes",
+        "FineTuned.write_archive",
+    },
+    "workers/training/hugging_face/publishing.py": {"_classifier", "_generator", "_json"},
+    "cli/jobs/submit.py": {"_submit"},
     "cli/models/push.py": {"_push_code"},  # wheels
     # wheels, and what pip writes
     "cli/bundles/wheel_locking.py": {"_append", "_downloaded", "_installed", "_pip", "_resolved"},

@@ -1,41 +1,76 @@
-"""Checks the fixed part of a job's model, ``base`` in the job file, before the job is signed."""
+"""Finds the fixed part of a job's model, ``base`` in the job file, and checks it before the job is signed."""
 
 import asyncio
 import tempfile
-from importlib.util import find_spec
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from pathlib import Path
 
+from agent.bundles.base_folder import WEIGHTS
+from agent.bundles.code_bundle import CodeBundle
 from agent.bundles.missing_packages import lacking
-from agent.cli.shared.text_files import unreadable
+from agent.cli.jobs.base_folder_packing import pack_weights, with_settings
+from agent.cli.models.hugging_face.download import downloaded, is_on_hub
+from agent.cli.shared.text_files import unreadable, unwritable
 from agent.drivers.system.installed_packages import version_of
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
 from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import Malformed, UsageError
 from agent.foundation.ids import ID_BYTES, Digest, JobId
-from agent.training.code_report_filter import BASE_DIFFERS
+from agent.training.code_report_filter import BASE_DIFFERS, NOT_PUBLISHED
 from agent.training.safetensors_header import FILE_BYTES_MAX, HEAD_BYTES_MAX, parse_tensor_file
 from agent.training.trainer_messages import AttemptFailed
 
+LOGS = "; see `atoll job logs`"
+"""End of a trainer's message; there is no such log before the job is submitted."""
 
-def find_base(spec: JobSpec, job_file: Path) -> Path | None:
-    """The file that ``base`` names; None if the job has none.
+
+@contextmanager
+def prepared_base(
+    spec: JobSpec, job_file: Path, code: CodeBundle | None
+) -> Iterator[tuple[CodeBundle | None, Path | None]]:
+    """Give the code and the safetensors file that sites get; the file is None if the job has no ``base``.
 
     Raises:
-        UsageError: it is missing, too large or no safetensors file, or the job file has no ``share``.
+        UsageError: it is missing, too large or damaged, or the job file has no ``share``.
+        AtollError: its download has failed.
     """
-    if not spec.base:
-        return None
-    path = job_file.parent / spec.base
+    path, is_download = job_file.parent / spec.base, is_on_hub(Path(spec.base))
+    if spec.publish_as and not (spec.base and (is_download or path.is_dir())):
+        raise UsageError("publish_as is for jobs whose base is a folder", mend="leave it out")
+    if not spec.base or code is None:
+        yield code, None
+        return
     if not spec.share:
         raise UsageError(
             "the job file has base but no share",
             why="without share, all parameters are exchanged, so no part of the model is fixed",
-            mend='name the parameters that are trained, e.g. share = ["*lora*", "head.*"]',
+            mend='name the parameters that are trained; for peft: share = ["*lora_*", "*modules_to_save*"]',
         )
+    if not is_download and not path.is_dir():
+        yield code, _checked_file(path)
+        return
+    with tempfile.TemporaryDirectory(prefix="atoll-base-") as scratch:
+        packed = Path(scratch, WEIGHTS)
+        with ExitStack() as stack:
+            if is_download:
+                path = stack.enter_context(downloaded(spec.base, is_base=True)).path
+            code = with_settings(code, path)
+            try:
+                with packed.open("wb") as out:
+                    pack_weights(path, out)
+            except OSError as error:
+                raise unwritable(packed, error, "set TMPDIR to a folder with room") from None
+        yield code, packed
+
+
+def _checked_file(path: Path) -> Path:
     if not path.is_file():
         raise UsageError(
-            f"there is no file {path}", mend="`base` is a path relative to the job file's folder"
+            f"there is no file or folder {path}",
+            mend="`base` is a path relative to the job file's folder, or hf:OWNER/NAME",
         )
     try:
         size = path.stat().st_size
@@ -54,30 +89,41 @@ def find_base(spec: JobSpec, job_file: Path) -> Path | None:
     return path.resolve()  # in the cache of Hugging Face it is a link
 
 
-def check_base(spec: JobSpec, bundle: bytes, base: Path) -> None:
-    """Build the model once with its base, in the sandbox of a site.
+def check_base(spec: JobSpec, code: CodeBundle, base: Path) -> str:
+    """Build the model once with its base, in the sandbox of a site; return the job's ``publish_as``.
 
     A machine that lacks PyTorch or a package that the code needs leaves this to the sites, and so does a model whose shape
     depends on the data.
 
     Raises:
-        UsageError: they do not fit together.
+        UsageError: they do not fit together, or the job could not publish its result.
     """
-    if find_spec("torch") is not None and not lacking(spec.needs, version_of):
+    why = f"this machine lacks {missing}" if (missing := lacking(("torch", *spec.needs), version_of)) else ""  # fmt: skip
+    if not why:
         with tempfile.TemporaryDirectory(prefix="atoll-submit-") as scratch:
-            code = Path(scratch, "code")
-            code.write_bytes(bundle)
-            asyncio.run(_build(spec, JobFiles(code, base), Path(scratch, "jobs")))
+            files = JobFiles(Path(scratch, "code"), base)
+            files.code.write_bytes(replace(code, wheels=()).packed())
+            try:
+                kind = asyncio.run(_build(spec, files, Path(scratch, "jobs")))
+            except AttemptFailed as error:
+                why = str(error).removesuffix(LOGS)
+                if error.summary in (BASE_DIFFERS, NOT_PUBLISHED):
+                    raise UsageError(why) from None
+            else:
+                return spec.publish_as or kind
+    if code.has_base_folder and spec.publish and not spec.publish_as:
+        raise UsageError(
+            "the model cannot be built here, so it is not known what the job publishes", why=why,
+            mend='correct that, or add publish_as = "language", or "pipeline" for a text classifier, to the job file',
+        )  # fmt: skip
+    return spec.publish_as
 
 
-async def _build(spec: JobSpec, files: JobFiles, folder: Path) -> None:
+async def _build(spec: JobSpec, files: JobFiles, folder: Path) -> str:
     digest = Digest(bytes(ID_BYTES))  # it only names the parameters
     trainers = Trainers(jobs_dir=folder)
     try:
         job = spec.with_code(digest).job(identifier=JobId("site-1"), committee=())
-        await trainers.initialise(job, code=files)
-    except AttemptFailed as error:
-        if error.summary == BASE_DIFFERS:
-            raise UsageError(error.what, why=error.why, mend=error.mend) from None
+        return (await trainers.build(job, files)).kind
     finally:
         await trainers.close()

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.jobs.experiment_tracking import log_to_mlflow, steps_of
+from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
 from agent.cli.jobs.metrics_formatting import MEAN, means_in, metrics_of, names_in, note_on, number
 from agent.cli.jobs.svg_line_chart import Chart, svg
 from agent.cli.jobs.tensorboard_events import event_file
@@ -68,11 +69,14 @@ def result(args: argparse.Namespace) -> int:
         )
     done = WrittenFiles(args.out or Path(args.job))
     tables = dict(_tables(answer))
-    _prepare_folder(done.folder, answer["id"], {*tables, *PARTS})
+    _prepare_folder(done.folder, answer["id"], {*tables, *PARTS, FINE_TUNED})
     for name, text in tables.items():
         _write(done, name, [text.encode()])
     for name, part in () if answer.get("evaluate_only") else PARTS.items():
-        _fetch(client, done, name, part, answer)
+        if part != "model" or not answer.get("publish_as"):
+            _fetch(client, done, name, part, answer)
+    if answer.get("has_base") and not answer.get("evaluate_only"):
+        _fetch_folder(client, done, answer)
     _track(client, done, answer, args)
     _print_result(done, answer, as_json=args.json)
     return 1 if done.missing else 0
@@ -231,6 +235,40 @@ def _fetch(
         done.missing[name] = error
 
 
+def _fetch_folder(client: AdminClient, done: WrittenFiles, answer: dict[str, Any]) -> None:
+    """Download the folder for transformers, if the job has one. It is an addition to a ``model.onnx``, or takes its place."""
+    is_only_model = bool(answer.get("publish_as"))
+    if (
+        is_only_model
+        and (answer.get("final") or {}).get("is_personal")
+        and answer["state"] == "finished"
+    ):
+        done.left_out[FINE_TUNED] = PERSONAL
+        return
+    if is_only_model and sys.stderr.isatty():
+        print("merging the model ...", file=sys.stderr)
+    archive, target = done.folder / f".{FINE_TUNED}.tar", done.folder / FINE_TUNED
+    try:
+        _write(
+            WrittenFiles(done.folder),
+            archive.name,
+            client.download(f"/1/jobs/{answer['id']}/result/folder"),
+        )
+        unpack_folder(archive, target)
+        done.files += sorted(one for one in target.rglob("*") if one.is_file())
+    except _Unwritable:
+        raise
+    except OSError as error:
+        raise _unwritable(target, error) from None
+    except AtollError as error:
+        if is_only_model:
+            done.missing[FINE_TUNED] = error
+        elif not isinstance(error, NotFound):
+            done.left_out[FINE_TUNED] = str(error)
+    finally:
+        archive.unlink(missing_ok=True)
+
+
 def _write(done: WrittenFiles, name: str, pieces: Iterable[bytes]) -> None:
     """Write a file completely or not at all; no file if there are no bytes.
 
@@ -273,7 +311,7 @@ def _print_result(done: WrittenFiles, answer: dict[str, Any], *, as_json: bool) 
         print_json(
             {
                 "id": answer["id"], "state": answer["state"], "folder": str(done.folder.absolute()),
-                "files": [path.name for path in done.files],
+                "files": [path.relative_to(done.folder).as_posix() for path in done.files],
                 "missing": {name: str(error) for name, error in done.missing.items()},
                 "left_out": done.left_out, **done.runs,
                 "final": answer.get("final"), "best": answer.get("best"), "mean_over_sites": means_in(answer),

@@ -3,12 +3,13 @@
 import argparse
 import json
 import sys
+from contextlib import ExitStack
 from dataclasses import replace
 from io import BytesIO
 from pathlib import Path
 
 from agent.cli.bundles.wheel_locking import locked_wheels, wheels_folder
-from agent.cli.jobs.base_model_checks import check_base, find_base
+from agent.cli.jobs.base_model_checks import check_base, prepared_base
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.start_parameters import uploaded_start
 from agent.cli.jobs.statistics_for_code import with_statistics_of_sites
@@ -31,14 +32,19 @@ FILE_BYTES_MAX = 1 << 20
 
 def submit(args: argparse.Namespace) -> int:
     """Check the file, let the site choose id and committee, sign, submit."""
+    with ExitStack() as temporary:
+        return _submit(args, temporary)
+
+
+def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
     text = read_text(Path(args.file), FILE_BYTES_MAX)
     raw = parse_toml(text, args.file)
     spec = parse_job_spec(raw, text)  # reports every mistake before the agent is asked
     code = make_bundle(spec, Path(args.file)) if spec.code else None
     code = with_statistics_of_sites(code, spec, Path(args.file), args)
-    base = find_base(spec, Path(args.file))
-    if code is not None and base is not None:
-        check_base(spec, code.packed(), base)
+    code, base = temporary.enter_context(prepared_base(spec, Path(args.file), code))
+    if code is not None and base is not None and (kind := check_base(spec, code, base)):
+        raw = {**raw, "publish_as": kind}
     signer = load_signer(args)
     client = admin_client(args)
     raw |= uploaded_start(spec, Path(args.file), client, code, base)
@@ -53,6 +59,7 @@ def submit(args: argparse.Namespace) -> int:
     if base is not None:
         with base.open("rb") as file:
             raw["base"] = client.upload("/1/blobs", file, base.stat().st_size)["digest"]
+    temporary.close()
     draft = client.post("/1/jobs/draft", raw)
     body = unpack_body(draft["body"])
     if not isinstance(body, Job):

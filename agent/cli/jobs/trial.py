@@ -15,8 +15,9 @@ from agent.bundles.code_bundle import CodeBundle
 from agent.bundles.column_kinds import caveat_warnings
 from agent.bundles.missing_packages import lacking
 from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels, wheels_folder
-from agent.cli.jobs.base_model_checks import find_base
+from agent.cli.jobs.base_model_checks import LOGS, prepared_base
 from agent.cli.jobs.code_bundling import make_bundle
+from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
 from agent.cli.jobs.metrics_formatting import note_on, number
 from agent.cli.jobs.portability import (
     column_problems,
@@ -45,8 +46,7 @@ from agent.wire.catalog_documents import Job
 PRINTED_CHARS_MAX = 20_000
 """If the code has printed more, only the end is shown."""
 COLUMN = 10
-LOGS = "; see `atoll job logs`"
-"""End of a trainer's message; here the log is shown."""
+SERVED = {"language": "merged language model with 8 bits", "pipeline": "merged text classifier"}
 ACROSS_ROWS = (
     "computes across rows: what it makes of a row depends on other rows, as with a fitted scaler, a mean for empty"
     " cells, or codes for the values that occur. That differs at each site and on the held-out rows, and it is missing in"
@@ -83,19 +83,19 @@ def try_job(args: argparse.Namespace) -> int:
         spec = replace(spec, rounds=args.rounds)
     if not args.data.exists():
         raise UsageError(f"there is no {args.data}", mend="name a file or folder with sample data")
-    bundle = make_bundle(spec, file) if spec.code else None
-    base = find_base(spec, file)
+    code = make_bundle(spec, file) if spec.code else None
     sample = LocalData(str(args.data.resolve()), args.query, args.holdout)
-    if bundle is not None and spec.statistics:
-        bundle = with_statistics_of_sample(bundle, spec, file, sample)
+    if code is not None and spec.statistics:
+        code = with_statistics_of_sample(code, spec, file, sample)
     # The simulated sites have the packages of this machine.
     needs = spec.needs if lacking(spec.needs, version_of) else ()
     with (
         prepared_start(spec, file, lambda: admin_client(args)) as start,
+        prepared_base(spec, file, code) as (packed, base),
         locked_wheels(needs, wheels_folder(spec, file)) as wheels,
     ):
+        bundle = packed and replace(packed, wheels=wheels.lock)
         if bundle is not None:
-            bundle = replace(bundle, wheels=wheels.lock)
             spec = spec.with_code(blob_digest(bundle.packed()))
         job = replace(spec, start="").job(identifier=JobId(spec.name), committee=())
         return asyncio.run(
@@ -115,7 +115,10 @@ async def _try(
             _show_printed(trial, 0)
             results.warnings = await _warnings(trial)
             if not job.evaluate_only:
-                await _export(trial, results, publish=job.publish, as_json=args.json)
+                if job.publish or not trial.kind:
+                    await _export(trial, results, publish=job.publish, as_json=args.json)
+                if args.out is not None or (trial.kind and not job.publish):
+                    await _export_folder(trial)
             if args.out is not None and trial.files:
                 _copy_results(trial, args.out)
         except SiteFailed as failed:
@@ -199,11 +202,22 @@ async def _export(trial: JobTrial, results: _Results, *, publish: str, as_json: 
         return
     if made.mixes_rows:
         results.warnings.append(MIXES_ROWS)
-    if not as_json:
+    if trial.kind and not as_json:
+        print(
+            f"{SERVED[trial.kind]}: {size(made.path.stat().st_size)}, and agrees with the trained one at each site"
+        )
+    elif not as_json:
         model_size = size(trial.files["model.onnx"].stat().st_size)
         print(
             f"ONNX model: {model_size}, differs from PyTorch by {made.error_max:.0e} of its outputs, and reaches these metrics"
         )
+
+
+async def _export_folder(trial: JobTrial) -> None:
+    try:
+        await trial.export_folder()
+    except SiteFailed as failed:
+        print(f"atoll: no {FINE_TUNED}: {failed.error}", file=sys.stderr)
 
 
 def _copy_results(trial: JobTrial, folder: Path) -> None:
@@ -217,7 +231,7 @@ def _copy_results(trial: JobTrial, folder: Path) -> None:
     try:
         folder.mkdir(parents=True, exist_ok=True)
         for name, path in trial.files.items():
-            shutil.copyfile(path, folder / name)
+            (unpack_folder if name == FINE_TUNED else shutil.copyfile)(path, folder / name)
     except OSError as error:
         raise UsageError(
             f"cannot write to {folder}", why=str(error), mend="name another folder"

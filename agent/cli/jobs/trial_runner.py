@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from agent.bundles.code_bundle import PROCESSES_MAX, CodeBundle
+from agent.cli.jobs.fine_tuned_folder import FINE_TUNED
 from agent.drivers.training.aggregation_process import Aggregated, WeightedUpdate
 from agent.drivers.training.code_resource_monitor import LIMITS
 from agent.drivers.training.processes import Exported, Trainers
@@ -82,6 +83,9 @@ class JobTrial:
         self.means: dict[str, None] = {}
         """Names of the metrics that are means over sites."""
         self._is_personal = False
+        self._has_base_folder = code is not None and code.has_base_folder
+        self.kind = job.publish_as
+        """What the job would publish, as ``Job.publish_as``; known after ``samples``."""
         self.files: dict[str, Path] = {}
         """Results so far, by the names that ``atoll job result`` gives them."""
 
@@ -95,6 +99,10 @@ class JobTrial:
         Raises:
             SiteFailed: the data or the code is unusable.
         """
+        if self._code is not None and self._has_base_folder and not self.kind:
+            built = self._trainers.build(self._jobs[0], self._code, self._data[0])
+            self.kind = (await self._at(0, built)).kind
+            self._jobs = [replace(one, publish_as=self.kind) for one in self._jobs]
         return await self._everywhere(lambda job, data: self._trainers.warm(job, data, self._code))
 
     async def report(self) -> DataReport | None:
@@ -176,8 +184,7 @@ class JobTrial:
         Raises:
             SiteFailed: PyTorch cannot export the model, or its outputs or metrics differ.
         """
-        is_best = self._job.patience and self.best is not None
-        final, data = self.files[f"{'best' if is_best else 'final'}.safetensors"], self._data[0]
+        final, data = self._result(), self._data[0]
         made = await self._at(0, self._trainers.export(self._jobs[0], final, data, self._code))
         model = made.path.rename(self._folder / "model.onnx")
         found = await self._everywhere(
@@ -189,8 +196,29 @@ class JobTrial:
                 raise SiteFailed(site, AttemptFailed(f"at site {site + 1}, {why}"))
         if self._is_personal:
             raise SiteFailed(0, AttemptFailed(PERSONAL))
-        self.files["model.onnx"] = model
-        return made
+        if not self.kind:
+            self.files["model.onnx"] = model
+        return replace(made, path=model)
+
+    async def export_folder(self) -> None:
+        """Put the archive of a folder for transformers into ``files``, if the model is one of theirs.
+
+        Raises:
+            SiteFailed: it cannot be merged, or would not reach the metrics.
+        """
+        if self._code is None or not self._has_base_folder:
+            return
+        if self._is_personal:
+            raise SiteFailed(0, AttemptFailed(PERSONAL))
+        job, final = self._jobs[0], self._result()
+        if made := await self._at(
+            0, self._trainers.export_folder(job, final, self._data[0], self._code)
+        ):
+            self.files[FINE_TUNED] = made.rename(self._folder / FINE_TUNED)
+
+    def _result(self) -> Path:
+        is_best = self._job.patience and self.best is not None
+        return self.files[f"{'best' if is_best else 'final'}.safetensors"]
 
     def _keep(self, name: str, path: Path) -> None:
         self.files[name] = self._folder / name

@@ -16,7 +16,6 @@ import sys
 import tempfile
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import fields
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -28,9 +27,7 @@ from agent.cli.models.tokenizer_files import read_tokenizer
 from agent.cli.shared.output import clean
 from agent.drivers.system.python_command import module_command, without_python_settings
 from agent.foundation.errors import UsageError
-from agent.serving.language.text_request import Sampling, read_text_request
-from agent.serving.onnx.attention_window import BEYOND_WINDOW, attention_window
-from agent.serving.onnx.graph import Unreadable
+from agent.serving.language.decoder_notes import decoder_notes
 from agent.serving.onnx.metadata_props import encoded_notes
 from agent.serving.onnx.non_onnx_file_detection import GENERATORS
 from agent.wire.limits import BLOB_BYTES_MAX
@@ -229,87 +226,8 @@ def _notes(built: Path, source: Path, *, is_own: bool = False) -> Mapping[str, s
     if not {"context_length", "decoder"} <= model.keys():
         raise UsageError(f"{built} has no genai_config.json that describes a model")
     files = read_tokenizer(source)
-    tokenizer, special = files.tokenizer, files.special
     generation, original = (read_json(source / name) for name in ("generation_config.json", "config.json"))  # fmt: skip
-    eos = {token for one in (model, original, generation) for token in _as_list(one.get("eos_token_id"))}  # fmt: skip
-    eos |= {
-        one["id"]
-        for one in tokenizer.get("added_tokens", ())
-        if one["content"] == special.get("eos_token")
-    }
-    if not eos:
-        raise UsageError(
-            f"{source} names no token that ends an answer",
-            mend="write its eos_token_id into generation_config.json",
-        )
-    context, is_beyond_window = _context(graph.read_bytes(), model["context_length"], original, is_own=is_own)  # fmt: skip
-    settings = {
-        "context": context, "head_size": model["decoder"]["head_size"], "eos": sorted(eos),
-        "special": special, "defaults": _defaults(generation),
-    }  # fmt: skip
-    if _adds_blank([tokenizer.get("normalizer"), tokenizer.get("pre_tokenizer")]):
-        # Sites of the release before would leave the blank out. They refuse the model with this text.
-        settings |= {"head_size": "the model needs a newer Atoll", "head_width": settings["head_size"]}  # fmt: skip
-    return {
-        "atoll.language.settings": json.dumps(settings),
-        "atoll.language.tokenizer": files.text,
-        "atoll.language.chat_template": files.templates.get("default", ""),
-        "atoll.language.tool_use_template": files.templates.get("tool_use", ""),
-        **({BEYOND_WINDOW: "yes"} if is_beyond_window else {}),
-    }  # fmt: skip
-
-
-def _adds_blank(step: Any) -> bool:
-    """Whether a step of the tokenizer, or one of a list, puts a blank before a text, as SentencePiece does."""
-    if isinstance(step, list):
-        return any(map(_adds_blank, step))
-    if not isinstance(step, dict):
-        return False
-    if step.get("type") == "Metaspace":
-        return step.get("prepend_scheme") != "never" and step.get("add_prefix_space") is not False
-    is_own = step.get("type") == "Prepend" or bool(step.get("add_prefix_space"))
-    return is_own or _adds_blank([*step.values()])
-
-
-def _context(
-    graph: bytes, context: int, original: Mapping[str, Any], *, is_own: bool
-) -> tuple[int, bool]:
-    """Return how many tokens the graph answers as the ``original`` would, and whether they are more than its windows hold."""
-    try:
-        window = attention_window(graph) or 0
-    except Unreadable:  # the site's trial says why
-        return context, False
-    limits = {"its graph has no more positions": context}
-    rope = original.get("rope_scaling") or original.get("rope_parameters") or {}
-    if "long_factor" in rope:
-        # Beyond it, all tokens are rotated in another way, also those that the cache holds already.
-        first = original.get("original_max_position_embeddings") or rope.get("original_max_position_embeddings")  # fmt: skip
-        limits = {"LongRoPE is not supported for longer texts": first or context, **limits}
-    if window and b"sliding_window_cache" in graph:
-        limits["its cache drops what is before its sliding window"] = window
-    kind = str(original.get("model_type"))
-    slides = original.get("use_sliding_window", not kind.startswith(("llama", "qwen")))
-    if not is_own and not window and slides and original.get("sliding_window"):
-        limits["the model builder has left out its sliding window"] = original["sliding_window"]
-    why = min(limits, key=limits.__getitem__)
-    if limits[why] < (trained := max(context, original.get("max_position_embeddings") or 0)):
-        print(f"atoll: sites take {limits[why]} of the model's {trained} tokens: {why}", file=sys.stderr)  # fmt: skip
-    return limits[why], 0 < window < limits[why]
-
-
-def _defaults(generation: Mapping[str, Any]) -> dict[str, Any]:
-    """Return what the model's makers recommend for requests that do not say how to choose tokens."""
-    # Sites of the release before would refuse every request because of min_p.
-    names = (field.name for field in fields(Sampling) if field.name != "min_p")
-    found = {name: generation[name] for name in names if generation.get(name) is not None}
-    try:
-        read_text_request({"prompt": ""}, found)
-    except UsageError as error:
-        raise UsageError(
-            "generation_config.json of the model is wrong", why=str(error), mend="correct it there"
-        ) from None
-    return found
-
-
-def _as_list(tokens: Any) -> list[int]:
-    return [] if tokens is None else tokens if isinstance(tokens, list) else [tokens]
+    return decoder_notes(
+        graph.read_bytes(), model, files, original, generation, source=str(source), is_own=is_own,
+        warn=lambda text: print(f"atoll: {text}", file=sys.stderr),
+    )  # fmt: skip

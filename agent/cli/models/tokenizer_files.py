@@ -1,11 +1,9 @@
 """Reads a model's tokenizer and chat templates for its converted file, as transformers reads them."""
 
-import json
 import subprocess
 import sys
 import tempfile
 from collections.abc import Mapping
-from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -14,28 +12,11 @@ from agent.cli.models.folder_files import read_json
 from agent.cli.shared.output import clean
 from agent.drivers.system.python_command import module_command, without_python_settings
 from agent.foundation.errors import UsageError
+from agent.serving.language.decoder_notes import TokenizerFiles
 
 EXPORTER = "agent.workers.convert.tokenizer_export"
 _UNSUPPORTED = ("split_special_tokens", "sanitize_control_tokens")
 """Settings with which transformers changes a text outside of the tokenizer that sites get."""
-
-
-@dataclass(frozen=True, slots=True)
-class TokenizerFiles:
-    """What sites need of them."""
-
-    tokenizer: Mapping[str, Any]
-    """``tokenizer.json``."""
-    special: Mapping[str, str]
-    """Variables of chat templates, such as ``bos_token``."""
-    templates: Mapping[str, str]
-    """By name: ``default``, and ``tool_use`` for requests with tools."""
-
-    @property
-    def text(self) -> str:
-        """The tokenizer without the truncation and padding of its training, which older sites would obey."""
-        found = {**self.tokenizer, "truncation": None, "padding": None}
-        return json.dumps(found, ensure_ascii=False, separators=(",", ":"))
 
 
 def read_tokenizer(folder: Path) -> TokenizerFiles:

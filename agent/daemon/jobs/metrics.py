@@ -24,6 +24,7 @@ def outcome(machine: JobMachine) -> Json:
     settings = {
         "patience": job.patience or None, "evaluate_only": job.evaluate_only,
         "start": (job.start_job or "a file") if job.start else None,
+        "has_base": bool(job.base), "publish_as": job.publish_as,
     }  # fmt: skip
     if value is None:
         return {

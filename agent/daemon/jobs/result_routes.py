@@ -1,7 +1,7 @@
 """The admin API's route for the result files of a job.
 
 ======  ============================  ==================================================
-GET     /1/jobs/{job}/result/{part}   the bytes; ``part``: ``final``, ``best`` or ``model``
+GET     /1/jobs/{job}/result/{part}   the bytes of a ``Part``
 ======  ============================  ==================================================
 """
 
@@ -12,8 +12,9 @@ from aiohttp import web
 
 from agent.foundation.errors import NotFound
 
-Part: TypeAlias = Literal["final", "best", "model"]
-"""The last round's parameters, the most accurate ones (both safetensors), and the job's model as ONNX."""
+Part: TypeAlias = Literal["final", "best", "model", "folder"]
+"""The last round's parameters, the most accurate ones (both safetensors), and the job's model as ONNX, or as a tar
+file of a folder for transformers."""
 
 
 class ResultOperations(Protocol):

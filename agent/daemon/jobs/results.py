@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 
+from agent.bundles.code_bundle import parse_bundle
 from agent.config.settings import DatasetPart
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.jobs.observation import observe
@@ -71,7 +72,11 @@ class AdminJobResults:
         assert value.parameters is not None, "a round was committed"
         if part == "final":
             return await self._here(machine, value.parameters)
-        if value.exported is not None:
+        if part == "folder" and not await self._has_base_folder(machine):
+            raise NotFound(f"the base of {job} is no folder")
+        if part == "model" and machine.job.publish_as:
+            raise NotFound(f"the model of {job} is a folder for transformers")
+        if part == "model" and value.exported is not None:
             try:
                 return await self._here(machine, value.exported)
             except Unreachable:
@@ -82,7 +87,15 @@ class AdminJobResults:
                 f"a model of {job} would not reach the job's metrics",
                 why=PERSONAL if findings.is_personal else value.reason,
             )
-        return await self._exported(machine, result_of(machine.job, value.best, value.parameters))
+        return await self._exported(
+            machine, result_of(machine.job, value.best, value.parameters), part
+        )
+
+    async def _has_base_folder(self, machine: JobMachine) -> bool:
+        if machine.job.publish_as or not machine.job.base:
+            return bool(machine.job.base)
+        code = await self._here(machine, Digest(machine.job.code))
+        return parse_bundle(await asyncio.to_thread(code.read_bytes)).has_base_folder
 
     async def by_site(self, machine: JobMachine) -> tuple[SiteEvaluation, ...]:
         """Each site's evaluation of the last parameters; empty if there is none, or it cannot be fetched now."""
@@ -148,8 +161,8 @@ class AdminJobResults:
         self._driver.feed(BlobStored(digest))
         return path
 
-    async def _exported(self, machine: JobMachine, parameters: Digest) -> Path:
-        """Export the parameters to ONNX and evaluate the file here; the blob is kept like any that nothing refers to."""
+    async def _exported(self, machine: JobMachine, parameters: Digest, part: Part) -> Path:
+        """Export the parameters, and evaluate an ONNX file here; the blob is kept like any that nothing refers to."""
         path, code, data = await self._here(machine, parameters), None, None
         if machine.job.code:
             site_jobs, whole = self._driver.site.site_jobs, replace(machine.job, start=b"")
@@ -168,21 +181,25 @@ class AdminJobResults:
         job = replace(machine.job, id=export_id(machine.job.id))
         async with self._exporting:
             try:
-                exported = await self._trainers.export(job, path, data, code)
-                digest = await self._blobs.put_file(exported.path)
-                await asyncio.to_thread(
-                    exported.path.unlink
-                )  # it would count against the code's limit
-                self._driver.feed(BlobStored(digest))
-                if data and (
-                    found := await self._trainers.check(
-                        job, data, path, self._blobs.path(digest), code
+                if part == "folder" and code is not None:
+                    return await self._stored(
+                        await self._trainers.export_folder(job, path, data, code)
                     )
-                ):
+                exported = await self._trainers.export(job, path, data, code)
+                model = await self._stored(exported.path)
+                if data and (found := await self._trainers.check(job, data, path, model, code)):
                     raise Refused(
                         f"a model of {machine.job.id} would not reach the job's metrics",
                         why=not_reached(found, is_personal=False),
                     )
             finally:
                 await self._trainers.release(job.id)
+        return model
+
+    async def _stored(self, exported: Path | None) -> Path:
+        if exported is None:
+            raise NotFound("the job's model is not one of transformers")
+        digest = await self._blobs.put_file(exported)
+        await asyncio.to_thread(exported.unlink)  # it would count against the code's limit
+        self._driver.feed(BlobStored(digest))
         return self._blobs.path(digest)

@@ -48,8 +48,11 @@ class CodeLimits:
     """Processes that train one model together and share these limits."""
 
     def with_model(self, size: int) -> "CodeLimits":
-        """The limits for an export: its file also has the fixed part of the model, ``size`` bytes."""
-        disk_bytes, update_bytes = self.disk_bytes + size, self.update_bytes + size
+        """The limits for an export: its file also has the fixed part of the model, ``size`` bytes.
+
+        That doubles if it is stored in half precision, and a merged model is written once more before it is converted.
+        """
+        disk_bytes, update_bytes = self.disk_bytes + 4 * size, self.update_bytes + 2 * size
         return replace(self, disk_bytes=disk_bytes, update_bytes=update_bytes)
 
 

@@ -157,6 +157,7 @@ class ForkServerClient:
         uses_optimizers: bool = False,
         rank: Rank = Rank(),  # noqa: B008 - frozen
         packages: Path | None = None,
+        base: Path | None = None,
     ) -> WorkerProcess:
         """Start a worker and wait until it is ready.
 
@@ -170,6 +171,7 @@ class ForkServerClient:
             uses_optimizers: see ``ForkRequest``.
             rank: its place among those that train together.
             packages: folder with packages that the job's code brings.
+            base: see ``ForkRequest``.
 
         Raises:
             AttemptFailed: it did not start; the text says why.
@@ -178,7 +180,7 @@ class ForkServerClient:
         request = ForkRequest(
             kind, str(folder), str(dataset or ""), threads or self._threads, memory_bytes or 0,
             file_bytes, self._gpu if kind == "trainer" else -1, uses_optimizers, rank,
-            str(packages or ""),
+            str(packages or ""), base=str(base or ""),
         )  # fmt: skip
         self._forking += 1
         try:

@@ -52,6 +52,7 @@ from agent.training.trainer_messages import (
     InitialiseRequest,
     LoadCheckReply,
     LoadCheckRequest,
+    LoadReply,
     LocalData,
     OutOfMemory,
     Rank,
@@ -283,6 +284,15 @@ class Trainers:
             request = LoadCheckRequest()
             return await trainer.ask(request, expect=LoadCheckReply, timeout_s=PREPARE_S_MAX)
 
+    async def build(self, job: Job, code: JobFiles, data: LocalData | None = None) -> LoadReply:
+        """Build the model once in a separate process, and tell what kind it is.
+
+        Raises:
+            AttemptFailed: the code fails, or does not fit its base.
+        """
+        async with self._single_use_trainer(job, data, code) as trainer:
+            return trainer.loaded
+
     async def initialise(
         self,
         job: Job,
@@ -345,6 +355,18 @@ class Trainers:
                     what = "there is too little memory to export the model to ONNX"
                     raise OutOfMemory(what, why=error.what, summary=what) from None
         return Exported(self._result(job, request.file), reply.error_max, reply.mixes_rows)
+
+    async def export_folder(
+        self, job: Job, parameters: Path, data: LocalData | None, code: JobFiles
+    ) -> Path | None:
+        """As ``export``, but as a tar file of a folder for transformers; None if the model is not one of theirs."""
+        request = ExportRequest("folder.tar", as_folder=True)
+        async with self._single_use_trainer(job, data, code) as trainer:
+            if not trainer.loaded.has_folder:
+                return None
+            with opened(parameters) as descriptor:
+                await trainer.ask(request, [descriptor], expect=Written, timeout_s=EXPORT_S_MAX)
+        return self._result(job, request.file)
 
     async def release(self, job_id: str, *, is_paused: bool = False) -> None:
         """End the job's trainers; delete its folder unless the job is paused."""
@@ -496,6 +518,7 @@ class Trainers:
             folder=folder,
             dataset=dataset,
             packages=None if code is None else code.packages,
+            base=None if code is None else code.base_for_folder,
             memory_bytes=min(bytes_max, default=None),
             file_bytes=0 if limits is None else min(limits.update_bytes, limits.disk_bytes),
             threads=0 if code is None else max(1, code.threads // processes),

@@ -97,6 +97,12 @@ class OwnCode:
     """Folder of unpacked packages that this site lacks."""
 
     @property
+    def base_for_folder(self) -> Path | None:
+        """The weights that the code may open, because its base is a folder."""
+        base = self.files.base
+        return base.absolute() if base is not None and self.bundle.has_base_folder else None
+
+    @property
     def processes(self) -> int:
         """Processes that train together: as many as the job wants, if the site allows so many."""
         return min(self.bundle.processes, self.limits.processes)
@@ -140,6 +146,7 @@ class JobTrainer:
             for one in workers:
                 one.idle_looks = WAITING_LOOKS
         self.samples = self.holdout = 0
+        self.loaded = LoadReply()
         self._columns: Sequence[ColumnInfo] = ()
         self._job: Job | None = None
         self._folder = folder
@@ -179,7 +186,9 @@ class JobTrainer:
                 await self._read_data(request, given)
             if not is_loaded:
                 return
-            await self.ask(LoadRequest(), expect=LoadReply, timeout_s=self.code.limits.request_s)
+            self.loaded = await self.ask(
+                LoadRequest(), expect=LoadReply, timeout_s=self.code.limits.request_s
+            )
         self._job = job
 
     async def _read_data(self, request: PrepareRequest, code: Sequence[int]) -> None:

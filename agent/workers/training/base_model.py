@@ -1,10 +1,12 @@
 """Loads the fixed part of a job's model from a safetensors file, as Hugging Face publishes it.
 
 Such a file often describes only a part of the model, or has tensors for another task. So its names also match without
-their common prefix, or below one of the model's attributes, and tensors that the model lacks are ignored. A wrong name must
-not leave a part of the model random, so each parameter must either be in the file or be shared between the sites.
+their common prefix, below one of the model's attributes, or inside peft's wrappers, and tensors that the model lacks are
+ignored. A wrong name must not leave a part of the model random, so each parameter must either be in the file or be shared
+between the sites.
 """
 
+import re
 import warnings
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
@@ -13,6 +15,8 @@ from typing import Final
 import torch
 from torch import Tensor, nn
 
+from agent.bundles.base_folder import VOCABULARY_TENSOR
+from agent.foundation.errors import Malformed
 from agent.training.code_report_filter import BASE_DIFFERS
 from agent.training.safetensors_header import StoredTensor, parse_tensor_file
 from agent.training.trainer_messages import AttemptFailed
@@ -26,90 +30,165 @@ TYPES: Final = {
 OLD_NAMES: Final = {".gamma": ".weight", ".beta": ".bias"}
 """Those of LayerNorm in files that were converted from TensorFlow, such as BERT's."""
 SHOWN = 3
+FIRST_VALUES = 64
+ORIGINAL: Final = ".original_module."
+"""In the names of a layer that peft has replaced by a copy for training."""
+_COPY: Final = re.compile(r"\.modules_to_save\.[^.]+\.")
+_WRAPPERS: Final = re.compile(
+    r"(?<![^.])(base_model\.model|base_layer|original_module|token_adapter|modules_to_save\.[^.]+)\."
+)
 
 
 class BaseModel:
     """The tensors of a job's base file."""
 
-    def __init__(self, content: memoryview) -> None:
-        """``content``: the mapped file.
+    def __init__(self, content: memoryview, *, is_folder: bool = False) -> None:
+        """``content``: the mapped file. ``is_folder``: it was packed from one, which the code can open.
 
         Raises:
             Malformed: it is not a safetensors file.
         """
-        self._content = content
+        self._content, self._is_folder = content, is_folder
         found = parse_tensor_file(content)
         found.check_size(len(content))
-        self._tensors = found.tensors
+        self._tensors = {**found.tensors}
+        self.files: dict[str, memoryview] = {}
+        """The folder's vocabularies, by name."""
+        for name, one in found.tensors.items():
+            if name.startswith(VOCABULARY_TENSOR):
+                self.files[name.removeprefix(VOCABULARY_TENSOR)] = content[one.start : one.end]
+                del self._tensors[name]
+        if not self._tensors:
+            raise Malformed("the safetensors file has no weights")
 
     def load(self, model: nn.Module, share: Sequence[str]) -> Sequence[str]:
         """Copy the tensors into the model, and freeze its parameters that do not travel.
 
-        ``share``: patterns of those that do. Returns the names that the model lacks.
+        A model that has read them itself keeps its values: PiSSA, for one, moves a part of each matrix into the adapter.
+
+        ``share``: patterns of those that travel. Returns the names that the model lacks.
 
         Raises:
             AttemptFailed: a tensor has another shape, or a parameter is neither in the file nor shared.
         """
-        state = model.state_dict()
-        names = _own_names(self._tensors, state, [name for name, _ in model.named_children()])
-        with torch.no_grad():
-            for name, own in names.items():
-                self._copy(name, state[own])
-        # Weights that are tied have several names, and the file has one of them.
-        filled = {state[own].data_ptr() for own in names.values()}
+        state = model.state_dict(keep_vars=True)
         shared = {one.data_ptr() for name, one in state.items() if is_shared(name, share)}
-        lacking = [name for name in self._tensors if name not in names]
+        trained = {
+            _without_peft(name) for name, one in state.items() if one.requires_grad and one.data_ptr() in shared
+        }  # fmt: skip
+        sources = {
+            own: name
+            for own, name in _stored_names(self._tensors, state).items()
+            if self._fits(name, state[own], is_trained=_without_peft(own) in trained)
+        }
+        # Weights that are tied have several names, and the file has one of them.
+        filled = {state[own].data_ptr() for own in sources}
+        lacking = dict.fromkeys(self._tensors)
+        for name in sources.values():
+            lacking.pop(name, None)
+        has_read = self._is_folder and any(
+            state[own].dim() > 1 and self._holds(name, state[own]) for own, name in sources.items()
+        )
+        if not has_read:
+            _refuse_derived_adapters(model)
+            self._fill(state, sources, filled)
         for name, parameter in model.named_parameters():
             if parameter.data_ptr() in shared:
                 continue
-            if parameter.data_ptr() not in filled:
-                raise _unfit(
-                    f"{name!r} of the model is neither in the base nor in share",
-                    f"the base has {_some(lacking or self._tensors)}",
-                    "correct share in the job file, or the names in the model",
-                )
+            is_replaced = ORIGINAL in name and _without_peft(name) in trained
+            if parameter.data_ptr() not in filled and not is_replaced:
+                # ``from_pretrained`` gives the tensors of some models new names.
+                same = (one for one in lacking if has_read and self._holds(one, parameter))
+                if (found := next(same, None)) is None:
+                    raise _unfit(
+                        f"{name!r} of the model is neither in the base nor in share",
+                        f"the base has {_some(lacking or self._tensors)}",
+                        "correct share in the job file, or the names in the model",
+                    )
+                del lacking[found]
             parameter.requires_grad = False
-        return lacking
+        return [*lacking]
 
-    def _copy(self, name: str, place: Tensor) -> None:
+    def _fits(self, name: str, place: Tensor, *, is_trained: bool) -> bool:
+        """Whether a tensor belongs in this place; a new head, which is trained and shared, may have another shape."""
         stored = self._tensors[name]
-        dtype = TYPES[stored.dtype]
-        if stored.shape != place.shape or dtype.is_floating_point != place.is_floating_point():
+        is_same_kind = TYPES[stored.dtype].is_floating_point == place.is_floating_point()
+        if not is_same_kind or (stored.shape != place.shape and not is_trained):
             raise _unfit(
                 f"{name!r} is {stored.dtype} {list(stored.shape)} in the base, and {place.dtype} "
                 f"{list(place.shape)} in the model",
-                mend="build the model with the sizes of the base",
+                mend="build the model with the sizes of the base; a new head must be trained, and be in share",
             )
-        if place.numel():
-            place.copy_(self._view(stored, dtype))
+        return stored.shape == place.shape
 
-    def _view(self, stored: StoredTensor, dtype: torch.dtype) -> Tensor:
+    def _holds(self, name: str, place: Tensor) -> bool:
+        stored = self._tensors[name]
+        if stored.shape != place.shape or not place.numel():
+            return False
+        found, own = self._view(stored).flatten(), place.detach().flatten()
+        # The first values settle it for nearly all tensors that differ.
+        return all(torch.equal(found[:end].to(own), own[:end]) for end in (FIRST_VALUES, None))
+
+    @torch.no_grad()
+    def _fill(
+        self, state: Mapping[str, Tensor], sources: Mapping[str, str], filled: Collection[int]
+    ) -> None:
+        for own, name in sources.items():
+            if state[own].numel():
+                state[own].copy_(self._view(self._tensors[name]))
+        for own, place in state.items():  # peft's copy of a tied weight is not tied
+            original = state.get(_COPY.sub(ORIGINAL, own), place)
+            if place.data_ptr() not in filled and original.data_ptr() in filled:
+                place.copy_(original)
+
+    def _view(self, stored: StoredTensor) -> Tensor:
         content = self._content[stored.start : stored.end]
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")  # the file cannot be written to, and is not
-            return torch.frombuffer(content, dtype=dtype).reshape(stored.shape)
+            return torch.frombuffer(content, dtype=TYPES[stored.dtype]).reshape(stored.shape)
 
 
-def _own_names(
-    stored: Collection[str], state: Collection[str], children: Sequence[str]
-) -> Mapping[str, str]:
-    """The model's name of each tensor that it has."""
+def _without_peft(name: str) -> str:
+    """The name that a tensor had before peft wrapped the model and its layers."""
+    return _WRAPPERS.sub("", name)
 
-    def renamed(old: str, new: str) -> dict[str, str]:
+
+def _stored_names(stored: Collection[str], state: Collection[str]) -> Mapping[str, str]:
+    """The file's name for each tensor of the model that it has."""
+
+    def renamed(old: str, new: str, known: Collection[str]) -> dict[str, str]:
         found = {}
         for name in stored:
             own = new + name.removeprefix(old)
             for end, other in OLD_NAMES.items():
-                if own not in state and own.endswith(end):
+                if own not in known and own.endswith(end):
                     own = own.removesuffix(end) + other
-            if own in state:
-                found[name] = own
+            if own in known:
+                found[own] = name
         return found
 
+    def best(names: Mapping[str, str]) -> dict[str, str]:
+        known = dict.fromkeys(names.values())
+        parts = ["", *dict.fromkeys(name.partition(".")[0] + "." for name in known)]
+        found = max((renamed(old, new, known) for old in ("", start) for new in parts), key=len)
+        return {own: found[name] for own, name in names.items() if name in found}
+
     ((start, _),) = Counter(name.partition(".")[0] + "." for name in stored).most_common(1)
-    parts = ["", *(f"{child}." for child in children)]
-    candidates = (renamed(old, new) for old in ("", start) for new in parts)
-    return max(candidates, key=len)
+    # The first is for a file that was saved from such a model.
+    ways = ({own: own for own in state}, {own: _without_peft(own) for own in state})
+    return max(map(best, ways), key=len)
+
+
+def _refuse_derived_adapters(model: nn.Module) -> None:
+    """Refuse adapters whose first values peft has computed from weights that were still random."""
+    for config in (one for part in model.modules() for one in vars(part).get("peft_config", {}).values()):  # fmt: skip
+        start = getattr(config, "init_lora_weights", True)
+        derived = [name for name in ("use_dora", "trainable_token_indices") if getattr(config, name, None)]  # fmt: skip
+        if derived or start not in (True, False, "gaussian", "orthogonal"):
+            raise _unfit(
+                f"peft's {derived[0] if derived else start} starts from the model's weights, and they are still random",
+                mend='name the model\'s folder as base, and build it with from_pretrained("base")',
+            )
 
 
 def _some(names: Collection[str]) -> str:

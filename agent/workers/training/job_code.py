@@ -23,8 +23,8 @@ from agent.workers.data.column_table import ColumnTable
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 
 NO_DOWNLOADS = (
-    "sites download nothing: put the model's configuration and tokenizer into the folder of the code, and name its"
-    " weights with base in the job file"
+    "sites download nothing: name the model's folder or hf:OWNER/NAME as base in the job file, and load it with"
+    ' from_pretrained("base")'
 )
 
 
@@ -47,6 +47,11 @@ class JobCode:
         """Return a function or class of the main file, if it defines one."""
         found = self._module.names.get(name)
         return found if callable(found) and not isinstance(found, nn.Module) else None
+
+    @property
+    def variables(self) -> list[object]:
+        """The values of the main file's names."""
+        return [*self._module.names.values()]
 
     @property
     def builder(self) -> Callable[..., Any] | None:

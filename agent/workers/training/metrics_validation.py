@@ -9,7 +9,7 @@ from torch import Tensor, nn
 from agent.bundles.code_bundle import WORD_CHARS_MAX
 from agent.training.built_in_metrics import NAMES
 from agent.training.code_report_filter import METRICS_MAX, NO_METRICS
-from agent.training.trainer_messages import AttemptFailed, Metrics
+from agent.training.trainer_messages import AttemptFailed, CheckReply, Metrics
 from agent.wire.mesh_calls import MetricCounts
 from agent.workers.training.metric_counting import count_classes, count_values
 
@@ -64,6 +64,15 @@ def differing(figures: Metrics, others: Metrics) -> str | None:
         ):
             return name
     return None
+
+
+def compared(figures: Metrics, of_file: Metrics) -> CheckReply:
+    """Judge an exported file by its metrics, beside those of the model."""
+    if (name := differing(figures, of_file)) is None:
+        return CheckReply(bool(figures))
+    return CheckReply(
+        False, *(tuple(one for one in some if one[0] == name) for some in (figures, of_file))
+    )
 
 
 def _has_rows(value: object) -> bool:

@@ -88,9 +88,15 @@ from agent.workers.training.default_loop import check_complete, evaluate, scaled
 from agent.workers.training.export import Inputs, call, mixes_rows, named_inputs, to_onnx
 from agent.workers.training.export_check import ExportCheck
 from agent.workers.training.fedprox import proximal_term
+from agent.workers.training.hugging_face.base_files import link_weights, write_vocabularies
+from agent.workers.training.hugging_face.fine_tuned import (
+    FineTuned,
+    published_kind,
+    transformers_model,
+)
 from agent.workers.training.job_code import JobCode, site_arguments, takes_table
 from agent.workers.training.load_check import check_load
-from agent.workers.training.metrics_validation import differing, results
+from agent.workers.training.metrics_validation import compared, differing, results
 from agent.workers.training.recipes import shipped as recipes
 from agent.workers.training.seeding import seed_everything, seed_secretly
 from agent.workers.training.start_parameters import start_from
@@ -142,6 +148,7 @@ class Trainer:
             threads,
         )
         self._rank, self._is_first = rank, rank.number == 0
+        self._source = folder / f"{CODE_PREFIX}{os.getpid()}"
         self._reported_at = 0.0
         self._job: Job | None = None
         self._bundle: CodeBundle | None = None
@@ -180,7 +187,7 @@ class Trainer:
         finally:
             torch.cuda.empty_cache()  # the models that this site serves may need it
 
-    def _answer(self, message: object, descriptors: list[int]) -> object:  # noqa: PLR0911 - one case a request
+    def _answer(self, message: object, descriptors: list[int]) -> object:  # noqa: C901, PLR0911 - one case a request
         match message, descriptors:
             case PrepareRequest(), [*files]:
                 return self._prepare(message, files)
@@ -198,6 +205,11 @@ class Trainer:
                 return self._evaluate_result(read(parameters))
             case CheckRequest(), [parameters, exported]:
                 return self._check(read(parameters), exported)
+            case ExportRequest(file=file, as_folder=True), [parameters]:
+                self._fine_tuned(self._model(read(parameters), before=0)).write_archive(
+                    self._place(file)
+                )
+                return Written()
             case ExportRequest(file=file), [parameters]:
                 return self._export(file, parameters)
             case _:
@@ -209,7 +221,9 @@ class Trainer:
         self._job = self._code = self._base = None
         self._bundle = _bundle(files[0]) if files else recipes.bundle_of(prepare.job.recipe)
         if files[1:]:
-            self._base = _base(files[1])
+            self._base = _base(files[1], is_folder=self._bundle.has_base_folder)
+            if self._bundle.has_base_folder:
+                write_vocabularies(self._source, self._base.files)
         if prepare.data is not None and prepare.data != self._data:
             with overwritten():  # the code must not find in memory what a query leaves out
                 self._tables = read_for_job(
@@ -235,7 +249,7 @@ class Trainer:
             torch.utils.deterministic.fill_uninitialized_memory = False  # type: ignore[attr-defined]
         torch.set_num_threads(self._threads)
         self._seed("import")
-        code = JobCode(self._bundle, self._folder / f"{CODE_PREFIX}{os.getpid()}")
+        code = JobCode(self._bundle, self._source)
         if job.correction == "scaffold" and code.function("train"):
             raise AttemptFailed(OWN_LOOP, mend="leave out correction, or train", summary=OWN_LOOP)
         if self._tables is not None:
@@ -250,7 +264,7 @@ class Trainer:
                     _explain_classes(self._tables[0], [one.column for one in self._bundle.classes])
                     raise
         self._code = code
-        self._initial()
+        reply = self._described(self._initial()[0])
         if self._unused:
             print(f"the model lacks these tensors of the base: {', '.join(self._unused)}")  # noqa: T201 - into the job's log
         if self._tables and job.code and code.builder and not takes_table(code.builder):
@@ -259,15 +273,28 @@ class Trainer:
                 ColumnTable({}, self._tables[0].count),
                 ColumnTable({}, self._tables[1].count),
             )
-        return LoadReply()
+        return reply
+
+    def _described(self, model: nn.Module) -> LoadReply:
+        """Tell what kind of model it is; fail now if the job could not publish it in the end."""
+        job, bundle = self._prepared_job(), self._bundle
+        has_folder = (
+            bool(bundle and bundle.has_base_folder) and transformers_model(model) is not None
+        )
+        kind = published_kind(model) if has_folder else ""
+        if job.publish and (job.publish_as or kind):
+            self._fine_tuned(model).check_publishable(job.publish_as or kind)
+        return LoadReply(has_folder, kind)
+
+    def _fine_tuned(self, model: nn.Module) -> FineTuned:
+        assert self._bundle is not None, "prepared together with the job"
+        return FineTuned(model, self._bundle, self._source, self._loaded_code().variables)
 
     def _check_load(self) -> LoadCheckReply:
         if self._bundle is None or self._tables is None:
             raise UsageError("this trainer was given no data")
         self._seal(self._linked_images())
-        return check_load(
-            self._bundle, self._folder / f"{CODE_PREFIX}{os.getpid()}", self._tables[0]
-        )
+        return check_load(self._bundle, self._source, self._tables[0])
 
     def _linked_images(self) -> Sequence[Path]:
         images = self._tables[0].lazy_images if self._tables else None
@@ -423,6 +450,12 @@ class Trainer:
 
     def _check(self, parameters: Parameters, exported: int) -> CheckReply:
         """Evaluate the exported file; unless it gives the outputs of this site's model, compare their metrics."""
+        if kind := self._prepared_job().publish_as:
+            from agent.workers.training.hugging_face.published_check import check_published  # noqa: PLC0415 - it needs transformers
+
+            return check_published(
+                self._fine_tuned(self._model(parameters)), kind, exported, self._evaluate
+            )
         check = ExportCheck(bytes(mapped(exported)), model := self._model(parameters))
         with check.answering():
             of_file = self._evaluate(model)
@@ -432,12 +465,7 @@ class Trainer:
         if check.is_equal or not check.has_answered:
             return CheckReply(check.is_equal)
         del check, model
-        figures, others = map(all_metrics, (self._evaluate(self._model(parameters)), of_file))
-        if (name := differing(figures, others)) is None:
-            return CheckReply(bool(figures))
-        return CheckReply(
-            False, *(tuple(one for one in some if one[0] == name) for some in (figures, others))
-        )
+        return compared(*map(all_metrics, (self._evaluate(self._model(parameters)), of_file)))
 
     def _seed(self, *step: object) -> int:
         """Seed a step that sees this site's data, because the code may protect them with noise."""
@@ -459,6 +487,11 @@ class Trainer:
     def _export(self, file: str, descriptor: int) -> Written:
         parameters = read(descriptor)
         model = self._model(parameters, before=0)  # others may get it: without what stays here
+        if kind := self._prepared_job().publish_as:
+            from agent.workers.training.hugging_face.publishing import write_published  # noqa: PLC0415 - it loads ONNX
+
+            write_published(self._fine_tuned(model), kind, self._place(file))
+            return Written()
         if self._prepared_job().code:
             inputs, output = self._example(model), "output"
         else:
@@ -531,9 +564,9 @@ def _bundle(descriptor: int) -> CodeBundle:
     return parse_bundle(os.pread(descriptor, BUNDLE_BYTES_MAX + 1, 0))  # others read it, too
 
 
-def _base(descriptor: int) -> BaseModel:
+def _base(descriptor: int, *, is_folder: bool) -> BaseModel:
     try:
-        return BaseModel(mapped(descriptor))
+        return BaseModel(mapped(descriptor), is_folder=is_folder)
     except Malformed as error:
         what = "the job's base is not a safetensors file"
         raise AttemptFailed(what, why=str(error), summary=BASE_DIFFERS) from None
@@ -552,8 +585,14 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     packages = (Path(wanted.packages),) if wanted.packages else ()
     for one in packages:
         add_packages(one)
+    source = folder / f"{CODE_PREFIX}{os.getpid()}"
+    shutil.rmtree(source, ignore_errors=True)
+    source.mkdir()
+    base = (Path(wanted.base),) if wanted.base else ()
+    for one in base:
+        link_weights(source, one)
     sandbox = confine(
-        read=(*(() if dataset is None else paths_read(dataset)), *packages),
+        read=(*(() if dataset is None else paths_read(dataset)), *packages, *base),
         write=(folder,),
         devices=devices,
         memory_bytes=wanted.memory_bytes or None,
@@ -566,7 +605,7 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
         """Close a data file to the job's code, which then sees only the table."""
         folders = (dataset,) if dataset is not None and dataset.is_dir() else ()
         gap = confine_further(
-            read=(*folders, *images, *packages),
+            read=(*folders, *images, *packages, *base),
             write=(folder,),
             devices=devices,
             has_own_network=is_rank,
@@ -582,9 +621,6 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     for old in folder.glob(f"{CODE_PREFIX}*"):
         if not Path("/proc", old.name.removeprefix(CODE_PREFIX)).exists():
             shutil.rmtree(old, ignore_errors=True)
-    source = folder / f"{CODE_PREFIX}{os.getpid()}"
-    shutil.rmtree(source, ignore_errors=True)
-    source.mkdir()
     os.chdir(source)
     sys.path.insert(0, str(source))
     load_without_workers()

@@ -46,4 +46,4 @@ def test_one_percent_of_a_transformer_travels(tmp_path: Path) -> None:
     job = example / "job.toml"
     spec = parse_job_spec(parse_toml(job.read_text().replace('"last.*"', '"lost.*"'), "job.toml"))
     with pytest.raises(UsageError, match=r"'last\.weight' of the model is neither in the base nor"):
-        check_base(spec, make_bundle(spec, job).packed(), example / "base.safetensors")
+        check_base(spec, make_bundle(spec, job), example / "base.safetensors")

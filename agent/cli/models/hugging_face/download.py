@@ -11,7 +11,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
-from agent.cli.models.hugging_face.needed_files import fetch_needed, projector_for
+from agent.cli.models.hugging_face.needed_files import fetch_base, fetch_needed, projector_for
 from agent.cli.shared.output import clean
 from agent.foundation.errors import AtollError, NotFound, UsageError
 
@@ -41,8 +41,10 @@ def is_on_hub(path: Path) -> bool:
 
 
 @contextlib.contextmanager
-def downloaded(reference: str, *, wants_projector: bool = False) -> Iterator[Download]:
-    """Download the files that a push needs, unless the client's cache has them.
+def downloaded(
+    reference: str, *, wants_projector: bool = False, is_base: bool = False
+) -> Iterator[Download]:
+    """Download the files that a push needs, or with ``is_base`` a training job, unless the client's cache has them.
 
     The folder holds only these, since others that the cache happens to have would change what is pushed.
 
@@ -81,7 +83,7 @@ def downloaded(reference: str, *, wants_projector: bool = False) -> Iterator[Dow
         listed = (one.rfilename for one in about.siblings or ())
         names = {name for name in listed if not {"", ".."} & {*name.split("/")}}
         try:
-            path = fetch_needed(names, wanted, fetch, folder)
+            path = (fetch_base if is_base else fetch_needed)(names, wanted, fetch, folder)
             source = f"hf:{repository}@{about.sha}" + (f"/{wanted}" if wanted else "")
             if wants_projector and (name := projector_for(str(path.relative_to(folder)), names)):
                 fetch([name])

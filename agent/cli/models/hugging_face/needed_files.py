@@ -3,6 +3,7 @@
 import re
 from collections.abc import Callable, Collection, Iterable
 from fnmatch import fnmatch
+from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import Final
 
@@ -72,11 +73,7 @@ def _fetch_folder(
     names: Collection[str], wanted: str, fetch: Callable[[Iterable[str]], None], folder: Path
 ) -> bool:
     """Fetch the settings; if they are those of a folder that can be pushed, fetch its weights and return True."""
-
-    def within(place: Path, *patterns: str) -> list[str]:
-        paths = ((name, folder / name) for name in names)
-        return [name for name, path in paths if path.parent == place and any(fnmatch(path.name, one) for one in patterns)]  # fmt: skip
-
+    within = partial(_within, names, folder)
     root = folder / wanted
     fetch(within(root, *_SETTINGS) + within(root / "additional_chat_templates", "*.jinja"))
     if (root / "genai_config.json").is_file():
@@ -84,10 +81,7 @@ def _fetch_folder(
         return True
     places = [root, *(one.folder for one in read_modules(root))]
     fetch(name for place in places for name in within(place, *_SETTINGS))
-    weights = []
-    for place in places:
-        shards = read_json(place / "model.safetensors.index.json").get("weight_map") or {}
-        weights += within(place, "model.safetensors") or within(place, *{*map(str, shards.values())})  # fmt: skip
+    weights = [name for place in places for name in _weights(names, folder, place)]
     if encoder_task(root):
         for place in places[:2]:
             weights += within(place / OWN_GRAPH.parent, OWN_GRAPH.name, f"{OWN_GRAPH.name}?data")
@@ -95,6 +89,33 @@ def _fetch_folder(
         return False
     fetch(weights)
     return bool(weights)
+
+
+def fetch_base(
+    names: Collection[str], wanted: str, fetch: Callable[[Iterable[str]], None], folder: Path
+) -> Path:
+    """As ``fetch_needed``, for a job that trains the model: any architecture will do.
+
+    Raises:
+        UsageError: it is not in the format of transformers.
+    """
+    root = folder / wanted
+    templates = _within(names, folder, root / "additional_chat_templates", "*.jinja")
+    fetch(_within(names, folder, root, *_SETTINGS, "chat_template.json") + templates)
+    if not (root / "config.json").is_file() or not (weights := _weights(names, folder, root)):
+        raise UsageError(f"{root} has no config.json with model.safetensors", why=_offered(names))
+    fetch(weights)
+    return root
+
+
+def _within(names: Collection[str], folder: Path, place: Path, *patterns: str) -> list[str]:
+    paths = ((name, folder / name) for name in names)
+    return [name for name, path in paths if path.parent == place and any(fnmatch(path.name, one) for one in patterns)]  # fmt: skip
+
+
+def _weights(names: Collection[str], folder: Path, place: Path) -> list[str]:
+    shards = read_json(place / "model.safetensors.index.json").get("weight_map") or {}
+    return _within(names, folder, place, "model.safetensors") or _within(names, folder, place, *{*map(str, shards.values())})  # fmt: skip
 
 
 def projector_for(name: str, names: Collection[str]) -> str:

@@ -26,7 +26,7 @@ from transformers import (
 
 from agent.foundation.errors import UsageError
 from agent.serving.language.text_request import read_text_request
-from agent.serving.onnx.metadata_props import encoded_notes
+from agent.serving.onnx.metadata_props import encoded_notes, read_notes
 from agent.serving.safetensors_files import weight_files
 from agent.workers.convert.decoder_shape import Array
 from agent.workers.convert.graph_writer import DATA
@@ -65,7 +65,7 @@ LOSS_FACTOR_MAX, LOSS_ADDED_MAX = 1.5, 0.05
 _TYPES: Final = {"BF16": torch.bfloat16, "F16": torch.float16}
 
 
-def _compare_prompts(notes: Mapping[str, str], original: Any) -> None:
+def compare_prompts(notes: Mapping[str, str], original: Any) -> None:
     """Check that a site makes the same tokens of texts and of a conversation as ``original``, a tokenizer of transformers.
 
     Raises:
@@ -101,16 +101,18 @@ def compare_decoder(order: Order) -> str:
         NotCompared: the original cannot be run.
     """
     notes = order.notes
-    _compare_prompts(notes, AutoTokenizer.from_pretrained(order.source, **SAFELY))
+    compare_prompts(notes, AutoTokenizer.from_pretrained(order.source, **SAFELY))
     tokens = Tokenizer.from_str(notes[PREFIX + "tokenizer"]).encode(TEXT).ids[:TOKENS]
     original, alike = original_scores(order, tokens)
     graph = Path(order.graph)
-    served = _scores(graph, graph.read_bytes(), notes, tokens, 1)
+    with graph.with_name(DATA).open("rb") as data:
+        weights = mmap.mmap(data.fileno(), 0, prot=mmap.PROT_READ)
+    content = graph.read_bytes() + encoded_notes(notes)
+    served = _scores(content, weights, tokens, 1)
     if served.shape != original.shape:
         raise Wrong(f"it scores {served.shape[1]} tokens, and the original {original.shape[1]}")
     if order.is_own_rounding:
-        exact = _scores(graph, in_float32(graph.read_bytes()), notes, tokens, PIECE)
-        apart, most = distance(exact, alike[PIECE - 1 :: PIECE]), EXACT_MAX
+        apart, most = exact_distance(content, weights, tokens, alike), EXACT_MAX
     else:
         apart = distance(served, original)
         most = LOSS_FACTOR_MAX * distance(alike, original) + LOSS_ADDED_MAX
@@ -124,6 +126,14 @@ def compare_decoder(order: Order) -> str:
             f" it has {agreement}"
         )
     return f"compared with transformers: the same token ids, and {agreement}"
+
+
+def exact_distance(
+    content: bytes, weights: mmap.mmap, tokens: Sequence[int], alike: Array
+) -> float:
+    """Return how far a converted model with its notes is from ``alike``, the scores of an original that is rounded like it."""
+    exact = _scores(in_float32(content), weights, tokens, PIECE)
+    return distance(exact, alike[PIECE - 1 :: PIECE])
 
 
 def distance(found: Array, expected: Array) -> float:
@@ -177,6 +187,13 @@ def original_scores(order: Order, tokens: Sequence[int]) -> tuple[Array, Array]:
     if loaded["mismatched_keys"]:
         name = min(name for name, *_ in loaded["mismatched_keys"])
         raise NotCompared(f"by its config.json, transformers expects another shape of {name}")
+    return scores_before_and_after_rounding(model, order, tokens)
+
+
+def scores_before_and_after_rounding(
+    model: Any, order: Order, tokens: Sequence[int]
+) -> tuple[Array, Array]:
+    """As ``original_scores``, for a model in memory, which stays rounded."""
     with torch.no_grad():
         wanted = _widen(model, order)
         original = model(torch.tensor([tokens]), use_cache=False).logits[0].numpy()
@@ -218,16 +235,11 @@ def in_float32(graph: bytes) -> bytes:
     return bytes(model.SerializeToString())
 
 
-def _scores(
-    file: Path, graph: bytes, notes: Mapping[str, str], tokens: Sequence[int], piece: int
-) -> Array:
+def _scores(content: bytes, weights: mmap.mmap, tokens: Sequence[int], piece: int) -> Array:
     """Return the converted model's scores after each whole piece of tokens."""
-    with file.with_name(DATA).open("rb") as data:
-        weights = mmap.mmap(data.fileno(), 0, prot=mmap.PROT_READ)
     decoder = Decoder(
-        graph + encoded_notes(notes), weights, context_max=CONTEXT_MIN,
-        head_size=read_limits(notes).head_size, rows=1, threads=torch.get_num_threads(),
-        cache_bytes=1 << 40,
+        content, weights, context_max=CONTEXT_MIN, head_size=read_limits(read_notes(content)).head_size,
+        rows=1, threads=torch.get_num_threads(), cache_bytes=1 << 40,
     )  # fmt: skip
     starts = range(0, len(tokens) - piece + 1, piece)
     return np.concatenate([decoder.run(np.array([tokens[at : at + piece]]), 0, [at]).copy() for at in starts])  # fmt: skip

@@ -399,9 +399,7 @@ def from_pretrained(name):
 def model():
     return from_pretrained("bert")
 """
-    with pytest.raises(
-        AttemptFailed, match=r"sites download nothing: .* name its weights with base"
-    ):
+    with pytest.raises(AttemptFailed, match=r"sites download nothing: .* as base in the job file"):
         prepared(tmp_path, data, main)
 
 

@@ -1,0 +1,226 @@
+"""A trained model of transformers, perhaps inside peft, and the folder that transformers loads it from.
+
+peft merges its own adapters, so each kind of them is merged as its makers intend.
+"""
+
+import json
+import shutil
+import sys
+import tarfile
+import tempfile
+import warnings
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from agent.bundles.base_folder import FOLDER
+from agent.bundles.code_bundle import CodeBundle
+from agent.foundation.errors import AtollError
+from agent.training.code_report_filter import NOT_MERGED, NOT_PUBLISHED
+from agent.training.trainer_messages import AttemptFailed, PublishedKind
+from agent.workers.convert.decoder_shape import ARCHITECTURES, NotSupported, read_shape
+from agent.workers.sandbox.out_of_memory import is_out_of_memory
+from agent.workers.training.model_outputs import named_tensors
+
+ERROR_MAX = 2e-3
+"""Allowed difference after merging, as a share of the largest output. Sums in another order make about 1e-5."""
+HALF_ERROR_MAX = 3e-2
+"""The same if the job computes in half precision, which has also rounded constants of the model."""
+_COPIED = ("preprocessor_config.json", "processor_config.json")
+"""Files of the base that neither the model nor the tokenizer saves."""
+
+
+def transformers_model(model: nn.Module) -> Any:
+    """Return the model of transformers that this is, or that peft has wrapped; None for a class of the job's own."""
+    if (peft := sys.modules.get("peft")) is not None and isinstance(model, peft.PeftModel):
+        model = model.get_base_model()
+    return model if type(model).__module__.startswith("transformers.") else None
+
+
+def published_kind(model: nn.Module) -> PublishedKind:
+    """Return the kind of model that a push would make of it; empty if a job exports it to ONNX."""
+    name = type(transformers_model(model)).__name__
+    if name.endswith(("ForCausalLM", "LMHeadModel")):
+        return "language"
+    return "pipeline" if name.endswith("ForSequenceClassification") else ""
+
+
+class FineTuned:
+    """A job's model, with the tokenizer and the names of classes that belong to it."""
+
+    def __init__(
+        self, model: nn.Module, bundle: CodeBundle, source: Path, variables: Iterable[object]
+    ) -> None:
+        """``source``: the code's folder. ``variables``: those at the top of its main file."""
+        self.model, self.inner = model, transformers_model(model)
+        self._bundle, self._base, self._variables = bundle, source / FOLDER, [*variables]
+        is_half = any(one.dtype in (torch.float16, torch.bfloat16) for one in model.parameters())
+        self.error_max = HALF_ERROR_MAX if is_half else ERROR_MAX
+
+    def check_publishable(self, kind: str) -> None:
+        """Say before the first round what would fail after the last.
+
+        Raises:
+            AttemptFailed: the job cannot publish the model as this kind.
+        """
+        why, mend = "", "leave out publish; `atoll job result` gives a folder that you can push"
+        if published_kind(self.model) != kind:
+            why = f"publish_as is {kind!r}, and the model is a {type(self.inner or self.model).__name__}"
+            mend = "leave out publish_as"
+        elif obstacle := self._obstacle():
+            why, mend = obstacle, "use get_peft_model with LoRA"
+        elif self.tokenizer() is None:
+            why, mend = "it has no tokenizer", "put its files into the folder of the base"
+        elif kind == "language":
+            try:
+                read_shape({**self.inner.config.to_dict(), "architectures": [type(self.inner).__name__]})  # fmt: skip
+            except NotSupported as error:
+                why = f"{error}; sites convert {', '.join(sorted({*ARCHITECTURES.values()}))}"
+        if why:
+            raise AttemptFailed(
+                "the job cannot publish its model", why=why, mend=mend, summary=NOT_PUBLISHED
+            )
+
+    def _obstacle(self) -> str:
+        """Return why the adapter cannot be merged; empty if it can."""
+        if self.model is self.inner:
+            is_injected = any(hasattr(one, "base_layer") for one in self.model.modules())
+            return "its adapter was added without get_peft_model" if is_injected else ""
+        config: Any = self.model.active_peft_config
+        if config.is_prompt_learning or getattr(config, "alora_invocation_tokens", None):
+            return f"peft cannot merge this {type(config).__name__} into the weights"
+        return ""
+
+    def tokenizer(self) -> Any:
+        """Return the code's tokenizer, to which it may have added tokens or a template, or else that of the base.
+
+        Raises:
+            AttemptFailed: the code has several.
+        """
+        from transformers import AutoTokenizer, PreTrainedTokenizerBase  # noqa: PLC0415 - the job brings it
+
+        own = {id(one): one for one in self._variables if isinstance(one, PreTrainedTokenizerBase)}
+        if len(own) > 1:
+            raise AttemptFailed(
+                "it is not clear which tokenizer belongs to the model",
+                why=f"the code's main file has {len(own)}", mend="keep one", summary=NOT_PUBLISHED,
+            )  # fmt: skip
+        if own:
+            return own.popitem()[1]
+        if not any(self._base.glob("tokenizer*")) and not any(self._base.glob("vocab.*")):
+            return None  # transformers would make an empty one
+        return AutoTokenizer.from_pretrained(self._base, trust_remote_code=False)
+
+    def merge(self) -> Any:
+        """Return the model of transformers in float32, with the adapter in its weights; ``model`` is of no use afterwards.
+
+        Half precision would round away much of what was learned.
+        """
+        self.model.eval().float().cpu()
+        if self.model is self.inner:
+            return self.inner
+        head, words = self.inner.get_output_embeddings(), None
+        if head is not None and getattr(self.inner.config, "tie_word_embeddings", False):
+            words = self.inner.get_input_embeddings()
+        if words is not None and any(hasattr(one, "base_layer") for one in (head, words)):
+            # peft would add the adapter of one of them to the matrix that both use.
+            layer = getattr(head, "base_layer", head)
+            layer.weight = nn.Parameter(layer.weight.detach().clone())
+        with warnings.catch_warnings():
+            warnings.filterwarnings("ignore", ".*tie_word_embeddings")
+            wrapper: Any = self.model
+            return wrapper.merge_and_unload(safe_merge=True)
+
+    def save(self, folder: Path, *, with_adapter: bool = False) -> None:
+        """Write the merged model, load it again and compare it with the trained one; ``with_adapter``: also peft's files.
+
+        Raises:
+            AttemptFailed: it cannot be merged, or the folder would answer differently.
+        """
+        with explained(NOT_MERGED):
+            if obstacle := self._obstacle():
+                raise ValueError(obstacle)
+            self._name_classes()
+            if with_adapter and self.model is not self.inner:
+                wrapper: Any = self.model
+                wrapper.save_pretrained(folder / "adapter")
+                (folder / "adapter" / "README.md").unlink(missing_ok=True)  # an empty form
+            wanted = self._outputs(self.model.eval().float().cpu())
+            merged = self.merge()
+            merged.save_pretrained(folder)
+            self._save_rest(folder)
+            merged.to("meta")  # makes room for the copy
+            loaded, report = type(merged).from_pretrained(folder, output_loading_info=True)
+            if others := sorted({*report["missing_keys"], *report["unexpected_keys"]}):
+                raise ValueError(f"the code has added or removed {others[0]}")
+            pairs = zip(self._outputs(loaded), wanted, strict=True)
+            if not all(difference(*pair) <= self.error_max for pair in pairs):
+                raise ValueError("after loading it gives other outputs, as if the code had hooks")
+
+    def write_archive(self, file: Path) -> None:
+        """Write the folder, with the adapter in a subfolder, as a tar file; raises as ``save``."""
+        with tempfile.TemporaryDirectory(dir=file.parent) as made, tarfile.open(file, "w") as out:
+            self.save(Path(made), with_adapter=True)
+            for path in sorted(one for one in Path(made).rglob("*") if one.is_file()):
+                entry = tarfile.TarInfo(path.relative_to(made).as_posix())  # without time and owner
+                entry.size = path.stat().st_size
+                with path.open("rb") as content:
+                    out.addfile(entry, content)
+
+    def _save_rest(self, folder: Path) -> None:
+        if (tokenizer := self.tokenizer()) is not None:
+            tokenizer.save_pretrained(folder)
+        # ``from_config`` does not read the base's settings for generating, which name the tokens that end an answer.
+        settings = getattr(self.inner, "generation_config", None)
+        is_derived = getattr(settings, "_from_model_config", False)
+        for name in (*_COPIED, *["generation_config.json"] * is_derived):
+            if (self._base / name).is_file():
+                shutil.copyfile(self._base / name, folder / name)
+
+    def _name_classes(self) -> None:
+        """Give a classifier the job's ``classes``, unless the code has named them: the base's names are for another task."""
+        config = self.inner.config
+        if "Classification" not in type(self.inner).__name__:
+            return
+        fitting = {one.names for one in self._bundle.classes if len(one.names) == config.num_labels}
+        names = {str(at): name for at, name in config.id2label.items()}
+        of_base = json.loads((self._base / "config.json").read_bytes()).get("id2label")
+        is_named = names not in (of_base, {at: f"LABEL_{at}" for at in names})
+        if len(fitting) == 1 and not is_named:
+            config.id2label = dict(enumerate(fitting.pop()))
+            config.label2id = {name: at for at, name in config.id2label.items()}
+
+    def _outputs(self, model: nn.Module) -> list[Tensor]:
+        """Return what it makes of a few tokens; nothing if it does not read text."""
+        if self.inner.main_input_name != "input_ids":
+            return []
+        with torch.no_grad():
+            given = {name: one[:1] for name, one in self.inner.dummy_inputs.items()}
+            return [one for _, one in named_tensors(model(**given))[:1]]
+
+
+def difference(found: Tensor, wanted: Tensor) -> float:
+    """Return the largest difference as a share of the largest output, or of 1; infinite for another shape."""
+    if found.shape != wanted.shape:
+        return float("inf")
+    found, wanted = found.cpu().float(), wanted.cpu().float()
+    return float((found - wanted).abs().max() / wanted.abs().max().clamp(min=1))
+
+
+@contextmanager
+def explained(what: str) -> Iterator[None]:
+    """Turn the errors of libraries into ``AttemptFailed`` or ``MemoryError``; ``what``: a text that other sites may see."""
+    try:
+        yield
+    except AttemptFailed:
+        raise
+    except Exception as error:  # noqa: BLE001 - transformers, peft and the exporter raise many kinds
+        cause = error.__cause__ or error  # the exporter's own text is a page of advice
+        if is_out_of_memory(cause):
+            raise MemoryError(what) from None
+        why = str(error) if isinstance(error, AtollError | ValueError) else f"{type(cause).__name__}: {cause}"  # fmt: skip
+        raise AttemptFailed(what, why=why, summary=what) from None

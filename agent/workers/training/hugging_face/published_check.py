@@ -1,0 +1,124 @@
+"""Compares the file that a job would publish with the model that a site has evaluated, with its adapter not yet merged."""
+
+import inspect
+import mmap
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+
+from agent.foundation.errors import AtollError
+from agent.serving.onnx.joined_files import split
+from agent.serving.onnx.metadata_props import read_notes
+from agent.training.built_in_metrics import all_metrics
+from agent.training.code_report_filter import NOT_RUN
+from agent.training.trainer_messages import CheckReply, EvaluateReply
+from agent.workers.language.comparison import decoder_comparison as decoder
+from agent.workers.language.comparison.conversion_findings import Order, Wrong
+from agent.workers.pipelines.pipeline import open_pipeline
+from agent.workers.runtime.session import ModelSession
+from agent.workers.training.hugging_face.fine_tuned import FineTuned, difference, explained
+from agent.workers.training.metrics_validation import compared
+
+Evaluate = Callable[[nn.Module], EvaluateReply]
+
+
+def check_published(model: FineTuned, kind: str, file: int, evaluate: Evaluate) -> CheckReply:
+    """Judge the ``file``; ``evaluate`` runs the job's evaluation on the held-out rows.
+
+    Raises:
+        AttemptFailed: the file cannot be run, or the job's code fails.
+    """
+    with explained(NOT_RUN):
+        weights = mmap.mmap(file, 0, prot=mmap.PROT_READ)
+        graph = bytes(split(weights)[0])
+        if kind == "language":
+            return CheckReply(_generates_alike(model, graph, weights, evaluate))
+        return _check_classifier(model, graph, weights, evaluate)
+
+
+def _generates_alike(
+    model: FineTuned, graph: bytes, weights: mmap.mmap, evaluate: Evaluate
+) -> bool:
+    """Whether the file differs only by the rounding of its weights.
+
+    It scores one token for each run, so the whole evaluation would take as long as writing all held-out texts.
+    """
+    notes, tokenizer = read_notes(graph), model.tokenizer()
+    try:
+        decoder.compare_prompts(notes, tokenizer)
+    except Wrong:
+        return False
+    tokens = [*_first_tokens(model, evaluate), *tokenizer(decoder.TEXT)["input_ids"]]
+    tokens = tokens[: decoder.TOKENS]
+    with torch.no_grad():
+        trained = model.model.eval().float().cpu()(input_ids=torch.tensor([tokens])).logits[0]
+    merged = model.merge()
+    merged.set_attn_implementation("eager")  # the others ignore Gemma 2's bound
+    exact, rounded = decoder.scores_before_and_after_rounding(merged, Order("", "", notes), tokens)
+    return (
+        decoder.distance(exact, trained.numpy()) <= max(decoder.EXACT_MAX, model.error_max)
+        and decoder.exact_distance(graph, weights, tokens, rounded) <= decoder.EXACT_MAX
+    )
+
+
+def _first_tokens(model: FineTuned, evaluate: Evaluate) -> list[int]:
+    """Return the first tokens that the evaluation gives the model."""
+    found: list[int] = []
+
+    def stop(_layer: nn.Module, given: tuple[Tensor, ...]) -> None:
+        found.extend(given[0].flatten()[: decoder.TOKENS].tolist())
+        raise _Called("the tokens are known")
+
+    with model.inner.get_input_embeddings().register_forward_pre_hook(stop), suppress(_Called):
+        evaluate(model.model)
+    return found
+
+
+class _Called(AtollError):
+    """Ends the evaluation; the job's log does not report errors of this class."""
+
+
+def _check_classifier(
+    model: FineTuned, graph: bytes, weights: mmap.mmap, evaluate: Evaluate
+) -> CheckReply:
+    """Let the file answer each call of the model, one text at a time and without padding, as a site serves it."""
+    session = open_pipeline(
+        graph, read_notes(graph), lambda one: ModelSession(one, "new", "1", (), weights=weights)
+    )
+    names = [one.name for one in session.sessions[0].signature.inputs]
+    tokenizer, errors = model.tokenizer(), list[float]()
+    positional = [*inspect.signature(model.model.forward).parameters]
+
+    def logits_of(given: Mapping[str, Any]) -> Tensor:
+        tokens, mask = given["input_ids"].cpu(), given.get("attention_mask")
+        if mask is None:
+            mask = tokens != (-1 if tokenizer.pad_token_id is None else tokenizer.pad_token_id)
+        inputs = {name: torch.zeros_like(tokens) if given.get(name) is None else given[name].cpu() for name in names}  # fmt: skip
+        feeds = (
+            {name: one[row, kept][None].long().numpy() for name, one in inputs.items()}
+            for row, kept in enumerate(mask.cpu().bool())
+        )
+        return torch.from_numpy(np.concatenate([session.run(one)[0] for one in feeds]))
+
+    def answer(
+        _model: nn.Module, args: tuple[Any, ...], kwargs: dict[str, Any], output: Any
+    ) -> None:
+        given = dict(zip(positional, args, strict=False)) | kwargs
+        if given.get("input_ids") is not None and isinstance(output, Mapping):
+            own, found = output["logits"], logits_of(given)
+            errors.append(difference(found, own))
+            own.data = found.to(own.device, own.dtype)
+
+    with model.model.register_forward_hook(answer, with_kwargs=True):
+        of_file = all_metrics(evaluate(model.model))
+        if not (has_answered := bool(errors)):
+            with torch.no_grad():
+                model.model.cpu()(**tokenizer(decoder.TEXT, truncation=True, max_length=16, return_tensors="pt"), return_dict=True)  # fmt: skip
+    is_equal = all(one <= model.error_max for one in errors)
+    if is_equal or not has_answered:
+        return CheckReply(is_equal)
+    return compared(all_metrics(evaluate(model.model)), of_file)

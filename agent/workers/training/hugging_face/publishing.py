@@ -1,0 +1,73 @@
+"""Converts a job's merged model with the converters of ``atoll model push``, into one file (``agent.serving.onnx.joined_files``)."""
+
+import io
+import json
+import logging
+import tempfile
+import warnings
+from contextlib import redirect_stdout
+from pathlib import Path
+from typing import Any
+
+from agent.serving.language.decoder_notes import TokenizerFiles, decoder_notes
+from agent.serving.onnx.joined_files import append_graph
+from agent.serving.onnx.metadata_props import encoded_notes
+from agent.training.code_report_filter import NOT_EXPORTED
+from agent.workers.convert import decoder_export, tokenizer_export
+from agent.workers.convert.graph_writer import DATA
+from agent.workers.training.hugging_face.fine_tuned import FineTuned, explained
+
+
+def write_published(model: FineTuned, kind: str, file: Path) -> None:
+    """Write the file that sites serve.
+
+    Raises:
+        AttemptFailed: the model cannot be merged or converted, or sites would not tokenize as transformers does.
+    """
+    with tempfile.TemporaryDirectory(dir=file.parent) as scratch:
+        merged, converted = Path(scratch, "merged"), Path(scratch, "converted")
+        model.save(merged)
+        with explained(NOT_EXPORTED):
+            graph = (_generator if kind == "language" else _classifier)(merged, converted)
+        append_graph(converted / DATA, graph)
+        (converted / DATA).replace(file)
+
+
+def _generator(merged: Path, converted: Path) -> bytes:
+    from transformers import AutoTokenizer  # noqa: PLC0415 - the job brings it
+
+    from agent.workers.language.comparison.decoder_comparison import compare_prompts  # noqa: PLC0415
+
+    with redirect_stdout(io.StringIO()):  # its progress
+        decoder_export.main(merged, converted)
+    tokenizer_export.export(merged, converted)
+    tokenizer = AutoTokenizer.from_pretrained(converted, trust_remote_code=False)
+    templates = tokenizer.chat_template
+    files = TokenizerFiles(
+        _json(converted / "tokenizer.json"),
+        {name: one for name, one in tokenizer.special_tokens_map.items() if isinstance(one, str)},
+        templates if isinstance(templates, dict) else {"default": templates or ""},
+    )
+    graph = (converted / "model.onnx").read_bytes()
+    notes = decoder_notes(
+        graph, _json(converted / "genai_config.json")["model"], files, _json(merged / "config.json"),
+        _json(merged / "generation_config.json"), source="the base", is_own=True, warn=print,
+    )  # fmt: skip
+    compare_prompts(notes, tokenizer)
+    return graph + encoded_notes(notes)
+
+
+def _classifier(merged: Path, converted: Path) -> bytes:
+    from agent.workers.pipelines.export import conversion  # noqa: PLC0415 - it needs transformers
+
+    converted.mkdir()
+    logging.getLogger("torch.onnx").setLevel(logging.ERROR)
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")  # the exporter warns about its own code
+        original = conversion.convert("text-classification", merged, converted)
+    conversion.compare(original, conversion.load_converted(converted))
+    return (converted / conversion.GRAPH).read_bytes()
+
+
+def _json(path: Path) -> Any:
+    return json.loads(path.read_bytes())

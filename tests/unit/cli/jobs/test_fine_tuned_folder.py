@@ -1,0 +1,34 @@
+"""The archive of a result comes from a job's code, so only plain files of a model leave it."""
+
+import io
+import tarfile
+
+import pytest
+
+from agent.cli.jobs.fine_tuned_folder import unpack_folder
+from agent.foundation.errors import Malformed
+
+
+def archive(folder, *names, kind=tarfile.REGTYPE):
+    with tarfile.open(folder / "tar", "w") as out:
+        for name in names:
+            entry = tarfile.TarInfo(name)
+            entry.type, entry.size = kind, 2 * (kind == tarfile.REGTYPE)
+            out.addfile(entry, io.BytesIO(b"{}"))
+    return folder / "tar"
+
+
+def test_an_earlier_result_is_replaced_completely(tmp_path) -> None:
+    unpack_folder(archive(tmp_path, "chat_template.jinja"), tmp_path / "out")
+    unpack_folder(archive(tmp_path, "config.json", "adapter/a.safetensors"), tmp_path / "out")
+    assert sorted(one.name for one in tmp_path.rglob("*")) == ["a.safetensors", "adapter", "config.json", "out", "tar"]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("name", "kind"),
+    [("../a.json", tarfile.REGTYPE), ("modeling.py", tarfile.REGTYPE), ("pytorch_model.bin", tarfile.REGTYPE), ("a.json", tarfile.SYMTYPE)],
+)  # fmt: skip
+def test_other_files_are_refused(tmp_path, name, kind) -> None:
+    with pytest.raises(Malformed, match="into its result"):
+        unpack_folder(archive(tmp_path, name, kind=kind), tmp_path / "out")
+    assert [one.name for one in tmp_path.iterdir()] == ["tar"]

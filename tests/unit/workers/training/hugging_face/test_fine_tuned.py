@@ -1,0 +1,186 @@
+"""A base folder in a trainer, with the real peft: what is loaded, merged, published and checked."""
+
+import contextlib
+import json
+import os
+from dataclasses import replace
+
+import peft
+import pytest
+import torch
+import transformers
+from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForSequenceClassification
+
+from agent.bundles.code_bundle import Classes, CodeBundle, SourceFile
+from agent.cli.jobs.base_folder_packing import pack_weights
+from agent.cli.jobs.fine_tuned_folder import unpack_folder
+from agent.training.trainer_messages import AttemptFailed, EvaluateReply
+from agent.workers.training.base_model import BaseModel
+from agent.workers.training.hugging_face.fine_tuned import FineTuned, published_kind
+from agent.workers.training.hugging_face.published_check import check_published
+from agent.workers.training.hugging_face.publishing import write_published
+from tests.unit.workers.tiny_bases import tiny_base
+
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::UserWarning:peft")]
+SHARE = ("*lora_*", "*modules_to_save*", "*trainable_tokens_*")
+BUNDLE = CodeBundle(
+    "a.py", (SourceFile("a.py", b""),), classes=(Classes("label", ("x", "y", "z")),)
+)
+TOKENS = torch.arange(5, 25)[None]
+
+
+@pytest.fixture(scope="module")
+def sources(tmp_path_factory):
+    """For each kind, a folder with ``base`` in it, sharded and in bfloat16, and its packed weights."""
+    found = {kind: tmp_path_factory.mktemp(kind) for kind in ("llama", "bert")}
+    for kind, source in found.items():
+        with (source / "packed").open("wb") as out:
+            pack_weights(tiny_base(source / "base", kind, torch.bfloat16, "50KB"), out)
+    return found
+
+
+def built(source, *, reads=True, share=SHARE, dtype=torch.float32, config=None, **lora):
+    """Build a model as a job's code and the trainer do."""
+    torch.manual_seed(2)
+    is_generator = source.name.startswith("llama")
+    kind = AutoModelForCausalLM if is_generator else AutoModelForSequenceClassification
+    settings = AutoConfig.from_pretrained(source / "base", **{} if is_generator else {"num_labels": 3})  # fmt: skip
+    if reads:
+        model = kind.from_pretrained(source / "base", config=settings, dtype=dtype, ignore_mismatched_sizes=True)  # fmt: skip
+    else:
+        model = kind.from_config(settings, dtype=dtype)
+    lora = {"target_modules": "all-linear", "task_type": "CAUSAL_LM" if is_generator else "SEQ_CLS", **lora}  # fmt: skip
+    model = peft.get_peft_model(model, config or peft.LoraConfig(**lora))
+    BaseModel(memoryview((source / "packed").read_bytes()), is_folder=True).load(model, share)
+    return model.eval()
+
+
+def trained(model, seed=3):
+    torch.manual_seed(seed)
+    for one in model.parameters():
+        if one.requires_grad:
+            one.data += torch.randn_like(one) * 0.05
+    return model
+
+
+@torch.no_grad()
+def logits(model):
+    return model(input_ids=TOKENS).logits.float()
+
+
+@pytest.mark.parametrize(
+    "lora",
+    [
+        {"reads": False}, {"reads": False, "modules_to_save": ["lm_head"]}, {"use_dora": True},
+        {"init_lora_weights": "pissa"},
+    ],
+    ids=str,
+)  # fmt: skip
+def test_a_job_starts_as_the_pretrained_model(sources, lora) -> None:
+    original = AutoModelForCausalLM.from_pretrained(sources["llama"] / "base", dtype=torch.float32)
+    assert torch.allclose(logits(built(sources["llama"], **lora)), logits(original), atol=1e-4)
+
+
+@pytest.mark.parametrize("lora", [{"use_dora": True}, {"init_lora_weights": "pissa"}], ids=str)
+def test_an_adapter_that_was_derived_from_random_weights_is_refused(sources, lora) -> None:
+    with pytest.raises(AttemptFailed, match=r"still random.*from_pretrained"):
+        built(sources["llama"], reads=False, **lora)
+
+
+@pytest.mark.parametrize("reads", [True, False])
+def test_a_new_head_of_another_shape_must_be_shared(sources, reads) -> None:
+    built(sources["bert"], reads=reads)
+    with pytest.raises(AttemptFailed, match=r"'classifier\.\w+' is BF16 \[2.*be in share"):
+        built(sources["bert"], reads=reads, share=("*lora_*",))
+
+
+def test_tensors_that_transformers_renames_are_recognized(tmp_path) -> None:
+    config = transformers.ViTConfig(
+        hidden_size=8,
+        num_hidden_layers=1,
+        num_attention_heads=2,
+        intermediate_size=8,
+        image_size=16,
+    )
+    transformers.ViTModel(config).save_pretrained(tmp_path)
+    model = transformers.ViTForImageClassification.from_pretrained(tmp_path)
+    base = BaseModel(memoryview((tmp_path / "model.safetensors").read_bytes()), is_folder=True)
+    assert all("pooler" in one for one in base.load(model, ("classifier.*",)))
+    with pytest.raises(AttemptFailed, match=r"'classifier\.weight' of the model is neither"):
+        base.load(model, ("classifier.bias",))
+
+
+@pytest.mark.parametrize(
+    "lora",
+    [
+        {"use_rslora": True, "rank_pattern": {"q_proj": 2}}, {"use_dora": True}, {"modules_to_save": ["lm_head", "norm"]},
+        {"target_modules": ["embed_tokens", "v_proj"]}, {"target_modules": ["lm_head"]}, {"trainable_token_indices": [6, 7]},
+        {"target_modules": ["embed_tokens"], "ensure_weight_tying": True}, {"dtype": torch.bfloat16},
+    ],
+    ids=str,
+)  # fmt: skip
+def test_the_folder_answers_like_the_model_with_its_adapter(sources, tmp_path, lora) -> None:
+    model = trained(built(sources["llama"], **lora))
+    wanted = logits(model.float())
+    FineTuned(model, BUNDLE, sources["llama"], ()).write_archive(tmp_path / "tar")
+    unpack_folder(tmp_path / "tar", tmp_path / "out")
+    merged = AutoModelForCausalLM.from_pretrained(tmp_path / "out")
+    original = AutoModelForCausalLM.from_pretrained(sources["llama"] / "base", dtype=torch.float32)
+    assert not torch.allclose(logits(original), wanted, atol=1e-2)
+    assert torch.allclose(logits(merged), wanted, atol=1e-4)
+    adapted = peft.PeftModel.from_pretrained(original, tmp_path / "out/adapter")
+    assert torch.allclose(logits(adapted), wanted, atol=1e-4)
+
+
+def test_the_folder_has_the_classes_of_the_job_and_the_tokenizer_of_the_code(sources, tmp_path):
+    own = transformers.AutoTokenizer.from_pretrained(sources["bert"] / "base", model_max_length=9)
+    bundle = replace(BUNDLE, classes=(Classes("label", ("ham", "spam")),))
+    for given, wanted in (({}, "spam"), ({"id2label": {0: "no", 1: "yes"}}, "yes")):
+        model = AutoModelForSequenceClassification.from_pretrained(
+            sources["bert"] / "base", **given
+        )
+        FineTuned(model, bundle, sources["bert"], (own, 1)).save(tmp_path)
+        assert json.loads((tmp_path / "config.json").read_text())["id2label"]["1"] == wanted
+    assert transformers.AutoTokenizer.from_pretrained(tmp_path).model_max_length == 9
+
+
+def test_what_a_folder_cannot_hold_is_not_dropped_silently(sources, tmp_path) -> None:
+    model = built(sources["llama"])
+    model.get_base_model().model.norm.register_forward_hook(lambda _, __, made: made * 2)
+    with pytest.raises(AttemptFailed, match="gives other outputs"):
+        FineTuned(model, BUNDLE, sources["llama"], ()).save(tmp_path)
+
+
+def test_what_cannot_be_published_is_refused_before_training(sources) -> None:
+    source = sources["llama"]
+    prompts = peft.PromptTuningConfig(task_type="CAUSAL_LM", num_virtual_tokens=2)
+    gpt2 = transformers.GPT2LMHeadModel(transformers.GPT2Config(n_layer=1, n_embd=8, n_head=2))
+    for model, kind, told in (
+        (built(source, config=prompts, share=("prompt_encoder.*",)), "language", "cannot merge this PromptTuningConfig"),
+        (gpt2, published_kind(gpt2), r"GPT2LMHeadModel.*leave out publish"),
+        (built(source), "pipeline", "the model is a LlamaForCausalLM"),
+    ):  # fmt: skip
+        with pytest.raises(AttemptFailed, match=told):
+            FineTuned(model, BUNDLE, source, ()).check_publishable(kind)
+
+
+@pytest.mark.parametrize(("name", "kind"), [("llama", "language"), ("bert", "pipeline")])
+def test_a_site_confirms_only_the_file_of_its_own_model(sources, tmp_path, name, kind) -> None:
+    def fine_tuned(seed, *variables):
+        return FineTuned(trained(built(sources[name]), seed), BUNDLE, sources[name], variables)
+
+    @torch.no_grad()
+    def evaluate(model):
+        padded = torch.cat([TOKENS, TOKENS * (TOKENS < 12)])
+        found = model(padded, attention_mask=padded > 0).logits
+        return EvaluateReply((("score", float(found.square().mean())),))
+
+    write_published(fine_tuned(3), kind, tmp_path / "file")
+    assert os.listdir(tmp_path) == ["file"]  # noqa: PTH208
+    with contextlib.closing((tmp_path / "file").open("rb")) as file:
+        assert check_published(fine_tuned(3), kind, file.fileno(), evaluate).agrees
+        assert not check_published(fine_tuned(4), kind, file.fileno(), evaluate).agrees
+        if kind == "language":
+            other = transformers.AutoTokenizer.from_pretrained(sources[name] / "base")
+            other.chat_template = "{{ messages[0].content }}!"
+            assert not check_published(fine_tuned(3, other), kind, file.fileno(), evaluate).agrees
