@@ -1,12 +1,11 @@
-"""Text generation by a site's language worker, compared with onnxruntime-genai and llama.cpp.
+"""Text generation by a site's language worker, compared with onnxruntime-genai.
 
-Run: make bench-language       (or: python benchmarks/bench_language.py [--model FOLDER] [--gguf FILE])
-Needs the packages of atoll-agent[language]; for llama.cpp also llama-cpp-python and a file that llama.cpp's
-convert_hf_to_gguf.py and llama-quantize have made.
+Run: make bench-language       (or: python benchmarks/bench_language.py [--model FOLDER])
 
 The model is SmolLM2-135M-Instruct with 4-bit weights; its prompts have 127 tokens. Each engine has one thread. The
 engines take turns every few tokens. Times are CPU time, so other load on the machine has little effect. A late request
 is one that arrives while three others are generating. Atoll runs with the environment variables of a site's process.
+``bench-language_defaults`` compares with llama.cpp.
 """
 
 import argparse
@@ -20,15 +19,14 @@ import time
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import ExitStack
-from importlib.util import find_spec
 from itertools import product
 from pathlib import Path
 from typing import Any
 
 import harness
 from report import Row, publish, row
+from smollm import download
 
-MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 PROMPT_TOKENS, TOKENS = 127, 32
 SLICE = 4
 """Tokens that an engine generates before it is the next one's turn."""
@@ -37,7 +35,7 @@ STORY = (
     "The site manager of a small factory reads the night report. A pump stopped at two, the cold room stayed below"
     " four degrees, and the gate was opened three times. The truck with spare parts is late because of snow. "
 )
-ATOLL, GENAI, LLAMA = "Atoll", "onnxruntime-genai", "llama.cpp"
+ATOLL, GENAI = "Atoll", "onnxruntime-genai"
 LATE = "late"
 
 Step = Callable[[], list[int]]
@@ -49,7 +47,6 @@ Figures = dict[tuple[str, str], dict[str, list[float]]]
 def main() -> int:
     parser = harness.argument_parser(__doc__)
     parser.add_argument("--model", type=Path, help="folder with the model; default: download it")
-    parser.add_argument("--gguf", type=Path, help="the same model for llama.cpp, in Q4_0")
     parser.add_argument("--built", type=Path, help="folder that keeps the converted models")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--engine", nargs=2, help=argparse.SUPPRESS)
@@ -57,22 +54,11 @@ def main() -> int:
     if given.engine:
         serve(given.engine[0], Path(given.engine[1]))
         return 0
-    if find_spec("onnxruntime_genai") is None:
-        print("the packages of atoll-agent[language] are missing: nothing is measured")
-        return 0
     with tempfile.TemporaryDirectory() as scratch:
         built = build(given.model or download(), given.built or Path(scratch))
-        if given.gguf is not None:
-            built[LLAMA] = given.gguf
         rows = measure(built, given.rounds)
     publish("language", {"": rows})
     return 0
-
-
-def download() -> Path:
-    from huggingface_hub import snapshot_download
-
-    return Path(snapshot_download(MODEL, ignore_patterns=["onnx/*", "runs/*"]))
 
 
 def build(model: Path, folder: Path) -> dict[str, Path]:
@@ -103,7 +89,7 @@ def build(model: Path, folder: Path) -> dict[str, Path]:
 # --- one engine, in a process of its own ------------------------------------------------------------
 def serve(engine: str, path: Path) -> None:
     """Answer each line of stdin with what it took: prompts, which may begin with ``LATE``, or a number of steps."""
-    begin = {ATOLL: own, GENAI: genai, LLAMA: llama}[engine](path)
+    begin = {ATOLL: own, GENAI: genai}[engine](path)
     step: Step = list
     for line in sys.stdin:
         asked = json.loads(line)
@@ -229,62 +215,6 @@ def genai(folder: Path) -> Callable[[list[int]], tuple[int, Step]]:
     return begin
 
 
-def llama(file: Path) -> Callable[[list[int]], tuple[int, Step]]:
-    import ctypes
-
-    import llama_cpp
-    import numpy as np
-
-    quiet = llama_cpp.llama_log_callback(lambda *_: None)
-    llama_cpp.llama_log_set(quiet, ctypes.c_void_p(0))
-    llama_cpp.llama_backend_init()
-    model = llama_cpp.llama_model_load_from_file(
-        str(file).encode(), llama_cpp.llama_model_default_params()
-    )
-    options = llama_cpp.llama_context_default_params()
-    options.n_ctx, options.n_seq_max, options.n_batch = 4096, max(STREAMS), 512
-    options.n_threads = options.n_threads_batch = 1
-    context = llama_cpp.llama_init_from_model(model, options)
-    size = llama_cpp.llama_vocab_n_tokens(llama_cpp.llama_model_get_vocab(model))
-    batch = llama_cpp.llama_batch_init(512, 0, max(STREAMS))
-    under_way: list[list[int]] = []
-    """Of each request: its tokens; the last ones are not computed yet."""
-    computed: list[int] = []
-
-    def begin(prompt: list[int]) -> tuple[int, Step]:
-        if len(under_way) == max(STREAMS) or any(prompt[0] == one[0] for one in under_way):
-            llama_cpp.llama_memory_clear(llama_cpp.llama_get_memory(context), True)
-            under_way.clear()
-            computed.clear()
-        under_way.append(list(prompt))
-        computed.append(0)
-        return prompt[0], step
-
-    def step() -> list[int]:
-        # A new prompt is read alone, as the server of llama.cpp would beside others; then all go on.
-        rows = [at for at, one in enumerate(computed) if not one][:1] or range(len(computed))
-        count = 0
-        for at in rows:
-            tokens = under_way[at]
-            for place in range(computed[at], len(tokens)):
-                batch.token[count], batch.pos[count], batch.n_seq_id[count] = (
-                    tokens[place],
-                    place,
-                    1,
-                )
-                batch.seq_id[count][0], batch.logits[count] = at, place == len(tokens) - 1
-                count += 1
-            computed[at] = len(tokens)
-        batch.n_tokens = count
-        assert llama_cpp.llama_decode(context, batch) == 0
-        for index, at in enumerate(rows):
-            scores = llama_cpp.llama_get_logits_ith(context, index - len(rows))
-            under_way[at].append(int(np.ctypeslib.as_array(scores, (size,)).argmax()))
-        return [under_way[at][0] for at in rows]
-
-    return begin
-
-
 # --- all engines in turn ----------------------------------------------------------------------------
 def ask(engine: subprocess.Popen[str], asked: Any) -> dict[str, float]:
     """Return what a question to ``serve`` took."""
@@ -334,21 +264,16 @@ def measure(built: dict[str, Path], rounds: int) -> list[Row]:
     found = take_turns(built, tasks, rounds)
     alone_ms = statistics.median(found["1 stream", "first_ms"][ATOLL])
     rows = []
-    # Last: how many times as fast as llama.cpp the goal is; None: at most 1.5 times the time without other streams.
-    for task, figure, text, speed in (
-        ("1 stream", "first_ms", "processor time of the first token after 127, 1 stream", 1),
-        (LATE, "late_ms", "processor time of the first token after 127, beside 3 streams", None),
-        ("1 stream", "token_ms", "processor time of each token, 1 stream", 1),
-        ("4 streams", "token_ms", "processor time of each token, 4 streams", 1.3),
+    for task, figure, text in (
+        ("1 stream", "first_ms", "processor time of the first token after 127, 1 stream"),
+        (LATE, "late_ms", "processor time of the first token after 127, beside 3 streams"),
+        ("1 stream", "token_ms", "processor time of each token, 1 stream"),
+        ("4 streams", "token_ms", "processor time of each token, 4 streams"),
     ):
         values = found[task, figure]
-        others = {name: statistics.median(runs) for name, runs in values.items() if name != ATOLL}
-        goal = min(others.values())
-        if speed is None:
-            goal = 1.5 * alone_ms
-        elif LLAMA in others:
-            goal = min(goal, others[LLAMA] / speed)
-        rows.append(row(text, values[ATOLL], "ms", goal, others=others))
+        other = statistics.median(values[GENAI])
+        goal = 1.5 * alone_ms if task == LATE else other
+        rows.append(row(text, values[ATOLL], "ms", goal, others={GENAI: other}))
     return rows
 
 

@@ -60,10 +60,10 @@ def fetch_needed(
             why=_offered(inside),
             mend=f"name one, such as {folder / single[0]}",
         )
-    architecture = clean(architecture_of(config_if_any(folder / wanted)))
+    architecture = architecture_of(config_if_any(folder / wanted))
     why = "it has no ONNX or GGUF file, and no model.safetensors"
     if any(name.endswith(".safetensors") for name in inside):
-        why = f"its architecture {architecture} is not converted" if architecture else "its config.json names no architecture"  # fmt: skip
+        why = f"its architecture {clean(architecture)} is not converted" if architecture else "its config.json names no architecture"  # fmt: skip
     raise UsageError(
         f"{folder / wanted} has no model that can be pushed", why=why, mend="docs/serve.md lists what can"
     )  # fmt: skip

@@ -86,6 +86,7 @@ def test_one_projector_is_chosen_for_a_gguf_model(tmp_path: Path) -> None:
         (GGUF, "m-Q5.gguf", "there is no .*m-Q5.gguf; it has Q8"),
         ({"serve.py": None}, "serve.py", "read it before you push it"),
         (model("T5ForConditionalGeneration", "model.safetensors", is_encoder_decoder=True), "", "architecture T5ForConditionalGeneration is not converted"),
+        ({"config.json": {"architecture": "resnet18"}, "model.safetensors": None}, "", "names no architecture"),
         (model("ViTForImageClassification", "pytorch_model.bin"), "", "no model.safetensors"),
     ],
 )  # fmt: skip
