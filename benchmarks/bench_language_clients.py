@@ -19,10 +19,10 @@ from collections.abc import AsyncIterator
 
 import harness
 import psutil
-from bench_language import download
 from inference_servers import START_S_MAX, Site, scratch
 from inference_setup import FOLDER
 from report import publish, row
+from smollm import download
 
 CLIENTS = 100
 TOKENS_MAX = 30

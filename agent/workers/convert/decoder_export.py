@@ -211,12 +211,11 @@ def _attention(graph: _Graph, x: str, number: int) -> tuple[str, int]:
 def _gated(graph: _Graph, x: str, layer: str) -> str:
     """Add a layer's feed-forward part."""
     node, activation = graph.node, graph.shape.activation
-    if graph.shape.is_fused:
-        both, _ = graph.projection(x, f"{layer}.mlp.gate_up_proj")
-        gate, up = f"{both}.gate", f"{both}.up"
-        node("Split", [both], gate, up, axis=-1, num_outputs=2)
-    else:
-        gate, up = graph.projection(x, f"{layer}.mlp.gate_proj")[0], ""
+    # One product for both, so that threads wait for each other less often.
+    parts = ["gate_up"] if graph.shape.is_fused else ["gate", "up"]
+    both, _ = graph.projection(x, *(f"{layer}.mlp.{one}_proj" for one in parts))
+    gate, up = f"{both}.gate", f"{both}.up"
+    node("Split", [both], gate, up, axis=-1, num_outputs=2)
     if activation == "silu":
         gate = node("Mul", [gate, node("Sigmoid", [gate], f"{layer}.sigmoid")], f"{layer}.gate")
     elif activation == "relu":
@@ -224,7 +223,6 @@ def _gated(graph: _Graph, x: str, layer: str) -> str:
     else:
         way = "tanh" if activation == "gelu_tanh" else "none"
         gate = node("Gelu", [gate], f"{layer}.gate", approximate=way)
-    up = up or graph.projection(x, f"{layer}.mlp.up_proj")[0]
     return graph.projection(node("Mul", [gate, up], f"{layer}.gated"), f"{layer}.mlp.down_proj")[0]
 
 

@@ -276,7 +276,7 @@ def test_the_graph_for_a_gpu_multiplies_in_float16_and_reads_longer_pieces(
     nodes = read_graph(with_half_attention(graph, has_half_products=True)).nodes
     halves = {one.outputs[0] for one in nodes if one.attributes.get("to") == 10}
     products = [one for one in nodes if "MatMul" in one.operator]
-    assert len(products) == 16
+    assert len(products) == 13
     assert all({one.inputs[0], one.inputs[-1]} <= halves or "attention" in one.inputs[0] for one in products)  # fmt: skip
     decoder = load(tmp_path / "made", gpu=HostMemory(), has_half_products=True)
     check(decoder, scores_of(tmp_path), 0.02)
