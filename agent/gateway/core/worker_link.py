@@ -345,16 +345,20 @@ class WorkerLink:
             raise WorkerGone from error
 
     def _read_doorbell(self) -> None:
-        """Read one message; the loop calls again while there are more."""
-        try:
-            packet = self._doorbell.recv(RING_BYTES_MAX)
-        except BlockingIOError:
-            return
-        except OSError:
-            packet = b""
-        if not packet:
-            self.close()
-            return
+        """Read the messages that have come: a turn of the loop for each would cost a tenth of a small request."""
+        for _ in range(max(1, len(self._calls))):  # each call has one message at a time
+            try:
+                packet = self._doorbell.recv(RING_BYTES_MAX)
+            except BlockingIOError:
+                return
+            except OSError:
+                packet = b""
+            if not packet:
+                self.close()
+                return
+            self._receive(packet)
+
+    def _receive(self, packet: bytes) -> None:
         try:
             ring = unpack_ring(packet)
         except Malformed as error:
