@@ -109,7 +109,8 @@ def test_a_lazy_dataset_is_trained_evaluated_and_exported(photos: Path) -> None:
 if PROVES:  # these fetch packages from pip's index
 
     def test_timm_and_torchvision_come_with_the_job(photos: Path) -> None:
-        done = try_job(photos, WITH_TIMM, f'{JOB}publish = "a"\nneeds = ["timm", "torchvision"]\n')
+        job = JOB.replace("epochs = 4", "epochs = 20")
+        done = try_job(photos, WITH_TIMM, f'{job}publish = "a"\nneeds = ["timm", "torchvision"]\n')
         assert done.returncode == 0, done.stdout + done.stderr
         assert json.loads(done.stdout)["rounds"][-1]["metrics"]["accuracy"] == 1.0
 
