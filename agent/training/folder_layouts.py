@@ -57,10 +57,15 @@ def _begins_with_box(path: Path) -> bool:
 
 def coco_files(folder: Path, files: Sequence[Path]) -> list[Path]:
     """Return the files with COCO's boxes; beside ``instances_*``, the others describe the same images again."""
-    named = sorted(
-        (file for file in files if file.suffix.lower() == ".json"), key=lambda one: len(one.parts)
-    )
-    found = [file for file in named[:FILES_LOOKED_AT] if _has_coco_keys(folder / file)]
+    named = (file for file in files if file.suffix.lower() == ".json")
+    highest = sorted(named, key=lambda one: len(one.parts))[:FILES_LOOKED_AT]
+    found = [file for file in highest if _has_coco_keys(folder / file)]
+    # A file that is cut off lacks keys. Its name shows what it is, so that the reader can refuse it.
+    alike = {_SPLIT.sub("", str(file).lower()) for file in found}
+    found += [
+        file for file in highest
+        if file not in found and split_within(file.parts) in (TRAIN, VAL) and _SPLIT.sub("", str(file).lower()) in alike
+    ]  # fmt: skip
     return [file for file in found if file.name.startswith("instances")] or found
 
 

@@ -63,24 +63,25 @@ def _without_unused(entry: dict[str, Any]) -> dict[str, Any]:
 def _samples(
     content: Mapping[str, Any], file: Path, named: Mapping[str, Sequence[Path]], skipped: list[str]
 ) -> Iterator[Sample]:
-    classes = {one["id"]: str(one["name"]) for one in content["categories"]}
-    drawn: dict[object, list[Any]] = {}
+    # Some tools write numbers as texts.
+    classes = {str(one["id"]): str(one["name"]) for one in content["categories"]}
+    drawn: dict[str, list[Any]] = {}
     for one in content["annotations"]:
-        if not one.get("iscrowd"):
-            drawn.setdefault(one["image_id"], []).append(one)
+        if not int(one.get("iscrowd") or 0):
+            drawn.setdefault(str(one["image_id"]), []).append(one)
     split = split_within((file.stem, *file.parent.parts))
     for entry in content["images"]:
         if (image := _image(entry["file_name"], file, split, named)) is None:
             skipped.append(f"{entry['file_name']}: {file} names it, and it is missing")
             continue
-        own = drawn.get(entry["id"], [])
+        own = drawn.get(str(entry["id"]), [])
         try:
-            boxes = np.array([one["bbox"] for one in own], np.float64).reshape(len(own), 4)
-            names = np.array([classes[one["category_id"]] for one in own], object)
+            boxes = np.asarray_chkfinite([one["bbox"] for one in own], float).reshape(len(own), 4)
+            names = np.array([classes[str(one["category_id"])] for one in own], object)
         except (KeyError, ValueError, TypeError):
             skipped.append(f"{image}: in {file}, a box lacks its four numbers or its category")
             continue
-        is_kept = (boxes[:, 2:] > 0).all(1) & np.isfinite(boxes).all(1)
+        is_kept = (boxes[:, 2:] > 0).all(1)
         boxes[:, 2:] += boxes[:, :2]
         size = int(entry.get("width") or 0), int(entry.get("height") or 0)
         yield Sample(

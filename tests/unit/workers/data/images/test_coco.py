@@ -90,6 +90,22 @@ def test_missing_and_resized_images_are_left_out(tmp_path: Path) -> None:
     assert resized.startswith("train/b.jpg: its boxes are for the size (80, 40)")
 
 
+def test_numbers_may_be_texts_and_a_file_that_is_cut_off_is_refused(tmp_path: Path) -> None:
+    as_texts = {
+        "image_id": "7",
+        "category_id": "90",
+        "bbox": ["0", "0", "10", "10"],
+        "iscrowd": "0",
+    }
+    for split, box in (("train", CAR), ("val", as_texts)):
+        describe(described := tmp_path / split / "boxes.json", "a.jpg", box)
+        save(tmp_path / split / "a.jpg")
+    assert boxes(tmp_path) == BOTH
+    described.write_text(described.read_text()[:50])
+    with pytest.raises(ConfigError, match=r"val/boxes\.json; .*export it again"):
+        boxes(tmp_path)
+
+
 def test_a_name_that_fits_two_images_is_refused_unless_the_job_classifies_them(
     tmp_path: Path,
 ) -> None:
