@@ -57,9 +57,8 @@ class SubmittedCopy(ABC):
         """Whether to fetch it if it is not here."""
         return self._context.may_hold(self._job, self._me)
 
-    @staticmethod
     @abstractmethod
-    def is_public(data: bytes) -> bool:
+    def is_public(self, data: bytes) -> bool:
         """Whether every site may have the file that begins with ``data``, as far as the job's residency allows it.
 
         Raises:
@@ -133,8 +132,7 @@ class CodeCopy(SubmittedCopy):
         """See ``SubmittedCopy``."""
         return job.code
 
-    @staticmethod
-    def is_public(data: bytes) -> bool:
+    def is_public(self, data: bytes) -> bool:
         """See ``SubmittedCopy``."""
         parse_bundle(data)
         return True
@@ -159,8 +157,7 @@ class BaseCopy(_NeededCopy):
         """See ``SubmittedCopy``."""
         return job.base
 
-    @staticmethod
-    def is_public(data: bytes) -> bool:
+    def is_public(self, data: bytes) -> bool:
         """Whether the file was not made by a job: parameters of another job must stay within that job's residency."""
         return not safetensors_header.parse_tensor_file(data).is_from_a_job
 
@@ -175,10 +172,9 @@ class StartCopy(_NeededCopy):
         """See ``SubmittedCopy``."""
         return job.start
 
-    @staticmethod
-    def is_public(data: bytes) -> bool:
+    def is_public(self, data: bytes) -> bool:
         """See ``SubmittedCopy``."""
-        safetensors_header.check_submitted(data)
+        safetensors_header.check_start(data, self._job.residency)
         return True
 
 
@@ -192,8 +188,7 @@ class WheelsCopy(_NeededCopy):
         """See ``SubmittedCopy``."""
         return job.wheels
 
-    @staticmethod
-    def is_public(data: bytes) -> bool:
+    def is_public(self, data: bytes) -> bool:
         """See ``SubmittedCopy``."""
         if not data.startswith(ZIP):  # parameters begin with their length
             raise Malformed("the job's packages are not wheels")

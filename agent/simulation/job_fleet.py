@@ -46,6 +46,8 @@ from agent.simulation.job_site_effects import (
 )
 from agent.simulation.network import Faults, Network
 from agent.site.jobs import SiteJobs
+from agent.training.parameter_header import header_of
+from agent.training.safetensors_header import start_label
 from agent.wire.catalog_documents import Job, Region
 from agent.wire.mesh_calls import Accept, Call, Notice, Reply
 from agent.wire.messagepack_codec import unpack
@@ -155,7 +157,7 @@ AGAIN_AFTER_S = 2.0
 CODE = CodeBundle("model.py", (SourceFile("model.py", b"class Model: ...\n"),)).packed()
 _HEADER = b'{"a":{"dtype":"F32","shape":[],"data_offsets":[0,4]}}'
 BASE = len(_HEADER).to_bytes(8, "little") + _HEADER + bytes(4)
-START = BASE[:-1] + b"\1"
+START = header_of(start_label(()), {"a": ()})[0] + bytes(4)
 
 
 class TightLoop(Exception):

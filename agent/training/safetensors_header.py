@@ -6,7 +6,7 @@ Source: https://github.com/huggingface/safetensors, README "Format".
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from math import prod
 from typing import Any, Final
@@ -46,6 +46,7 @@ class TensorFile:
     is_from_a_job: bool
     """Whether Atoll has written the file, from parameters of a job."""
     tensors: Mapping[str, StoredTensor]
+    label: str = ""
 
     def check_size(self, size: int) -> None:
         """Check that the file has all bytes.
@@ -73,21 +74,27 @@ def parse_tensor_file(content: bytes | memoryview) -> TensorFile:
     try:
         header = json.loads(bytes(content[LENGTH_BYTES:start]))
         about = header.pop("__metadata__", None) or {}
+        label = str(about.get(LABEL, ""))
         tensors = {name: _tensor(name, entry, start) for name, entry in header.items()}
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
         raise Malformed("the header of the safetensors file is damaged") from None
     if not tensors:
         raise Malformed("the safetensors file has no tensors")
-    return TensorFile(LABEL in about, tensors)
+    return TensorFile(LABEL in about, tensors, label)
 
 
-def check_submitted(content: bytes) -> None:
-    """Check that a job's ``start`` was uploaded by its author, who removes the label; ``content``: as above.
+def start_label(residency: Iterable[str]) -> str:
+    """The label that a job's author gives the file with its first parameters, so that each residency has its own blob."""
+    return f"start/{','.join(sorted(residency))}"
+
+
+def check_start(content: bytes, residency: Iterable[str]) -> None:
+    """Check that a file was uploaded as the ``start`` of a job with this residency; ``content``: as above.
 
     Raises:
         Malformed: it is a blob of another job, which this one must not carry beyond that job's residency.
     """
-    if parse_tensor_file(content).is_from_a_job:
+    if parse_tensor_file(content).label != start_label(residency):
         raise Malformed("it is a blob of another job, and was not submitted with this one")
 
 

@@ -42,6 +42,28 @@ def test_a_job_stops_when_it_has_to_and_publishes_its_best_round(name: str, seed
     assert end.exported is not None
 
 
+def test_sites_in_regions_train_with_the_number_of_the_whole_jobs_round():
+    asked = []
+
+    class Noting(SimulatedEffects):
+        def train(self, site: JobSite, effect: events.Train) -> None:
+            asked.append(effect)
+            super().train(site, effect)
+
+    world = JobWorld(
+        Random(3),
+        replace(CALM, sites=9, regions=2, patience=0, rounds=8, seconds=40.0),
+        JobsUnderTest(effects=Noting),
+    )
+    for site in world.sites[::3]:  # a region that misses rounds counts fewer of its own
+        world.network.call_at(1.0, world.crash, site)
+        world.network.call_at(12.0, world.start, site)
+    report = world.run()
+    numbers = {content.base: number for number, (_, content) in chain(report.evidence)[0].items()}
+    assert all((one.whole_round or one.round) == numbers[one.base] for one in asked)
+    assert any(one.whole_round not in (0, one.round) for one in asked)
+
+
 class Dying(SimulatedEffects):
     """The first site that exports is killed."""
 

@@ -52,7 +52,7 @@ MACHINES = {
     "installer/installer.py": {"_open_plain_file"},
     "installer/version_folders.py": {"VersionFolders.journal"},
     "cli/jobs/result.py": {"job_in"},
-    "cli/jobs/start_parameters.py": {"_copy_without_label", "uploaded_start"},
+    "cli/jobs/start_parameters.py": {"_copy_with_label", "uploaded_start"},
     "drivers/training/processes.py": {"_check_start"},
     "workers/accuracy/held_out_rows.py": {"HeldOutRows.file"},
     "cli/shared/last_failure_file.py": {"read_failure"},

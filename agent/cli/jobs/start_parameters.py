@@ -1,7 +1,7 @@
 """Gets the parameters that a job starts from, ``start`` in the job file: an earlier job's result, or a file.
 
-Sites get a copy without Atoll's label, and take no file that has it. So a job can start only from parameters that its
-author may download, and never from the digest of another job's blob.
+Sites get a copy whose label names the job's residency, and take no other file. So a job can start only from parameters
+that its author may download, and never from the digest of a blob that has to stay elsewhere.
 """
 
 import asyncio
@@ -28,8 +28,13 @@ from agent.foundation.errors import Malformed, UsageError
 from agent.foundation.ids import ID_BYTES, Digest, JobId
 from agent.foundation.valid_name_patterns import JOB_ID
 from agent.training.code_report_filter import START_DIFFERS
-from agent.training.parameter_header import ALIGNMENT, LENGTH_BYTES
-from agent.training.safetensors_header import FILE_BYTES_MAX, HEAD_BYTES_MAX, parse_tensor_file
+from agent.training.parameter_header import ALIGNMENT, LABEL, LENGTH_BYTES
+from agent.training.safetensors_header import (
+    FILE_BYTES_MAX,
+    HEAD_BYTES_MAX,
+    parse_tensor_file,
+    start_label,
+)
 from agent.training.trainer_messages import AttemptFailed
 
 SUFFIX = ".safetensors"
@@ -66,7 +71,7 @@ def prepared_start(
             source = Path(scratch, "result")
             job = _download(client, spec.start, source)
         copy = Path(scratch, f"start{SUFFIX}")
-        _copy_without_label(source, copy)
+        _copy_with_label(source, copy, start_label(spec.residency))
         yield Start(copy, job)
 
 
@@ -88,7 +93,7 @@ def _download(connect: Callable[[], AdminClient], start: str, path: Path) -> str
     return job
 
 
-def _copy_without_label(source: Path, copy: Path) -> None:
+def _copy_with_label(source: Path, copy: Path, label: str) -> None:
     try:
         size = source.stat().st_size
         if size > FILE_BYTES_MAX:
@@ -100,7 +105,7 @@ def _copy_without_label(source: Path, copy: Path) -> None:
             parse_tensor_file(head).check_size(size)
             end = LENGTH_BYTES + int.from_bytes(head[:LENGTH_BYTES], "little")
             header = json.loads(head[LENGTH_BYTES:end])
-            header.pop("__metadata__", None)
+            header["__metadata__"] = {LABEL: label}
             text = json.dumps(header, separators=(",", ":")).encode()
             text += b" " * (-len(text) % ALIGNMENT)
             out.write(len(text).to_bytes(LENGTH_BYTES, "little") + text)

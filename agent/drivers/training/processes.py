@@ -40,7 +40,7 @@ from agent.foundation.errors import Malformed
 from agent.foundation.valid_name_patterns import JOB_ID
 from agent.training import built_in_metrics
 from agent.training.code_report_filter import START_DIFFERS
-from agent.training.safetensors_header import HEAD_BYTES_MAX, check_submitted
+from agent.training.safetensors_header import HEAD_BYTES_MAX, check_start
 from agent.training.trainer_messages import (
     SILENCE_S_MIN,
     AttemptFailed,
@@ -312,7 +312,7 @@ class Trainers:
             AttemptFailed: the recipe is unknown, ``start`` does not fit, or the process failed.
         """
         if start is not None:
-            await asyncio.to_thread(_check_start, start)
+            await asyncio.to_thread(_check_start, start, job)
         holder = (
             self._single_use_trainer(job, None, code)
             if data is None
@@ -634,11 +634,11 @@ async def _start_together(
     return workers
 
 
-def _check_start(start: Path) -> None:
+def _check_start(start: Path, job: Job) -> None:
     """Check the file before any code of the job sees it."""
     try:
         with start.open("rb") as file:
-            check_submitted(file.read(HEAD_BYTES_MAX))
+            check_start(file.read(HEAD_BYTES_MAX), job.residency)
     except Malformed as error:
         what = f"the job cannot start from its file: {error}"
         raise AttemptFailed(what, summary=what, cause="code") from None

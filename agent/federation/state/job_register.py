@@ -410,16 +410,28 @@ class Register:
         if isinstance(reply, mesh_calls.ReadReply) and reply.committed is not None:
             with contextlib.suppress(Malformed):  # written by a newer version
                 if (last := decode(reply.committed)) is not None:
-                    self.hear(site, last, now, is_answer=is_answer)
+                    self.hear(site, self._as_written(last, reply), now, is_answer=is_answer)
         elif isinstance(reply, mesh_calls.ReadReply) and reply.end is not None:
             with contextlib.suppress(Malformed):  # written by a newer version
                 if (end := decode(reply.end)) is not None and end.state in ENDED:
-                    self.hear(site, end, now, is_answer=is_answer)
+                    self.hear(site, self._as_written(end, reply), now, is_answer=is_answer)
         elif isinstance(reply, mesh_calls.ReadReply) and reply.members:
             roster = CommitteeRoster(reply.generation, reply.members, reply.others)
             self.hear(site, roster, now, is_answer=is_answer)
         elif isinstance(reply, mesh_calls.Buried) and reply.job == self._job.id:
             self.hear(site, reply, now, is_answer=is_answer)
+
+    def _as_written(self, reported: JobValue, reply: mesh_calls.ReadReply) -> JobValue:
+        """Older sites report a value without the fields that they do not know; acceptors have the bytes of its author."""
+        for data in (reply.value, self._acceptor.state.value):
+            with contextlib.suppress(Malformed):
+                one = decode(data)
+                if one and (one.progress, one.operations) == (
+                    reported.progress,
+                    reported.operations,
+                ):
+                    return one
+        return reported
 
     def hear(
         self, reporter: SiteId, report: Report, now: float, *, is_answer: bool = False

@@ -181,6 +181,7 @@ def test_a_start_that_does_not_fit_or_would_travel_too_far_is_refused(
     assert "weight has [2, 2] instead of [3, 2]" in refusal(wider, start=job)
     recipe = {"code": None, "recipe": "mnist-2nn"}
     assert "may be in DE only" in refusal(start=job, residency=["DE", "FR"], **recipe)
+    hub.cli("job", "result", job, "--out", str(hub.folder / "stopped"))
     assert "may be in DE only" in refusal(start="stopped/best.safetensors", residency=[], **recipe)
     assert "old runs an older Atoll" in refusal(patience=1, **recipe)
     assert "no job 'ill-0'" in refusal(start="ill-0")

@@ -1,7 +1,10 @@
-"""``start`` in a job file: sites get a copy without Atoll's label, and take no other."""
+"""``start`` in a job file: sites get a copy that names the job's residency, and take no other."""
 
 import asyncio
+from dataclasses import replace
+from itertools import count
 from pathlib import Path
+from random import Random
 
 import numpy as np
 import pytest
@@ -10,14 +13,18 @@ from safetensors.numpy import load_file, save_file
 from agent.cli.jobs.start_parameters import prepared_start
 from agent.drivers.training.processes import Trainers
 from agent.federation.job_spec import parse_job_spec
+from agent.federation.state.effect_queue import JobEnv, Outbox
 from agent.federation.submitted_file_fetch import StartCopy
-from agent.foundation.errors import AtollError, Malformed
+from agent.foundation.errors import AtollError
 from agent.training.trainer_messages import AttemptFailed
+from agent.wire.catalog_documents import Job
 from tests.unit.workers.recipes_bench import JOB
 
 
 def prepared(folder: Path, start: str):
-    spec = parse_job_spec({"name": "a", "dataset": "b", "recipe": "mnist-2nn", "start": start})
+    spec = parse_job_spec(
+        {"name": "a", "dataset": "b", "recipe": "mnist-2nn", "start": start, "residency": ["DE"]}
+    )
     return prepared_start(spec, folder / "job.toml", pytest.fail)
 
 
@@ -33,14 +40,24 @@ def test_the_copy_has_the_same_tensors_and_names_its_job(result: Path):
     with prepared(result.parent, result.name) as start:
         assert load_file(start.path)["weight"].tolist() == [*range(6)]
         assert start.job == "earlier-00000001"
-        assert StartCopy.is_public(start.path.read_bytes())
+        assert is_passed_on(start.path, replace(JOB, residency=("DE",)))
+
+
+def is_passed_on(file: Path, job: Job) -> bool:
+    """Whether a site that has the job's start lets others fetch it."""
+    outbox = Outbox(count().__next__, b"")
+    copy = StartCopy(JobEnv(job, b"", outbox, None), Random(0), tuple, lambda _: None)
+    copy.blob_read(copy.digest, file.read_bytes(), 0.0)
+    return bool(outbox.take())
 
 
 def test_a_blob_of_another_job_is_neither_passed_on_nor_used(result: Path):
-    with pytest.raises(Malformed):
-        StartCopy.is_public(result.read_bytes())
-    with pytest.raises(AttemptFailed, match="a blob of another job"):
-        asyncio.run(Trainers(jobs_dir=result.parent).initialise(JOB, start=result))
+    anywhere = replace(JOB, residency=())
+    with prepared(result.parent, result.name) as start:
+        for file in (result, start.path):
+            assert not is_passed_on(file, anywhere)
+            with pytest.raises(AttemptFailed, match="a blob of another job"):
+                asyncio.run(Trainers(jobs_dir=result.parent).initialise(anywhere, start=file))
 
 
 @pytest.mark.parametrize(

@@ -1,3 +1,4 @@
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -5,7 +6,7 @@ import pytest
 from agent.election.committee_reconfiguration import CommitteeRoster
 from agent.election.proposer import Refusal
 from agent.federation.state.effect_queue import Outbox
-from agent.federation.state.events import JobEffect, Persist
+from agent.federation.state.events import Ask, JobEffect, Persist
 from agent.federation.state.job_register import (
     CONVERSATIONS_MAX,
     Committed,
@@ -14,6 +15,8 @@ from agent.federation.state.job_register import (
     Register,
 )
 from agent.federation.state.job_register_transitions import (
+    Evaluation,
+    Findings,
     JobValue,
     claim,
     encode_value,
@@ -307,3 +310,19 @@ def test_a_single_reporter_of_the_end_is_believed_after_half_a_minute() -> None:
     for now in (0.0, 10.0, 20.0, 29.0, 31.0):
         register.hear(DORA, value(state="finished"), now, is_answer=True)
     assert told == [31.0]
+
+
+def test_an_end_that_an_older_member_reports_keeps_the_fields_that_it_does_not_know():
+    told, outbox = [], new_outbox()
+    register = Register(
+        job(committee=(ME, ANNA, BERT)), ME, 1, outbox, Random(1), None,
+        reported=lambda one, _now: told.append(one),
+    )  # fmt: skip
+    final = Evaluation(1, digest("mean"), (("loss", 0.5),))
+    shortened = replace(value(), state="finished", final=final)
+    written = replace(shortened, final=replace(final, findings=Findings(checked_by=2)))
+    register.ask_for_report(ANNA, 0.0)
+    (ask,) = of(outbox.take(), Ask)
+    reply = ReadReply(Ballot(1, BERT), encode_value(written), end=encode_value(shortened))
+    outbox.replied(ask.call, reply, 0.1)
+    assert told == [written]
