@@ -190,7 +190,7 @@ def _read_json(
     if not is_json and (is_long_value or body.lstrip()[:1] != b"{"):
         return None
     try:
-        value = _parsed(body)
+        value = parsed_json(body)
     except ValueError as error:
         if is_json:
             raise UsageError("the body is not JSON", why=str(error)) from None
@@ -223,7 +223,13 @@ def _has_names(
     return only.kind == "tensor" or (is_json and only.kind != "json")
 
 
-def _parsed(text: bytes) -> Any:
+def parsed_json(text: bytes) -> Any:
+    """Read JSON that is short enough to be converted.
+
+    Raises:
+        TooLarge, UsageError: it is not.
+        ValueError: it is no JSON.
+    """
     if len(text) > JSON_BYTES_MAX:
         raise TooLarge(
             f"{len(text)} bytes of JSON are too much to be converted",
@@ -267,7 +273,7 @@ def _json_text(one: _Input, given: _Given) -> bytes:
     if (text := text_of(given)) is None:
         raise one.wrong(describe(given))
     try:
-        _parsed(given)
+        parsed_json(given)
     except ValueError:
         return orjson.dumps(text)
     return given
@@ -333,7 +339,7 @@ def _list_or_number(given: _Given, *, is_list: bool) -> Any:
     if is_list and given.lstrip()[:1] != b"[":
         return given
     try:
-        return _parsed(given)
+        return parsed_json(given)
     except ValueError:
         return given
 

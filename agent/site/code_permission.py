@@ -133,6 +133,8 @@ class CodePermission:
             return ""
         if self.why_no_models:
             return self.why_no_models
+        if version.kind.needs_torch and self._version_of("torch") is None:
+            return "its code needs PyTorch, which comes with the packages for training; see docs/install.md"
         if self._of_models != "signers" and version.manifest not in self.approved:
             short = version.manifest.hex()[:SHOWN_CHARS]
             return (

@@ -32,6 +32,7 @@ from agent.membership import events as swim_events
 from agent.membership.member_addresses import addresses_of, is_hidden
 from agent.membership.records_and_accusations import Read, read_statement
 from agent.membership.settings import Settings as SwimSettings
+from agent.serving.named.model_names import needs_code
 from agent.site.code_permission import CodePermission, not_run
 from agent.site.jobs import NEW_JOB_S, SiteJobContext, SiteJobs
 from agent.site.mesh.inbound_reachability import NOT_LISTENING
@@ -293,7 +294,7 @@ class Site:
                 self._job_effects(self.site_jobs.step(job_id, job_event, now), now)
             case ModelReady(key, providers, metadata, service_us):
                 self._outbox += self.site_models.ready(key, providers, metadata, service_us)
-                if self.versions.is_awaiting_successor:
+                if self.versions.is_awaiting_successor or needs_code(metadata):
                     self.site_blobs.update_models(now)
                 self.site_blobs.schedule_rollout_check(now)
                 self.site_blobs.serving_changed(now)

@@ -14,7 +14,7 @@ from agent.bundles.column_kinds import GpuState
 from agent.bundles.error_summary import Cause
 from agent.foundation.errors import UsageError
 from agent.wire.catalog_documents import RANGES_MAX, Job
-from agent.wire.data_report import ColumnInfo
+from agent.wire.data_report import ColumnInfo, Columns
 from agent.wire.membership_records import Counter
 from agent.wire.mesh_calls import MetricCounts
 from agent.wire.messagepack_codec import AtMost, Range, Tagged, omitted
@@ -152,6 +152,8 @@ class ExportRequest:
     file: FileName
     as_folder: bool = False
     """Instead, write a tar file of the folder that transformers loads the model from."""
+    columns: Columns = ()
+    """Those that the job's sites have reported; they name the model's inputs if this site has other data, or none."""
 
 
 @dataclass(frozen=True, slots=True)

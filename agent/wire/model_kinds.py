@@ -19,6 +19,8 @@ class ModelKind:
     mark: str = ""
     """``@`` and the name, stored as ``ModelVersion.upstream``; empty for the four kinds that other fields identify. A release
     without the row takes it for an upstream that it lacks: it does not fetch the model, and forwards its requests."""
+    is_attached: bool = False
+    """It is served where and while another version of its model is, and never answers in that one's place."""
 
     # --- its worker ---
     worker: str
@@ -40,6 +42,8 @@ class ModelKind:
     # --- its checks ---
     needs_approval: bool = False
     """Its files are a code bundle and the wheels for it. They run only with the operator's approval, in a complete sandbox."""
+    needs_torch: bool = False
+    """Only sites that have PyTorch serve it, with a single process unless the operator sets a number."""
     needs_upstream: bool = False
     """Only sites that have its server among their ``[upstreams]`` serve it."""
     needs_llama_server: bool = False
@@ -85,8 +89,13 @@ PIPELINE: Final = ModelKind(
     name="pipeline", mark="@pipeline", worker="agent.workers.pipelines.pipeline_worker", settings="pipeline",
     is_concurrent=True, tries_gpu=True, streams=True, may_transcribe=True, hears_long=True,
 )  # fmt: skip
+LOAD: Final = ModelKind(
+    name="load", mark="@load", is_attached=True, worker="agent.workers.job_load.load_worker", settings="code",
+    needs_approval=True, needs_torch=True, takes_golden=False, streams=True,
+)  # fmt: skip
+"""A job's code, beside the model that it has published (``site/models/trained_versions.py``)."""
 
-KINDS: Final = {kind.name: kind for kind in (ONNX, CODE, LANGUAGE, UPSTREAM, GGUF, PIPELINE)}
+KINDS: Final = {kind.name: kind for kind in (ONNX, CODE, LANGUAGE, UPSTREAM, GGUF, PIPELINE, LOAD)}
 
 
 def stored_kind(*, is_code: bool, is_language: bool, upstream: str) -> ModelKind:

@@ -15,6 +15,7 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
+from agent.bundles.cell_values import MISSING, plain
 from agent.bundles.column_kinds import CLASSES, DATES, EMPTY, NUMBERS, TEXT, column_name
 from agent.bundles.error_summary import summary_of
 from agent.foundation.errors import AtollError, Refused
@@ -37,11 +38,10 @@ from agent.wire.statistics_messages import (
     ColumnSums,
     DataSums,
 )
-from agent.workers.data.column_buffer import MISSING
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 from agent.workers.data.label_encoding import LabelEncoder
 from agent.workers.data.local_data import read_local_data
-from agent.workers.data.number_and_date_parsing import READINGS, plain
+from agent.workers.data.number_and_date_parsing import READINGS
 from agent.workers.sandbox.sandbox import confine
 
 HISTOGRAMS_MAX = 64

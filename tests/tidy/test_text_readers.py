@@ -44,6 +44,7 @@ MACHINES = {
     "hardware/sysfs_facts.py": {"text_of"},
     "daemon/page/connection_owner.py": {"_user"},
     "cli/doctor/site_offline.py": {"_database"},  # the agent's own files
+    "cli/jobs/model_use.py": {"names_in"},
     "cli/site/backup.py": {"_database", "back_up"},
     "cli/site/backup_file.py": {"read_backup"},
     "cli/site/restore.py": {"restore"},

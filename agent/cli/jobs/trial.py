@@ -19,6 +19,7 @@ from agent.cli.jobs.base_model_checks import LOGS, prepared_base
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
 from agent.cli.jobs.metrics_formatting import note_on, number
+from agent.cli.jobs.model_use import model_use, names_in
 from agent.cli.jobs.portability import (
     column_problems,
     read_columns,
@@ -211,6 +212,8 @@ async def _export(trial: JobTrial, results: _Results, *, publish: str, as_json: 
         print(
             f"ONNX model: {model_size}, differs from PyTorch by {made.error_max:.0e} of its outputs, and reaches these metrics"
         )
+        if (names := names_in(trial.files["model.onnx"])) is not None:
+            print(model_use(names))
 
 
 async def _export_folder(trial: JobTrial) -> None:

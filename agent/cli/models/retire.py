@@ -35,6 +35,11 @@ def find_version(client: AdminClient, name: str, number: str) -> ModelVersion:
         return version
     for row in client.get("/1/models", model=name)["models"]:
         if (row["name"], row["version"]) == (name, number):
+            if row.get("is_code"):
+                raise UsageError(
+                    f"{name}:{number} is the code of a training job, and goes with the version that it has published",
+                    mend="name that version; atoll code revoke stops the code at one site",
+                )
             return ModelVersion(
                 name, number, Digest(bytes.fromhex(row["digest"])), row["bytes"], "onnx",
                 tuple(row["residency"]), row["source"],

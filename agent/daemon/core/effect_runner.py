@@ -352,7 +352,7 @@ class EffectRunner:
         the_job = effect.job
         parameters = await self._verified(effect.parameters)
         model = await self._trainers.export(
-            the_job, parameters, self._data(the_job), await self._code(the_job)
+            the_job, parameters, self._data(the_job), await self._code(the_job), effect.columns
         )
         _log.info("job %s: ONNX model agrees with PyTorch within %.1e", the_job.id, model.error_max)
         return _Output(

@@ -71,7 +71,7 @@ class AdminCode:
         for name, machine in site.site_jobs.machines.items():
             if machine.job.code and site.site_jobs.is_whole(name):
                 found[Digest(machine.job.code)].jobs.append(machine)
-        for version in site.catalog.of_kind(ModelVersion):
+        for version in site.versions.all_versions().values():
             if version.kind.needs_approval and not version.is_retired:
                 found[version.manifest].models.append(version)
         for digest in site.code_permission.approved:

@@ -56,7 +56,8 @@ class DedicatedWorkers:
         self._start_worker, self._give_up, self._count_crash = start_worker, give_up, count_crash
         self._kind = kind = source.version.kind
         self.label = f"{source.version.name}:{source.version.version}"
-        self._count = 1 if kind.is_concurrent else plan.processes
+        several = plan.torch_processes if kind.needs_torch else plan.processes
+        self._count = 1 if kind.is_concurrent else several
         self._gpu_providers = plan.providers if kind.tries_gpu and plan.gpus else ()
         self.workers: dict[WorkerProcess, Stage] = {}
         self._ready: ModelReady | None = None

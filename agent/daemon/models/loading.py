@@ -187,7 +187,8 @@ class AdminModels:
 
     def _reason(self, item: ModelState) -> str:
         reason = item.reason or self._decided(item.version)
-        if item.stage == "refused" and not (item.unable or item.is_forbidden):
+        is_broken = item.stage == "refused" and not (item.unable or item.is_forbidden)
+        if is_broken and not item.version.kind.is_attached:
             reason += f"; atoll model remove {_named(item)} takes it out of the catalog"
         return reason
 

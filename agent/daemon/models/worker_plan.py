@@ -61,6 +61,8 @@ class WorkerPlan:
     """Requests that each shared worker holds at once."""
     processes: int
     """Of a model whose processes answer one request at a time."""
+    torch_processes: int = 1
+    """The same if each imports PyTorch, which takes 200 MiB."""
     slot_bytes: int
     """Largest request, and largest answer."""
     providers: tuple[str, ...]
@@ -177,6 +179,7 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
         devices=_devices(count, hardware.gpus),
         slots=-(-serving.slots // count),
         processes=code.processes or min(PROCESSES_MAX, len(os.sched_getaffinity(0)) + 1),
+        torch_processes=code.processes or 1,
         slot_bytes=slot_bytes(serving.request_bytes_max),
         providers=hardware.providers,
         gpus=hardware.gpus,

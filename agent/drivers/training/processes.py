@@ -63,7 +63,7 @@ from agent.training.trainer_messages import (
     Written,
 )
 from agent.wire.catalog_documents import Job
-from agent.wire.data_report import DataReport
+from agent.wire.data_report import ColumnInfo, DataReport
 from agent.wire.mesh_calls import MetricCounts
 
 TRAINERS_MAX = 8
@@ -336,15 +336,17 @@ class Trainers:
         parameters: Path,
         data: LocalData | None = None,
         code: JobFiles | None = None,
+        columns: tuple[ColumnInfo, ...] = (),
     ) -> Exported:
         """Export parameters as an ONNX model, checked against PyTorch, in a separate process.
 
         ``data``: own code may need a sample for the input's shape; recipes do not read it. ``code``: as for ``warm``.
+        ``columns``: as in ``ExportRequest``.
 
         Raises:
             AttemptFailed: they belong to another model, or the outputs differ.
         """
-        request = ExportRequest("model.onnx")
+        request = ExportRequest("model.onnx", columns=columns)
         async with self._single_use_trainer(job, data if code else None, code) as trainer:
             with opened(parameters) as descriptor:
                 try:

@@ -673,7 +673,8 @@ class Aggregator:
                     )
                 case "export":
                     assert self._result is not None, "chosen by ``_export``"
-                    self.phase, effect = "exporting", Export(token, self._job, self._result)
+                    self.phase, columns = "exporting", self._cohort.columns(value.round)
+                    effect = Export(token, self._job, self._result, columns)
         self._outbox.emit(effect, Progressed())
 
     def _ranges_ended(self, ended: RangesEnded, now: float) -> None:

@@ -35,7 +35,7 @@ from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.built_in_metrics import CountsPool
 from agent.training.update_ranges import parts_of
-from agent.wire.data_report import DataCheck, DataReport
+from agent.wire.data_report import ColumnInfo, DataCheck, DataReport
 from agent.wire.mesh_calls import PEERS_MAX, NoticeReply, Offer, OfferReply, Reply, UpdateParts
 from agent.wire.messagepack_codec import pack
 
@@ -372,6 +372,11 @@ class Cohort:
         named = (*before.misfits, *(one.site for one in before.warnings)) if before else ()
         places |= {one for one in named if self._place(one) in places}
         return self._comparison.outcome(before, places)
+
+    def columns(self, round_: int) -> tuple[ColumnInfo, ...]:
+        """The columns that a committed round was trained on; empty if they are not known here."""
+        check = self._data_check(round_)
+        return () if check is None else check.columns
 
     def _data_check(self, round_: int) -> DataCheck | None:
         content = self._known(round_)

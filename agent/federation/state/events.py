@@ -9,7 +9,7 @@ from agent.foundation.database_write_requests import Write
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import Woke
 from agent.wire.catalog_documents import Job
-from agent.wire.data_report import DataReport
+from agent.wire.data_report import ColumnInfo, DataReport
 from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.mesh_calls import Call, MetricCounts, Reply, Summand
 
@@ -406,6 +406,8 @@ class Export:
     token: int
     job: Job
     parameters: Digest
+    columns: tuple[ColumnInfo, ...] = ()
+    """Those that the sites have trained on, which this site need not have; empty: not known."""
 
 
 @dataclass(frozen=True, slots=True)

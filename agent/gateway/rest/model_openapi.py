@@ -8,6 +8,8 @@ from typing import Any
 from agent.gateway.rest.openapi import ASK, Schema, describe, envelope
 from agent.serving.form_data import MULTIPART
 from agent.serving.model_signature import FREE, Signature, TensorSpec
+from agent.serving.named.model_names import IMAGE, TEXT, ModelNames, names_of
+from agent.serving.named.schemas import answer_schema, one_or_several, row_schema
 from agent.serving.plain_output_conversion import JSON, TYPES
 from agent.serving.python_function_signature import Kind, kinds_of
 
@@ -31,7 +33,23 @@ def model_document(signature: Signature, *, is_token_required: bool) -> Schema:
     described["requestBody"] = {"required": bool(required), "content": content}
     outputs = {spec.name: (spec, kinds.outputs[spec.name]) for spec in signature.outputs}
     described["responses"]["200"]["content"] = _answer(outputs, is_stream=kinds.is_stream)
+    if (names := names_of(signature)) is not None and names.columns:
+        _add_names(names, content, described["responses"]["200"]["content"])
     return envelope(f"Atoll: the model {name}", {f"/v2/models/{name}/ask": {"post": described}}, {"Error"})  # fmt: skip
+
+
+def _add_names(names: ModelNames, request: Schema, response: Schema) -> None:
+    """Put the rows that a trained model takes before its tensors, and likewise its answers."""
+    request[JSON]["schema"] = {
+        "anyOf": [*one_or_several(row_schema(names)), request[JSON]["schema"]]
+    }
+    request[MULTIPART]["schema"] = row_schema(names, is_form=True)
+    types = [one.type for one in names.columns]
+    if types in ([IMAGE], [TEXT]):
+        request[_FILES["image"] if types == [IMAGE] else "text/plain"] = {}
+    if names.prediction is not None:
+        answers = one_or_several(answer_schema(names.prediction))
+        response[JSON]["schema"] = {"anyOf": [*answers, response[JSON]["schema"]]}
 
 
 def _answer(outputs: dict[str, tuple[TensorSpec, Kind]], *, is_stream: bool) -> Schema:

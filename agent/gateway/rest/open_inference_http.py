@@ -57,6 +57,7 @@ from agent.gateway.requests.model_repository import (
     read_parameters,
     read_ready_only,
 )
+from agent.gateway.requests.named_questions import NamedQuestions
 from agent.gateway.rest.answer_streams import FRAMES, Encoding, events, send_answers
 from agent.gateway.rest.model_openapi import model_document
 from agent.gateway.rest.openapi import OPERATIONS, Operation, document
@@ -75,6 +76,7 @@ from agent.serving.error_responses import (
 )
 from agent.serving.language.transcription_request import is_transcriber
 from agent.serving.model_signature import Signature
+from agent.serving.named.questions import read_question
 from agent.serving.plain_input_conversion import infer_request
 from agent.serving.plain_output_conversion import JSON, plain_response
 from agent.serving.python_function_signature import kinds_of
@@ -152,6 +154,7 @@ class Endpoints:
         self._inference = inference
         self._bodies = bodies
         self._server_metadata = server_metadata
+        self._named = NamedQuestions(state, inference, server_metadata)
         self._repository = repository
         self._control_metrics = control_metrics
 
@@ -415,9 +418,14 @@ class Endpoints:
         headers = request.headers
         signature = await self._server_metadata.tensors(asked.routing, asked.id)
         async with self._bodies.body(request, asked.application, deadline=asked.deadline) as body:
-            converted, json_bytes = infer_request(body, headers.get(CONTENT_TYPE, ""), signature)
-            asked.header, asked.body = str(json_bytes), converted
             asked.priority = priority_of(headers, None, b"")
+            content_type = headers.get(CONTENT_TYPE, "")
+            if (question := read_question(body, content_type, signature)) is None:
+                converted, json_bytes = infer_request(body, content_type, signature)
+            else:
+                asked.is_default = False  # another version may want other numbers for the same row
+                converted, json_bytes = await self._named.request(question, asked)
+            asked.header, asked.body = str(json_bytes), converted
             if kinds_of(signature).is_stream:
                 return await self._stream(request, asked, events(signature), outcome)
             if asked.model.kind.hears_long and is_transcriber(signature):
@@ -428,9 +436,12 @@ class Endpoints:
         outcome.answered(answered)
         response = _response(answered)
         if answered.status == OK:
-            plain = plain_response(
-                answered.body, answered.json_bytes, signature, headers.get(ACCEPT, "")
-            )
+            if question is None:
+                plain = plain_response(
+                    answered.body, answered.json_bytes, signature, headers.get(ACCEPT, "")
+                )
+            else:
+                plain = question.response(answered.body, answered.json_bytes)
             response.body, response.headers[CONTENT_TYPE] = plain.body, plain.content_type
             response.headers.popall(HEADER_NAME, None)
         return response

@@ -9,6 +9,7 @@ from agent.catalog.rollout import in_order
 from agent.foundation.ids import Digest, SiteId
 from agent.identity.known_identities import KnownIdentities
 from agent.membership.swim import Swim
+from agent.serving.named.model_names import load_version
 from agent.site.jobs import SiteJobs
 from agent.site.models.blob_search import Leads
 from agent.site.models.trained_versions import version_name
@@ -61,7 +62,10 @@ class BlobLeads:
     def _publisher(self, version: ModelVersion) -> Job | None:
         """The job that has published a version, if one has."""
         jobs = (one for one in self._catalog.of_kind(Job) if one.publish == version.name)
-        return next((one for one in jobs if version_name(one.id) == version.version), None)
+        named = ((one, version_name(one.id)) for one in jobs)
+        return next(
+            (one for one, name in named if version.version in (name, load_version(name))), None
+        )
 
     def _keepers(self, job: Job) -> tuple[SiteId, ...]:
         """The sites that store a job's files: its aggregator and its committee."""

@@ -137,7 +137,13 @@ class SiteBlobs:
         placed = self.versions.placements()
         versions = self.versions.to_serve(placed, now)
         for version in versions:
-            self.labels.update(dict.fromkeys(version.blobs, version.residency))
+            # Other jobs may have the same code, and have labelled it for their sites.
+            blobs = [
+                one
+                for one in version.blobs
+                if not (version.kind.is_attached and one in self.labels)
+            ]
+            self.labels.update(dict.fromkeys(blobs, version.residency))
         self._label_models(self.held)
         for effect in self.site_models.want(versions, now, unable(placed)):
             self._emit(effect)

@@ -10,8 +10,9 @@ from agent.catalog.catalog import Catalog
 from agent.federation.job_state_machine import JobMachine
 from agent.federation.state.tombstone import Tombstone
 from agent.foundation.ids import Digest, JobId
+from agent.serving.named.model_names import load_version
 from agent.wire.catalog_documents import Job, Key, ModelVersion, Stamp
-from agent.wire.model_kinds import LANGUAGE, ONNX, PIPELINE
+from agent.wire.model_kinds import LANGUAGE, LOAD, ONNX, PIPELINE
 
 Published = tuple[ModelVersion, tuple[str, ...]]
 JOB_KINDS = {kind.name: kind for kind in (LANGUAGE, PIPELINE)}
@@ -43,6 +44,21 @@ def _version(job: Job, exported: Digest, size: int, rounds: int) -> ModelVersion
         f"job {job.id}, {rounds} rounds",
     )  # fmt: skip
     return version.as_kind(JOB_KINDS.get(job.publish_as, ONNX))
+
+
+def load_versions(catalog: Catalog) -> dict[tuple[str, str], ModelVersion]:
+    """The version that would run each job's code on requests, by name and version of the model that the job publishes.
+
+    Its file is the job's own bundle, so the approval that an operator has given to the job holds for it, and no other.
+    """
+    return {
+        (job.publish, version_name(job.id)): ModelVersion(
+            job.publish, load_version(version_name(job.id)), Digest(job.code), 0, "onnx", job.residency,
+            f"job {job.id}, its load", weights=job.wheels, origin=job.origin,
+        ).as_kind(LOAD)
+        for job in catalog.of_kind(Job)
+        if job.publish and job.code and not job.publish_as
+    }  # fmt: skip
 
 
 def stamp_of(catalog: Catalog, key: Key) -> Stamp:

@@ -20,13 +20,14 @@ from agent.foundation.ids import SiteId
 from agent.identity.claims import Claims
 from agent.identity.known_identities import KnownIdentities
 from agent.membership.swim import Swim
+from agent.serving.named.model_names import needs_code
 from agent.site.jobs import SiteJobs
 from agent.site.model_load_overrides import ModelOverrides
 from agent.site.models.lifecycle import SiteModels
 from agent.site.models.member_index import MemberIndex
 from agent.site.models.replica_shortlists import ReplicaShortlists
 from agent.site.models.rollouts import RolloutCatalog, Rollouts
-from agent.site.models.trained_versions import Published, newest, published, stamp_of
+from agent.site.models.trained_versions import Published, load_versions, newest, published, stamp_of
 from agent.wire.catalog_documents import Deployment, Key, ModelVersion, Stamp
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.residency_matching import is_within
@@ -77,8 +78,28 @@ class ModelVersions:
     def all_versions(self) -> dict[tuple[str, str], ModelVersion]:
         """All versions by name and version; an admin's document takes precedence over a job's result."""
         found = {(v.name, v.version): v for v, _ in self.published()}
+        found.update({(v.name, v.version): v for v in self._loads_in_use()})
         found.update({(v.name, v.version): v for v in self._catalog.of_kind(ModelVersion)})
         return found
+
+    def _loads_in_use(self) -> list[ModelVersion]:
+        """The versions with a job's code that any site has found necessary; only a model's file tells that."""
+        if not (loads := load_versions(self._catalog)):
+            return []
+        used = self._ready().union(self._site_models.items)
+        return [one for one in loads.values() if model_key(one.name, one.version) in used]
+
+    def _loads_for(self, versions: Sequence[ModelVersion]) -> list[ModelVersion]:
+        """The version with its job's code for each of these that has been loaded, and needs it."""
+        items = self._site_models.items
+        needing = [
+            (one.name, one.version)
+            for one in versions
+            if (item := items.get(model_key(one.name, one.version))) is not None
+            and needs_code(item.metadata)
+        ]
+        loads = load_versions(self._catalog) if needing else {}
+        return [loads[one] for one in needing if one in loads and self._may_stay(loads[one])]
 
     def to_serve(self, placed: Sequence[Placement], now: float) -> list[ModelVersion]:
         """All versions to serve here: placed by the catalog, overridden, or kept for a while."""
@@ -91,7 +112,8 @@ class ModelVersions:
         chosen += former
         kept = self._kept_for_successor(chosen)
         self.is_awaiting_successor = bool(kept or former)
-        return [*chosen, *self._kept_for_replicas(chosen, placed, now), *kept]
+        found = [*chosen, *self._kept_for_replicas(chosen, placed, now), *kept]
+        return [*found, *self._loads_for(found)]
 
     def planned(self) -> list[ModelVersion]:
         """The versions that catalog and jobs place here."""
@@ -210,6 +232,7 @@ class ModelVersions:
             successor = successors.get(name, version)
             if (
                 item.stage in ("ready", "loading", "held")
+                and not item.version.kind.is_attached
                 and (name, version) not in chosen
                 and successor != version
                 and model_key(name, successor) not in ready
@@ -232,14 +255,15 @@ class ModelVersions:
 
     def basis(self) -> tuple[object, ...]:
         """All that ``all_versions`` and ``defaults`` depend on; much quicker than they are in a large catalog."""
-        return self._catalog.digest8, self.published(), self._deployed(), self._ready()
+        loads = self._loads_in_use()
+        return self._catalog.digest8, self.published(), self._deployed(), self._ready(), loads
 
     def defaults(self, versions: Iterable[ModelVersion]) -> dict[str, str]:
         """The version that answers by default, by model: the deployed one, else the newest that is served."""
         ready = self._ready()
         served: dict[str, list[tuple[Stamp, str]]] = {}
         for version in versions:
-            if model_key(version.name, version.version) in ready:
+            if not version.kind.is_attached and model_key(version.name, version.version) in ready:
                 key = Key("model", f"{version.name}:{version.version}")
                 stamped = (stamp_of(self._catalog, key), version.version)
                 served.setdefault(version.name, []).append(stamped)

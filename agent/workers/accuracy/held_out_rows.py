@@ -1,6 +1,7 @@
 """The held-out rows of a data set, with their cells as an application would send them."""
 
 import math
+from datetime import UTC, datetime, timedelta
 from io import BytesIO
 from pathlib import Path
 from typing import Any
@@ -19,6 +20,7 @@ from agent.workers.data.images.image_files import ImageFiles
 from agent.workers.data.local_data import read_local_data
 
 IMAGE = "image"
+EPOCH = datetime.fromtimestamp(0, UTC)
 _TYPES = {NUMBERS: "float64", EMPTY: "float64", DATES: "text"}
 """So that no digit is lost, and dates stay as they are written."""
 
@@ -40,6 +42,7 @@ class HeldOutRows:
         if not Path(data.path).is_dir() and target in table:
             types = {one.name: _TYPES[one.kind] for one in table.infos if one.kind in _TYPES}
             self._table = read_local_data(data, {}, types=types | {self.target: "text"})[1]
+        self._days = {one.name: table[one.name] for one in table.infos if one.kind == DATES}
         self._kinds = {one.name: one.kind for one in table.infos}
         self.require(target)
 
@@ -77,6 +80,13 @@ class HeldOutRows:
             raise Unmeasurable(f"the column {name!r} has neither texts nor numbers")
         number = float(cell)
         return None if math.isnan(number) else int(number) if number.is_integer() else number
+
+    def date(self, name: str, row: int) -> Any:
+        """A date in ISO 8601, however it is written; as ``cell`` for another column."""
+        if name not in self._days:
+            return self.cell(name, row)
+        days = float(self._days[name][row])
+        return None if math.isnan(days) else (EPOCH + timedelta(days)).isoformat()
 
     def pixels(self, row: int) -> NDArray[np.uint8 | np.uint16]:
         """A picture of shape (channels, height, width)."""

@@ -12,6 +12,7 @@ from numpy.typing import NDArray
 from agent.serving.language.model_interface import REQUEST
 from agent.serving.language.tasks import GENERATE
 from agent.serving.model_signature import FREE, LANGUAGE, PLATFORM, TensorSpec
+from agent.serving.named.model_names import DATE, Column, names_of
 from agent.serving.plain_input_conversion import is_binary
 from agent.workers.accuracy.answers import CLASS_KEYS, Prediction, prediction_in
 from agent.workers.accuracy.errors import RowFailed, Unmeasurable
@@ -39,6 +40,10 @@ def question_for(model: ModelLink, rows: HeldOutRows, inputs: Sequence[str]) -> 
         if GENERATE not in dict(model.signature.notes).get("tasks", ""):
             raise Unmeasurable("it generates no text, so no answer of it is right or wrong")
         return partial(_generated, model, rows, _only(inputs or rows.others))
+    if (named := names_of(model.signature)) is not None and named.terms and not inputs:
+        for one in named.columns:
+            rows.require(one.name)
+        return partial(_of_named_columns, model, rows, named.columns)
     needed = [one for one in model.signature.inputs if one.name not in model.kinds.optional]
     columns = [*inputs] or rows.others
     known = {name.casefold() for name in columns}
@@ -51,6 +56,15 @@ def question_for(model: ModelLink, rows: HeldOutRows, inputs: Sequence[str]) -> 
         )
     names = [one.name for one in model.signature.inputs if one.name.casefold() in known]
     return partial(_by_names, model, rows, {name: name for name in names})
+
+
+def _of_named_columns(
+    model: ModelLink, rows: HeldOutRows, columns: Sequence[Column], row: int
+) -> Prediction:
+    """Ask a model that a job has trained; in a list, because a row's only key may be the name of its tensor."""
+    values = {one.name: rows.cell(one.name, row) for one in columns}
+    values |= {one.name: rows.date(one.name, row) for one in columns if one.type == DATE}
+    return _class_in(model, model.ask(json.dumps([values]).encode()))
 
 
 def _only(columns: Sequence[str]) -> str:

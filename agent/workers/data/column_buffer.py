@@ -8,6 +8,8 @@ from typing import cast
 import numpy as np
 from numpy.typing import NDArray
 
+from agent.bundles.cell_values import MISSING
+
 Cell = str | float | None
 Part = str | NDArray[np.float64]
 """Consecutive cells of a column: numbers, or texts joined by ``END``. This takes a tenth of a list's memory."""
@@ -17,10 +19,6 @@ CELLS_UNPACKED_MAX = 100_000
 """Cells held as Python objects of some 60 bytes each."""
 EXACT_MAX = 2**53
 """float64 holds every whole number below it."""
-MISSING = frozenset(
-    ("", "na", "n/a", "nan", "null", "none", "-", "--", "?", ".", r"\n", "#n/a", "#nv")
-)
-"""What programs and people write in a cell without a value, in lower case."""
 
 
 class Cells:

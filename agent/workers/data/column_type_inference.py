@@ -9,7 +9,6 @@ Numbers and dates become float32, unless the job names another type for the colu
 """
 
 import re
-import unicodedata
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain, islice
@@ -20,6 +19,7 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
+from agent.bundles.cell_values import MISSING, composed, plain
 from agent.bundles.column_kinds import (
     CLASSES,
     CODES,
@@ -34,7 +34,7 @@ from agent.bundles.column_kinds import (
     TIMES,
     column_name,
 )
-from agent.workers.data.column_buffer import END, EXACT_MAX, MISSING, Cells, Part, written
+from agent.workers.data.column_buffer import END, EXACT_MAX, Cells, Part, written
 from agent.workers.data.column_caveats import are_merged, differ_in_zeros, may_be_serial_dates
 from agent.workers.data.column_table import Column, ColumnUnclear
 from agent.workers.data.errors import DatasetUnreadable
@@ -48,7 +48,6 @@ from agent.workers.data.number_and_date_parsing import (
     UNAMBIGUOUS,
     Numbers,
     Reading,
-    plain,
 )
 
 MISFITS_SHARE = 10
@@ -322,8 +321,7 @@ def _check_misfits(column: _Source) -> None:
 def _text(part: Part) -> str:
     if not isinstance(part, str):
         return END.join(map(written, part.tolist()))
-    # macOS stores accents as separate characters, and web pages have no-break spaces.
-    return part if part.isascii() else unicodedata.normalize("NFC", part).replace("\xa0", " ")
+    return composed(part)
 
 
 def _classes(cells: Cells, parts: Sequence[Part], classes: LabelEncoder) -> Typed:

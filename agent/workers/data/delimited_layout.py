@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from functools import partial
 from operator import itemgetter
 
-from agent.workers.data.column_buffer import MISSING
-from agent.workers.data.number_and_date_parsing import COMMA, POINT, plain
+from agent.bundles.cell_values import MISSING, plain
+from agent.workers.data.number_and_date_parsing import COMMA, POINT
 
 SEPARATORS = "\t;|,"
 """In order of preference: commas also stand in numbers and texts."""

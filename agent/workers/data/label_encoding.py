@@ -1,16 +1,12 @@
 """Numbers a column's classes as the job declares them, so that a class has one number at all sites."""
 
-import re
 from collections.abc import Sequence
-from decimal import Decimal, InvalidOperation
 
+from agent.bundles.cell_values import MISSING, OTHERS, ClassNumbers
 from agent.bundles.code_bundle import declaration
 from agent.foundation.errors import ConfigError
-from agent.workers.data.column_buffer import MISSING
-from agent.workers.data.number_and_date_parsing import TRUTH, plain
 
 CLASSES_SHOWN = 20
-OTHERS = "*"
 
 
 class ClassUndeclared(ConfigError):
@@ -22,31 +18,13 @@ class ClassUndeclared(ConfigError):
         self.summary = f"column {column!r} has cells that are none of the job's classes"
 
 
-class LabelEncoder:
+class LabelEncoder(ClassNumbers):
     """The declared classes of one column."""
 
     def __init__(self, column: str, names: Sequence[str]) -> None:
         """``names``: in the order of their numbers; none if the job declares none."""
+        super().__init__(names)
         self._column, self._names = column, names
-        self._exact = {name.strip(): number for number, name in enumerate(names)}
-        self._similar = {_key(name): number for number, name in enumerate(names)}
-        if len(self._similar) < len(names):  # some differ in letter case only
-            self._similar = {}
-
-    def number(self, cell: str) -> int:
-        """Return the number of the class in ``cell``; -1 if it is not declared.
-
-        The class of missing values is ``""``, and that of all values that are not declared ``"*"``.
-        """
-        cell = cell.strip()
-        if (found := self._exact.get(cell, self._similar.get(_key(cell), -1))) >= 0:
-            return found
-        others = self._exact.get(OTHERS, -1)
-        return self._exact.get("", others) if cell.lower() in MISSING else others
-
-    def is_for_others(self, number: int) -> bool:
-        """Whether this is the class of all values that are not declared."""
-        return number == self._exact.get(OTHERS)
 
     def undeclared(self, where: str, cells: Sequence[str]) -> ClassUndeclared:
         """Return the error for classes that are not declared. Its text is for this site only."""
@@ -65,16 +43,3 @@ class LabelEncoder:
             f' or "{OTHERS}" for all others',
             column=self._column,
         )
-
-
-def _key(text: str) -> str | Decimal:
-    """Return what equal classes have in common, whatever program wrote them: 1, 1.0 and true.
-
-    Programs write months and folders as ``01``, but pad no fraction. So ``038.9`` is a code, and another one than ``38.9``.
-    """
-    found = plain(text).strip()
-    try:
-        number = Decimal(TRUTH.get(found, found))
-    except InvalidOperation:
-        return found
-    return number if number.is_finite() and not re.match(r"0\d+\.", found) else found

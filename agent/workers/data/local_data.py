@@ -9,6 +9,7 @@ from types import MappingProxyType
 
 import torch
 
+from agent.bundles.cell_values import MISSING, plain
 from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import ConfigError
 from agent.training.data_format_detection import (
@@ -22,7 +23,7 @@ from agent.training.data_format_detection import (
 from agent.training.folder_layouts import TEST, TRAIN, VAL
 from agent.training.trainer_messages import LocalData
 from agent.wire.data_report import ColumnInfo
-from agent.workers.data.column_buffer import MISSING, Cells
+from agent.workers.data.column_buffer import Cells
 from agent.workers.data.column_table import Column, ColumnTable, ColumnUnclear
 from agent.workers.data.column_type_inference import Typed, columns_of, written_cells
 from agent.workers.data.delimited_text import read_delimited
@@ -36,7 +37,6 @@ from agent.workers.data.holdout import (
 from agent.workers.data.idx_images import read_idx_images
 from agent.workers.data.images.folder_samples import Sample
 from agent.workers.data.json_lines import read_json
-from agent.workers.data.number_and_date_parsing import plain
 from agent.workers.data.sqlite_query import read_query
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 

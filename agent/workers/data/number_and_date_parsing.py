@@ -4,7 +4,6 @@ Cells are compared in lower case and in Unicode's compatibility forms (``plain``
 """
 
 import re
-import unicodedata
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -16,15 +15,12 @@ from typing import TypeAlias
 import numpy as np
 from numpy.typing import NDArray
 
-from agent.workers.data.column_buffer import END, MISSING
+from agent.bundles.cell_values import MISSING, TRUTH
+from agent.workers.data.column_buffer import END
 
 EPOCH = date(1970, 1, 1).toordinal()
 """Dates become days since then."""
 DAY_MICROSECONDS = 86_400_000_000
-TRUTH: Mapping[str, float] = dict.fromkeys(
-    ("true", "wahr", "vrai", "verdadero", "verdadeiro", "vero", "waar"), 1.0
-) | dict.fromkeys(("false", "falsch", "faux", "falso", "onwaar"), 0.0)
-"""Spreadsheets write these words in the language of their user."""
 MONTHS = "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"
 
 Numbers: TypeAlias = NDArray[np.float64]
@@ -162,11 +158,3 @@ REMEDIES: Mapping[Reading, str] = {
     DAY_FIRST: "save dates as 2024-12-31",
     MONTH_FIRST: "save dates as 2024-12-31",
 }
-
-
-def plain(cells: str) -> str:
-    """Return joined cells as readings take them: in lower case, with full-width digits as digits."""
-    if not cells.isascii():
-        # Unicode's compatibility forms leave minus sign and apostrophe as they are.
-        cells = unicodedata.normalize("NFKC", cells).replace("\u2212", "-").replace("\u2019", "'")
-    return cells.lower()

@@ -71,18 +71,23 @@ class CodeModel(FunctionModel):
             raise LoadRefused(
                 f"the model's code fails{where}", why=why[:WHY_CHARS_MAX], mend=mend
             ) from None
-        answer = module.names.get(FUNCTION)
-        if not callable(answer):
-            raise LoadRefused(
-                f"{module.main} defines no function {FUNCTION}",
-                mend=f"define it, such as def {FUNCTION}(image: Image, models) -> list[str]",
-            )
+        answer = self._function()
         try:
             super().__init__(read_signature(answer, name, version))
         except UsageError as error:
             raise LoadRefused(f"{module.main}: {error}") from None
         self._answer: Callable[..., Any] = answer
         self._calls = calls
+
+    def _function(self) -> Callable[..., Any]:
+        """Return the function whose annotations are the model's signature."""
+        answer: Callable[..., Any] | None = self._module.names.get(FUNCTION)
+        if not callable(answer):
+            raise LoadRefused(
+                f"{self._module.main} defines no function {FUNCTION}",
+                mend=f"define it, such as def {FUNCTION}(image: Image, models) -> list[str]",
+            )
+        return answer
 
     def answers(self, arguments: Mapping[str, Any]) -> Generator[Any]:
         """Call the function; yield what it returns, or each answer of a generator.

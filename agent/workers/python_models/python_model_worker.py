@@ -14,6 +14,7 @@ import os
 import shutil
 import sys
 import tempfile
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
@@ -44,6 +45,7 @@ from agent.workers.sandbox.sandbox import confine, confine_further
 from agent.workers.sandbox.system_call_filter import DENIED, UNCOUNTED
 
 if TYPE_CHECKING:
+    from agent.workers.python_models.code_model import CodeModel
     from agent.workers.python_models.model_to_model_calls import ModelCallClient
     from agent.workers.python_models.request_loop import CodeRequests
 
@@ -57,12 +59,24 @@ KEPT_FREE_BYTES = 128 << 20
 pages would be returned and fetched again, which takes longer than copying them. An idle process returns it."""
 
 
+ModelType = Callable[[], "type[CodeModel]"]
+"""Imports the class that runs the code; called when the sandbox is complete."""
+
+
+def _code_model() -> "type[CodeModel]":
+    from agent.workers.python_models.code_model import CodeModel  # noqa: PLC0415 - numpy
+
+    return CodeModel
+
+
 class CodeWorker:
     """Loads the model that the control process sends, and serves it to the gateways that are attached."""
 
-    def __init__(self, control: ControlChannel, folder: Path) -> None:
+    def __init__(
+        self, control: ControlChannel, folder: Path, model_type: ModelType = _code_model
+    ) -> None:
         """``folder``: of this process, for the bundle's files."""
-        self._control, self._folder = control, folder
+        self._control, self._folder, self._model_type = control, folder, model_type
         self._gateways: SimpleQueue[GatewayConnection] = SimpleQueue()
 
     def run(self) -> None:
@@ -112,7 +126,6 @@ class CodeWorker:
     ) -> "CodeRequests":
         # numpy starts threads, which must be confined.
         from agent.workers.python_models.cancellation import Interruption  # noqa: PLC0415
-        from agent.workers.python_models.code_model import CodeModel  # noqa: PLC0415
         from agent.workers.python_models.model_to_model_calls import ModelCallClient  # noqa: PLC0415
         from agent.workers.python_models.request_loop import CodeRequests  # noqa: PLC0415
         from agent.workers.runtime.golden import check_golden  # noqa: PLC0415
@@ -122,7 +135,7 @@ class CodeWorker:
         for descriptors in waiting:
             self._attach(calls, descriptors)
         self._control.handle_in_thread(partial(self._handle, calls))
-        model = CodeModel(module, message.name, message.version, calls, interruption)
+        model = self._model_type()(module, message.name, message.version, calls, interruption)
         check_golden(model, message.golden)
         requests = CodeRequests(model, interruption, message.site)
         gc.collect()  # what is garbage when it is frozen would never be freed
@@ -152,7 +165,7 @@ def make_folder(parent: Path) -> Path:
     return Path(tempfile.mkdtemp(prefix=f"{PREFIX}{os.getpid()}-", dir=parent))
 
 
-def main() -> None:
+def main(model_type: ModelType = _code_model) -> None:
     """Run until the control process closes the channel."""
     exit_with_parent()
     keep_free(KEPT_FREE_BYTES)
@@ -172,7 +185,7 @@ def main() -> None:
         denied={**DENIED, **UNCOUNTED},
     )
     control.send_ready(f"Python {sys.version.split()[0]}", sandbox)
-    CodeWorker(control, folder).run()
+    CodeWorker(control, folder, model_type).run()
 
 
 if __name__ == "__main__":

@@ -23,6 +23,7 @@ import onnxruntime as ort
 from agent.foundation.errors import Malformed, Refused, UsageError
 from agent.serving.datatypes import datatype_of_onnx
 from agent.serving.model_signature import FREE, Signature, TensorSpec
+from agent.serving.named.model_names import NOTE, fits
 from agent.serving.onnx.external_data import weights_file
 from agent.serving.onnx.non_onnx_file_detection import advice, wrong_file_type
 from agent.serving.request import InferRequest, WantedOutput
@@ -388,6 +389,9 @@ def _notes(session: Any) -> tuple[tuple[str, str], ...]:
     except UnicodeDecodeError:
         return ()
     notes, left = [], NOTES_CHARS_MAX
+    if fits(names := stored.get(NOTE, "")) and names:  # the gateway converts requests with it
+        notes.append((NOTE, names))
+    stored = {key: text for key, text in stored.items() if key != NOTE}
     for key, text in sorted(stored.items(), key=lambda pair: len(pair[0]) + len(pair[1])):
         left -= len(key) + len(text)
         if left < 0:

@@ -5,10 +5,12 @@ log at this site, and ``CodeFault`` tells where it happened.
 """
 
 import inspect
+import sys
 import traceback
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import chdir, contextmanager, suppress
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 from torch import nn
@@ -111,6 +113,41 @@ def site_arguments(train: Callable[..., Any], checkpoint: Path, round_: int) -> 
     if one is not None and one.default is one.empty and ROUND not in [*taken][:2]:
         found[ROUND] = round_
     return found
+
+
+def imported_anew(bundle: CodeBundle, folder: Path) -> JobCode:
+    """Run the code from its start: a scaler that is fitted at the first call stays in one of its modules.
+
+    Raises:
+        AttemptFailed: it failed.
+    """
+    _forget_modules(folder)
+    return JobCode(bundle, folder)
+
+
+@contextmanager
+def as_served(bundle: CodeBundle, source: Path) -> Iterator[JobCode]:
+    """Run the code anew with only the bundle's files beside it, as a site that serves its model does.
+
+    ``source``: the folder that it has run in so far.
+
+    Raises:
+        AttemptFailed: it failed.
+    """
+    _forget_modules(source)
+    with TemporaryDirectory(dir=source.parent, ignore_cleanup_errors=True) as folder, chdir(folder):
+        sys.path.insert(0, folder)
+        try:
+            yield JobCode(bundle, Path(folder))
+        finally:
+            sys.path.remove(folder)
+            _forget_modules(Path(folder))
+
+
+def _forget_modules(folder: Path) -> None:
+    for name, module in list(sys.modules.items()):
+        if str(getattr(module, "__dict__", {}).get("__file__")).startswith(f"{folder}/"):
+            del sys.modules[name]
 
 
 def takes_table(build: Callable[..., Any]) -> bool:

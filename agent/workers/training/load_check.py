@@ -1,6 +1,5 @@
 """Runs a job's ``load`` and ``evaluate`` again and again from a fresh module, to find out whether they compute across rows."""
 
-import sys
 from collections.abc import Callable
 from functools import cached_property
 from pathlib import Path
@@ -12,7 +11,7 @@ from agent.bundles.code_bundle import CodeBundle, words
 from agent.training.trainer_messages import LoadCheckReply
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.row_independence import are_inputs_dependent, check_rows
-from agent.workers.training.job_code import JobCode
+from agent.workers.training.job_code import JobCode, imported_anew
 from agent.workers.training.model_outputs import named_tensors
 from agent.workers.training.seeding import seed_everything
 
@@ -56,12 +55,9 @@ class _Runs:
         self._bundle, self._folder, self._table = bundle, folder, table
 
     def started(self, seed: int) -> JobCode:
-        """Import the code anew: a scaler that is fitted at the first call stays in one of its modules."""
-        for name, module in list(sys.modules.items()):
-            if str(getattr(module, "__dict__", {}).get("__file__")).startswith(f"{self._folder}/"):
-                del sys.modules[name]
+        """Import the code anew."""
         seed_everything("load", seed)
-        return JobCode(self._bundle, self._folder)
+        return imported_anew(self._bundle, self._folder)
 
     def load(self, sample: ColumnTable, seed: int) -> object:
         """Return what ``load`` makes of the sample."""

@@ -25,6 +25,8 @@ from torch.nn.parameter import is_lazy
 from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, parse_bundle
 from agent.drivers.processes.blocking_channel import BlockingChannel
 from agent.foundation.errors import Malformed, UsageError
+from agent.serving.named.model_names import NOTE
+from agent.serving.onnx.metadata_props import encoded_notes
 from agent.training.built_in_metrics import all_metrics
 from agent.training.code_report_filter import (
     BASE_DIFFERS,
@@ -62,6 +64,7 @@ from agent.training.trainer_messages import (
     Written,
 )
 from agent.wire.catalog_documents import Job
+from agent.wire.data_report import COLUMNS_MAX, ColumnInfo
 from agent.workers.aggregation.parameter_files import (
     FILE_BYTES_MAX,
     Parameters,
@@ -97,6 +100,8 @@ from agent.workers.training.hugging_face.fine_tuned import (
 from agent.workers.training.job_code import JobCode, site_arguments, takes_table
 from agent.workers.training.load_check import check_load
 from agent.workers.training.metrics_validation import compared, differing, results
+from agent.workers.training.naming.name_search import find_names
+from agent.workers.training.naming.row_tables import Sample, kept_rows, made_up_sample, real_sample
 from agent.workers.training.recipes import shipped as recipes
 from agent.workers.training.seeding import seed_everything, seed_secretly
 from agent.workers.training.start_parameters import start_from
@@ -165,6 +170,8 @@ class Trainer:
         self._data: LocalData | None = None
         self._tables: tuple[ColumnTable, ColumnTable] | None = None
         """Samples to train on, and those held out."""
+        self._kept: ColumnTable | None = None
+        """A few rows as they were before ``load``, for the names of the exported model."""
         self._use = DataUse()
         self._loaded: tuple[Any, Any] = (None, None)
         """What the job's code has made of the tables."""
@@ -210,8 +217,8 @@ class Trainer:
                     self._place(file)
                 )
                 return Written()
-            case ExportRequest(file=file), [parameters]:
-                return self._export(file, parameters)
+            case ExportRequest(file=file, columns=columns), [parameters]:
+                return self._export(file, parameters, columns)
             case _:
                 raise AssertionError(
                     f"{type(message).__name__} with {len(descriptors)} descriptors"
@@ -233,6 +240,7 @@ class Trainer:
                     advanced=self._report_progress,
                 )
             self._data, self._use = prepare.data, DataUse(self._tables)
+            self._kept = kept_rows(self._tables[0]) if prepare.job.code else None
         self._job, self._share, self._secret = prepare.job, self._bundle.share, prepare.secret
         if self._tables is None:
             return PrepareReply(0, 0)
@@ -484,7 +492,7 @@ class Trainer:
             self._reported_at = now
             self._on_progress(TrainProgress(done, self._tables[0].count if self._tables else 1))
 
-    def _export(self, file: str, descriptor: int) -> Written:
+    def _export(self, file: str, descriptor: int, columns: Sequence[ColumnInfo]) -> Written:
         parameters = read(descriptor)
         model = self._model(parameters, before=0)  # others may get it: without what stays here
         if kind := self._prepared_job().publish_as:
@@ -500,8 +508,26 @@ class Trainer:
             assert load is not None, "every recipe has one"
             inputs, output = {"image": load(table)[0].float()}, "logits"
         content, error_max = to_onnx(model, inputs, output)
-        self._place(file).write_bytes(content)
-        return Written(error_max, mixes_rows(model, inputs))
+        written = Written(error_max, mixes_rows(model, inputs))
+        with self._place(file).open("wb") as out:
+            out.write(content)
+            if self._prepared_job().code:
+                out.write(encoded_notes({NOTE: self._names(model, inputs, columns)}))
+        return written
+
+    def _names(self, model: nn.Module, inputs: Inputs, columns: Sequence[ColumnInfo]) -> str:
+        """Return the note with the model's columns and classes; ``columns``: those that the sites have reported."""
+        bundle, code = self._bundle, self._loaded_code()
+        assert bundle is not None, "prepared together with the job"
+
+        def sample() -> Sample:
+            own = {one.name for one in self._use.columns}
+            if self._kept and self._data and all(one.name in own for one in columns[:COLUMNS_MAX]):
+                return real_sample(self._kept, bundle, is_folder=Path(self._data.path).is_dir())
+            return made_up_sample(columns, bundle, next(iter(inputs.values())).shape)
+
+        digest = self._prepared_job().code
+        return find_names(model, inputs, code, bundle, self._source, sample, digest).written()
 
     def _example(self, model: nn.Module, missing: str = NO_EXAMPLE, rows: int = 1) -> Inputs:
         """Return an input for the model: from the code's ``example``, or else the first held-out ``rows``.

@@ -20,7 +20,10 @@ def admin(tmp_path):
         permission = SimpleNamespace(approved=dict.fromkeys(approved, 1.0))
         jobs = SimpleNamespace(machines={}, is_whole=lambda _: True)
         catalog = Catalog()
-        site = SimpleNamespace(site_jobs=jobs, code_permission=permission, catalog=catalog)
+        versions = SimpleNamespace(all_versions=dict)
+        site = SimpleNamespace(
+            site_jobs=jobs, code_permission=permission, catalog=catalog, versions=versions
+        )
         return AdminCode(SimpleNamespace(site=site), None, blobs)
 
     blobs = BlobStore(tmp_path / "blobs", reserve_bytes=0)

@@ -1,12 +1,15 @@
 """What a model gets of each row, with the real readers and conversions, and a function in the worker's place."""
 
 import json
+import struct
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from agent.serving.datatypes import DATATYPES
 from agent.serving.model_signature import Signature, TensorSpec
+from agent.serving.named.model_names import NOTE, Column, ModelNames, Prediction, Term
 from agent.serving.python_function_signature import kinds_of
 from agent.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import Rollout
@@ -62,6 +65,26 @@ def test_one_tensor_gets_the_columns_in_the_order_given(data: LocalData, batch: 
     found = measure(data, Rollout(target="ill", inputs=("dose", "age")), [model])
     assert model.given["x"] == f"[{', '.join(['[1.5, NaN]'] * max(1, batch))}]"
     assert found.rows == found.right
+
+
+def test_a_trained_model_gets_the_columns_that_it_names(tmp_path: Path):
+    (tmp_path / "rows.csv").write_text("day;dose;note;ill\n" + "14.01.1970;1,5;a;yes\n" * 40)
+    names = ModelNames(
+        (Column("dose", "number"), Column("day", "date")), Prediction(0, ("no", "yes"), is_logits=True),
+        {"x": (Term("dose", 2), Term("day"))},
+    )  # fmt: skip
+
+    class Trained(Recorder):
+        def infer(self, body, json_bytes):
+            assert struct.unpack("<2f", body[json_bytes:]) == (3, 13)
+            return [(b'{"outputs": [{"name": "scores", "shape": [1, 2], "data": [0, 1]}]}', None)]
+
+    model = Trained(x=("FP32", (-1, 2)))
+    model.signature = replace(model.signature, notes=((NOTE, names.written()),))
+    found = measure(
+        LocalData(str(tmp_path / "rows.csv"), holdout=0.5), Rollout(target="ill"), [model]
+    )
+    assert found.rows == found.right > 0
 
 
 def test_rows_that_fail_are_wrong_and_only_the_log_says_why(data: LocalData, capsys):

@@ -15,6 +15,7 @@ import torch
 from safetensors.torch import load_file, save_file
 
 from agent.bundles.code_bundle import Classes, CodeBundle, SourceFile
+from agent.serving.named.model_names import Term, read_names
 from agent.training.trainer_messages import (
     AttemptFailed,
     CheckReply,
@@ -28,6 +29,7 @@ from agent.training.trainer_messages import (
     TrainReply,
     TrainRequest,
 )
+from agent.wire.data_report import ColumnInfo
 from agent.workers.aggregation.parameter_files import parse
 from agent.workers.training.trainer import CODE_PREFIX, Trainer
 from tests.unit.workers.recipes_bench import JOB
@@ -287,6 +289,31 @@ def evaluate(model, data):
     graph = onnx.load(tmp_path / "model.onnx").graph
     weights = {one.name: onnx.numpy_helper.to_array(one) for one in graph.initializer}
     assert any(one.shape in {(3, 2), (2, 3)} and (one == 7.0).all() for one in weights.values())
+
+
+def test_a_site_without_the_data_names_the_columns_that_others_have_reported(
+    tmp_path: Path, data: LocalData
+) -> None:
+    main = MAIN.replace(
+        '"right": ((model(data[0]) > 0) == data[1].bool()).float().mean()',
+        '"logits": model(data[0]), "targets": data[1]',
+    )
+    main += "\ndef example():\n    return torch.zeros(1, 2)"
+    trained(tmp_path, data, main=main)
+    columns = (
+        ColumnInfo("age", "numbers"),
+        ColumnInfo("bmi", "numbers"),
+        ColumnInfo("ill", "classes"),
+    )
+    asked(
+        prepared(tmp_path, None, main), ExportRequest("model.onnx", columns=columns), tmp_path / "1"
+    )
+    (note,) = onnx.load(tmp_path / "model.onnx").metadata_props
+    names = read_names(note.value)
+    assert (names.terms, names.prediction.classes) == (
+        {"rows": (Term("age"), Term("bmi"))},
+        ("no", "yes"),
+    )
 
 
 def test_files_may_be_written_as_usual(tmp_path: Path) -> None:

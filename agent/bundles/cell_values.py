@@ -1,0 +1,68 @@
+"""What the text of a cell means; the same in a data set and in a request to the trained model."""
+
+import re
+import unicodedata
+from collections.abc import Mapping, Sequence
+from decimal import Decimal, InvalidOperation
+
+MISSING = frozenset(
+    ("", "na", "n/a", "nan", "null", "none", "-", "--", "?", ".", r"\n", "#n/a", "#nv")
+)
+"""What programs and people write in a cell without a value, in lower case."""
+TRUTH: Mapping[str, float] = dict.fromkeys(
+    ("true", "wahr", "vrai", "verdadero", "verdadeiro", "vero", "waar"), 1.0
+) | dict.fromkeys(("false", "falsch", "faux", "falso", "onwaar"), 0.0)
+"""Spreadsheets write these words in the language of their user."""
+OTHERS = "*"
+
+
+def composed(cells: str) -> str:
+    """Return text as the table has it: macOS stores accents as separate characters, and web pages have no-break spaces."""
+    return cells if cells.isascii() else unicodedata.normalize("NFC", cells).replace("\xa0", " ")
+
+
+def plain(cells: str) -> str:
+    """Return joined cells as readings take them: in lower case, with full-width digits as digits."""
+    if not cells.isascii():
+        # Unicode's compatibility forms leave minus sign and apostrophe as they are.
+        cells = unicodedata.normalize("NFKC", cells).replace("\u2212", "-").replace("\u2019", "'")
+    return cells.lower()
+
+
+class ClassNumbers:
+    """The declared classes of one column."""
+
+    def __init__(self, names: Sequence[str]) -> None:
+        """``names``: in the order of their numbers; none if the job declares none."""
+        self._exact = {name.strip(): number for number, name in enumerate(names)}
+        self._similar = {_key(name): number for number, name in enumerate(names)}
+        if len(self._similar) < len(names):  # some differ in letter case only
+            self._similar = {}
+
+    def number(self, cell: str) -> int:
+        """Return the number of the class in ``cell``; -1 if it is not declared.
+
+        The class of missing values is ``""``, and that of all values that are not declared ``"*"``.
+        """
+        cell = cell.strip()
+        if (found := self._exact.get(cell, self._similar.get(_key(cell), -1))) >= 0:
+            return found
+        others = self._exact.get(OTHERS, -1)
+        return self._exact.get("", others) if cell.lower() in MISSING else others
+
+    def is_for_others(self, number: int) -> bool:
+        """Whether this is the class of all values that are not declared."""
+        return number == self._exact.get(OTHERS)
+
+
+def _key(text: str) -> str | Decimal:
+    """Return what equal classes have in common, whatever program wrote them: 1, 1.0 and true.
+
+    Programs write months and folders as ``01``, but pad no fraction. So ``038.9`` is a code, and another one than ``38.9``.
+    """
+    found = plain(text).strip()
+    try:
+        number = Decimal(TRUTH.get(found, found))
+    except InvalidOperation:
+        return found
+    return number if number.is_finite() and not re.match(r"0\d+\.", found) else found

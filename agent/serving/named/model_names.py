@@ -1,0 +1,186 @@
+"""The note of a trained model: its columns, how they become its inputs, and what its output means."""
+
+import math
+from collections.abc import Mapping
+from dataclasses import MISSING, dataclass, field, fields, is_dataclass
+from functools import cached_property, lru_cache
+from typing import Any, Final, TypeAlias
+
+import orjson
+
+from agent.bundles.cell_values import ClassNumbers
+from agent.foundation.errors import Malformed
+from agent.serving.model_signature import Signature, signature_of_metadata
+
+NOTE: Final = "atoll.names"
+NOTE_BYTES_MAX: Final = 36_000
+"""As a string in JSON; with the other notes it fits into the 64 KiB of a model's metadata."""
+KNOWN_MAX: Final = 256
+"""Notes that are kept after they were read; more than the trained models in use at a site."""
+NUMBER, INTEGER, DATE, CLASS, TEXT, IMAGE = "number", "integer", "date", "class", "text", "image"
+
+Cell: TypeAlias = float | str
+"""As the table has it: a class is its number, a date its days since 1970, and a missing number NaN."""
+
+
+@dataclass(frozen=True)
+class Column:
+    """A column that the model needs."""
+
+    name: str
+    type: str
+    form: str = ""
+    """How ``load`` gets it, if not as usual: ``float64``; ``file`` for a text that is not stripped; an image's kind."""
+    classes: tuple[str, ...] = ()
+    may_be_missing: bool = False
+
+    @cached_property
+    def numbers(self) -> ClassNumbers:
+        """The numbers of its classes."""
+        return ClassNumbers(self.classes)
+
+
+@dataclass(frozen=True, slots=True)
+class Term:
+    """One element of an input: a constant, a multiple of a column plus a constant, or a value for each class."""
+
+    column: str = ""
+    scale: float = 1.0
+    offset: float = 0.0
+    missing: float | None = None
+    """Its value if the cell is missing; None: NaN."""
+    by_class: tuple[float, ...] = ()
+
+    def value(self, row: Mapping[str, Any]) -> float:
+        """Compute it for a row."""
+        if not self.column:
+            return self.offset
+        cell: float = row[self.column]
+        if self.by_class:
+            return self.by_class[int(cell)]
+        if math.isnan(cell):
+            return math.nan if self.missing is None else self.missing
+        is_unchanged = self.scale == 1 and not self.offset  # long integers keep their digits
+        return cell if is_unchanged else self.scale * cell + self.offset
+
+
+@dataclass(frozen=True, slots=True)
+class Prediction:
+    """What one output of the model means: scores of ``classes``, or ``values``."""
+
+    output: int
+    """Its place among the outputs."""
+    classes: tuple[str, ...] = ()
+    """Two classes may have one score, that of the second."""
+    is_logits: bool = False
+    """False: the scores are probabilities."""
+    values: tuple[Term, ...] = ()
+    """For each element, the column that it predicts; scale and offset lead to that column's unit."""
+
+
+@dataclass(frozen=True)
+class ModelNames:
+    """The note."""
+
+    columns: tuple[Column, ...] = ()
+    prediction: Prediction | None = None
+    """None: the outputs are returned as they are."""
+    terms: Mapping[str, tuple[Term, ...]] = field(default_factory=dict)
+    """The elements of a row of each input; empty if the code has to compute them."""
+    code: str = ""
+    """Digest of that code."""
+    unused: tuple[tuple[Column, Cell], ...] = ()
+    """Columns that the code reads and the model does not need, such as the target, each with a made-up cell."""
+    tensors_only: str = ""
+    """Why it has no columns."""
+
+    def written(self) -> str:
+        """Return the note's text."""
+        return orjson.dumps(self, _without_defaults, orjson.OPT_PASSTHROUGH_DATACLASS).decode()
+
+
+def fits(note: str) -> bool:
+    """Whether a note is short enough for a model's metadata."""
+    return len(orjson.dumps(note)) <= NOTE_BYTES_MAX
+
+
+def names_of(signature: Signature) -> ModelNames | None:
+    """Return the names of a model; None if it has none that this version can read."""
+    return next((read_names(text) for key, text in signature.notes if key == NOTE), None)
+
+
+@lru_cache(KNOWN_MAX)
+def read_names(note: str) -> ModelNames | None:
+    """Read a note, which any pushed file may have; None if it is something else."""
+    try:
+        found = orjson.loads(note)
+        names = ModelNames(
+            tuple(map(_column, found.get("columns", ()))),
+            _prediction(found["prediction"]) if "prediction" in found else None,
+            {name: tuple(map(_term, some)) for name, some in found.get("terms", {}).items()},
+            str(found.get("code", "")),
+            tuple((_column(one), cell) for one, cell in found.get("unused", ())),
+            str(found.get("tensors_only", "")),
+        )
+    except (AttributeError, LookupError, TypeError, ValueError):
+        return None
+    return names if _is_consistent(names) else None
+
+
+@lru_cache(KNOWN_MAX)
+def needs_code(metadata: str) -> bool:
+    """Whether the model with this metadata needs its job's code to answer for a row."""
+    try:
+        names = names_of(signature_of_metadata(metadata)) if NOTE in metadata else None
+    except Malformed:
+        return False
+    return names is not None and bool(names.code)
+
+
+def load_version(version: str) -> str:
+    """Name the version that runs the code for a trained one.
+
+    It is a version of the same model, so that the model's tokens and policies hold for it.
+    """
+    return f"{version}-load"[-64:].lstrip("._-")
+
+
+def _without_defaults(value: object) -> dict[str, object]:
+    assert is_dataclass(value), "all else in a note is JSON"
+    return {
+        one.name: found
+        for one in fields(value)
+        if (found := getattr(value, one.name)) != ({} if one.default is MISSING else one.default)
+    }
+
+
+def _column(found: Any) -> Column:
+    return Column(
+        str(found["name"]), str(found["type"]), str(found.get("form", "")),
+        tuple(map(str, found.get("classes", ()))), bool(found.get("may_be_missing")),
+    )  # fmt: skip
+
+
+def _term(found: Any) -> Term:
+    missing = found.get("missing")
+    return Term(
+        str(found.get("column", "")), float(found.get("scale", 1)), float(found.get("offset", 0)),
+        None if missing is None else float(missing), tuple(map(float, found.get("by_class", ()))),
+    )  # fmt: skip
+
+
+def _prediction(found: Any) -> Prediction:
+    return Prediction(
+        int(found["output"]), tuple(map(str, found.get("classes", ()))),
+        bool(found.get("is_logits")), tuple(map(_term, found.get("values", ()))),
+    )  # fmt: skip
+
+
+def _is_consistent(names: ModelNames) -> bool:
+    sizes = {one.name: len(one.classes) for one in names.columns if one.type not in (TEXT, IMAGE)}
+    terms = (one for some in names.terms.values() for one in some if one.column)
+    return (
+        all(one.type in (NUMBER, INTEGER, DATE, CLASS, TEXT, IMAGE) for one in names.columns)
+        and all(sizes.get(one.column) == len(one.by_class) for one in terms)
+        and (not names.columns or bool(names.terms) != bool(names.code))
+    )

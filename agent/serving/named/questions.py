@@ -1,0 +1,255 @@
+"""Tells a request with rows, a text or an image from one with tensors, and converts it and its answer.
+
+Rule: numbers in lists, alone or under the names of the model's inputs, are tensors.
+"""
+
+import re
+from array import array
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from math import prod
+from typing import Any, Final
+
+import orjson
+
+from agent.foundation.errors import AtollError, UsageError
+from agent.serving.error_responses import TooLarge
+from agent.serving.form_data import (
+    MULTIPART,
+    URLENCODED,
+    FormField,
+    read_multipart,
+    read_urlencoded,
+)
+from agent.serving.json_with_nan import read_json
+from agent.serving.model_signature import Signature
+from agent.serving.named.answers import named_answer
+from agent.serving.named.model_names import IMAGE, TEXT, ModelNames, names_of
+from agent.serving.named.rows import Row, RowReader
+from agent.serving.plain_input_conversion import JSON_BYTES_MAX, parsed_json
+from agent.serving.plain_output_conversion import JSON, Converted, plain_response
+
+ROWS_MAX: Final = 10_000
+VALUES_MAX: Final = 200_000
+"""Elements that the gateway computes for a request. It answers nobody else meanwhile, some 50 ms."""
+ARRAY_CODES: Final = {
+    "FP32": "f", "INT64": "q", "INT32": "i", "INT16": "h", "INT8": "b", "UINT8": "B", "BOOL": "B",
+}  # fmt: skip
+_NUMBERS: Final = re.compile(rb'\s*(?:\{\s*"([^"\\]{1,200})"\s*:\s*)?\[[\s\[]{0,200}[-\d]')
+"""How most tensors begin; it spares them being parsed twice."""
+_NO_JSON: Final = object()
+
+
+@dataclass(frozen=True, slots=True)
+class Question:
+    """The checked rows of a request."""
+
+    names: ModelNames
+    signature: Signature
+    rows: Sequence[Row]
+    is_list: bool
+    """The client has sent a list, and gets one."""
+
+    @property
+    def needs_code(self) -> bool:
+        """Whether the job's code has to compute the model's inputs."""
+        return bool(self.names.code)
+
+    def for_code(self) -> list[FormField]:
+        """Return the inputs of the version that runs it (``agent.workers.job_load``)."""
+        files = [cell for cell in self.rows[0].values() if isinstance(cell, bytes)]
+        rows = [
+            {name: cell for name, cell in row.items() if not isinstance(cell, bytes)}
+            for row in self.rows
+        ]
+        task = {
+            "names": replace(self.names, prediction=None).written(),
+            "inputs": [
+                (one.name, one.datatype.name, one.shape[1:]) for one in self.signature.inputs
+            ],
+            "rows": rows,
+        }
+        return [FormField("task", orjson.dumps(task)), *(FormField("image", one) for one in files)]
+
+    def request(self, from_code: bytes = b"") -> tuple[bytes, int]:
+        """Return the protocol's request and the length of its JSON part; ``from_code``: the bytes of all inputs.
+
+        Raises:
+            UsageError: a value is too large for the model's input.
+        """
+        inputs, prediction = [], self.names.prediction
+        for spec in self.signature.inputs:
+            shape = (len(self.rows), *spec.shape[1:])
+            size = {"binary_data_size": prod(shape) * spec.datatype.element_bytes}
+            inputs.append(
+                {
+                    "name": spec.name,
+                    "datatype": spec.datatype.name,
+                    "shape": shape,
+                    "parameters": size,
+                }
+            )
+        outputs = self.signature.outputs
+        if prediction is not None:
+            outputs = outputs[prediction.output : prediction.output + 1]
+        header = orjson.dumps(
+            {"inputs": inputs, "outputs": [{"name": one.name} for one in outputs]}
+        )
+        return header + (from_code if self.needs_code else self._computed()), len(header)
+
+    def _computed(self) -> bytes:
+        parts = []
+        try:
+            for spec in self.signature.inputs:
+                code, terms = ARRAY_CODES[spec.datatype.name], self.names.terms[spec.name]
+                values = [term.value(row) for row in self.rows for term in terms]
+                parts.append(array(code, values if code == "f" else map(round, values)).tobytes())
+        except KeyError:
+            raise AtollError("the model's inputs do not fit the names in its file") from None
+        except (OverflowError, ValueError):
+            raise UsageError("a value is out of range for the model's input") from None
+        return b"".join(parts)
+
+    def response(self, body: bytes, json_bytes: int | None) -> Converted:
+        """Convert the model's response.
+
+        Raises:
+            AtollError: as ``plain_response`` and ``named_answer``.
+        """
+        plain = plain_response(body, json_bytes, self.signature)
+        if self.names.prediction is None:
+            return plain
+        answers = [named_answer(self.names.prediction, _flat(one)) for one in read_json(plain.body)]
+        return Converted(JSON, orjson.dumps(answers if self.is_list else answers[0]))
+
+
+def read_question(body: bytes, content_type: str, signature: Signature) -> Question | None:
+    """Return the rows in a request; None if it has tensors, or the model has no names.
+
+    Raises:
+        UsageError: the rows do not fit the model; the text names the row and the column.
+    """
+    if (names := names_of(signature)) is None:
+        return None
+    given = _Body(names, signature).rows(body, content_type)
+    if given is None:
+        return None
+    if not names.columns:
+        inputs = ", ".join(one.name for one in signature.inputs)
+        raise UsageError(
+            f"model {signature.name!r} takes only tensors ({inputs})", why=names.tensors_only
+        )
+    rows = given if isinstance(given, list) else [given]
+    _check_count(len(rows), names)
+    reader, found = RowReader(names), []
+    for number, row in enumerate(rows, 1):
+        try:
+            found.append(reader.read(row))
+        except UsageError as error:
+            where = f"row {number}: " if rows is given else ""
+            raise UsageError(where + error.what, why=error.why, mend=error.mend) from None
+    return Question(names, signature, found, rows is given)
+
+
+def _check_count(rows: int, names: ModelNames) -> None:
+    most = min(ROWS_MAX, VALUES_MAX // max(1, sum(map(len, names.terms.values()))))
+    if any(one.type == IMAGE for one in names.columns):
+        most = 1
+    if not rows:
+        raise UsageError("the list has no rows")
+    if rows > most:
+        raise TooLarge(
+            f"{rows} rows are too many",
+            why=f"this model takes {most}",
+            mend="send several requests",
+        )
+
+
+class _Body:
+    """Finds the rows in a body."""
+
+    def __init__(self, names: ModelNames, signature: Signature) -> None:
+        self._names, self._inputs = names, {one.name for one in signature.inputs}
+        is_single = len(names.columns) == 1 and names.columns[0].type in (TEXT, IMAGE)
+        self._only = names.columns[0].name if is_single else ""
+        """The column that a body without names is for."""
+
+    def rows(self, body: bytes, content_type: str) -> dict[str, Any] | list[dict[str, Any]] | None:
+        """Return one row or a list of them, as they were sent; None for tensors."""
+        plain_type = content_type.partition(";")[0].strip().lower()
+        if plain_type == MULTIPART:
+            return self._of_form(read_multipart(body, content_type))
+        start = None if self._only else _NUMBERS.match(body)
+        if start and (start[1] is None or start[1].decode(errors="replace") in self._inputs):
+            return None
+        is_json = plain_type == JSON or plain_type.endswith("+json")
+        value = self._parsed(body, is_json=is_json)
+        if value is not _NO_JSON:
+            return self._of_json(value)
+        fields = read_urlencoded(body) if plain_type == URLENCODED else []
+        knows = RowReader(self._names).knows
+        known = [one.name in self._inputs or knows(one.name) for one in fields]
+        if fields and (all(known) or not self._only):
+            return self._of_form(fields)
+        return {self._only: body} if self._only and body else {}
+
+    def _parsed(self, body: bytes, *, is_json: bool) -> Any:
+        """Return the value of a body that is JSON; a bare number or word is rather the model's text."""
+        is_structured = body[:JSON_BYTES_MAX].lstrip()[:1] in (b"{", b"[")
+        if not body or (self._only and not is_json and not is_structured):
+            return _NO_JSON
+        try:
+            return parsed_json(body)
+        except ValueError as error:
+            if is_json or (is_structured and not self._only):
+                raise UsageError("the body is not JSON", why=str(error)) from None
+            return _NO_JSON
+
+    def _of_json(self, value: Any) -> dict[str, Any] | list[dict[str, Any]] | None:
+        if self._is_tensor(value) or (isinstance(value, dict) and self._are_tensors(value)):
+            return None
+        if isinstance(value, list):
+            return [self._row(one) for one in value]
+        return self._row(value)
+
+    def _row(self, value: Any) -> dict[str, Any]:
+        if isinstance(value, dict):
+            return value
+        if self._only or not self._names.columns:
+            return {self._only: value}
+        raise UsageError(
+            "a row is not a JSON object with the names of columns",
+            why=RowReader(self._names).described(),
+        )
+
+    def _of_form(self, fields: Sequence[FormField]) -> dict[str, Any] | None:
+        row = {one.name: one.content for one in fields}
+        if row.keys() <= self._inputs and self._are_tensors(
+            {name: self._parsed_field(content) for name, content in row.items()}
+        ):
+            return None
+        if len(row) < len(fields):
+            raise UsageError("the form has a field twice", mend="send several rows as a JSON list")
+        return row
+
+    def _parsed_field(self, content: bytes) -> Any:
+        try:
+            return self._parsed(content, is_json=False)
+        except UsageError:
+            return _NO_JSON
+
+    def _are_tensors(self, given: Mapping[str, Any]) -> bool:
+        if not given or not given.keys() <= self._inputs:
+            return False
+        has_columns = any(map(RowReader(self._names).knows, given))
+        return not has_columns or all(map(self._is_tensor, given.values()))
+
+    def _is_tensor(self, value: Any) -> bool:
+        first = value
+        while isinstance(first, list) and first:
+            first = first[0]
+        return isinstance(first, int | float) and (first is not value or not self._only)
+
+
+def _flat(value: Any) -> list[float]:
+    return [one for part in value for one in _flat(part)] if isinstance(value, list) else [value]

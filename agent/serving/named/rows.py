@@ -1,0 +1,176 @@
+"""Checks the rows of a request against a model's columns, and converts their cells as a data set's are."""
+
+import math
+import re
+from base64 import b64decode
+from collections.abc import Mapping
+from contextlib import suppress
+from datetime import UTC, datetime
+from difflib import get_close_matches
+from typing import Any, Final, TypeAlias
+
+from agent.bundles.cell_values import MISSING, OTHERS, TRUTH, composed
+from agent.bundles.column_kinds import column_name
+from agent.foundation.errors import UsageError
+from agent.serving.input_file_type_detection import describe, may_be_image, text_of
+from agent.serving.named.model_names import (
+    CLASS,
+    DATE,
+    IMAGE,
+    INTEGER,
+    NUMBER,
+    TEXT,
+    Cell,
+    Column,
+    ModelNames,
+)
+
+Row: TypeAlias = dict[str, Cell | bytes]
+"""By the names of the columns; an image is its file."""
+
+NAMES_SHOWN: Final = 30
+SHOWN_CHARS: Final = 40
+FLOAT32_MAX: Final = 3.4e38
+DAY_S: Final = 86_400
+_SURROGATE: Final = re.compile("[\ud800-\udfff]")
+"""JSON can have half of a character, which UTF-8 cannot."""
+_EXPECTED: Final = {
+    NUMBER: "a number", INTEGER: "a whole number", DATE: "a date such as 2024-12-31 or 2024-12-31T23:59:00Z",
+    TEXT: "a text", IMAGE: "an image file (in JSON as base64)",
+}  # fmt: skip
+
+
+class RowReader:
+    """Reads rows for one model."""
+
+    def __init__(self, names: ModelNames) -> None:
+        self._columns = {one.name: one for one in names.columns}
+        self._unused = {one.name for one, _ in names.unused}
+
+    def knows(self, name: str) -> bool:
+        """Whether a row may have this column."""
+        return column_name(name) in self._columns or column_name(name) in self._unused
+
+    def read(self, given: Mapping[str, Any]) -> Row:
+        """Return the cells of a row; ``given``: values of JSON, or the bytes of a form's fields.
+
+        Raises:
+            UsageError: a column is unknown, missing or there twice, or a value does not fit its column.
+        """
+        row: Row = {}
+        for written, value in given.items():
+            name = written if written in self._columns else column_name(written)
+            if name in row:
+                raise UsageError(
+                    f"column {name!r} is given twice", why="letter case does not matter"
+                )
+            if (column := self._columns.get(name)) is not None:
+                row[name] = _cell(column, value)
+            elif name not in self._unused:
+                similar = get_close_matches(name[: 2 * SHOWN_CHARS], self._columns, 1)
+                raise UsageError(
+                    f"unknown column {written!r:.80}", why=self.described(),
+                    mend=f"did you mean {similar[0]!r}?" if similar else "leave it out",
+                )  # fmt: skip
+        if len(row) < len(self._columns):
+            missing = [one for one in self._columns.values() if one.name not in row]
+            are_nullable = all(one.may_be_missing for one in missing)
+            raise UsageError(
+                f"missing column{'s' * (len(missing) > 1)} {_listed([one.name for one in missing])}",
+                why=self.described(),
+                mend="send null for a value that is not known" if are_nullable else "",
+            )
+        return row
+
+    def described(self) -> str:
+        """Say which columns the model takes."""
+        return f"the model takes {_listed([*self._columns])}"
+
+
+def _listed(names: list[str]) -> str:
+    more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
+    return ", ".join(map(repr, names[:NAMES_SHOWN])) + more
+
+
+def _cell(column: Column, given: Any) -> Cell | bytes:
+    if column.type == IMAGE:
+        return _image(column, given)
+    value = _of_field(column, given) if isinstance(given, bytes) else given
+    if isinstance(value, float) and math.isnan(value):
+        value = None
+    found: Cell | None = None
+    if column.type == CLASS:
+        found = _class(column, value)
+    elif column.type == TEXT:
+        if isinstance(value, str) and not _SURROGATE.search(value):
+            found = value if column.form == "file" else composed(value).strip()
+    elif value is None:
+        if not column.may_be_missing:
+            raise _wrong(column, None, "the model cannot answer without it")
+        found = math.nan
+    else:
+        found = _days(value) if column.type == DATE else _number(column, value)
+    if found is None:
+        raise _wrong(column, value)
+    return found
+
+
+def _of_field(column: Column, content: bytes) -> Any:
+    """Return the value of JSON that a form's field stands for."""
+    if (text := text_of(content)) is None:
+        raise _wrong(column, content)
+    if column.type in (TEXT, CLASS):
+        return text
+    if (word := text.strip().lower()) in MISSING:
+        return None
+    for convert in (int, float) if column.type != DATE else ():
+        with suppress(ValueError):
+            return convert(TRUTH.get(word, word))
+    return text
+
+
+def _number(column: Column, value: Any) -> float | None:
+    if not isinstance(value, int | float) or not abs(value) <= FLOAT32_MAX:
+        return None
+    if column.type == NUMBER:
+        return float(value)
+    return int(value) if value == int(value) and -(2**63) <= value < 2**63 else None
+
+
+def _days(value: Any) -> float | None:
+    try:
+        moment = datetime.fromisoformat(value.strip())
+    except (AttributeError, ValueError):
+        return None
+    return moment.replace(tzinfo=moment.tzinfo or UTC).timestamp() / DAY_S
+
+
+def _class(column: Column, value: Any) -> int | None:
+    if isinstance(value, list | dict):
+        return None
+    number = column.numbers.number("" if value is None else composed(str(value)))
+    return number if number >= 0 else None
+
+
+def _image(column: Column, given: Any) -> bytes:
+    content = given
+    if isinstance(given, str):
+        with suppress(ValueError):
+            content = b64decode(given.rpartition(";base64,")[2], validate=True)
+    if not isinstance(content, bytes) or not may_be_image(content):
+        raise _wrong(column, content)
+    return content
+
+
+def _wrong(column: Column, given: Any, why: str = "") -> UsageError:
+    classes = [one for one in column.classes if one != OTHERS]
+    expected = _EXPECTED.get(column.type) or f"one of {_listed(classes)}"
+    if isinstance(given, bytes):
+        shown = describe(given)
+    elif isinstance(given, list | dict):
+        shown = "a list" if isinstance(given, list) else "an object"
+    elif isinstance(given, str):
+        shown = f"the text {given[:SHOWN_CHARS]!r}"
+    else:
+        shown = "null" if given is None else str(given).lower()[:SHOWN_CHARS]
+    return UsageError(f"column {column.name!r}: expected {expected}, given {shown}", why=why)

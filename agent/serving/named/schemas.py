@@ -1,0 +1,52 @@
+"""JSON schemas of the rows that a trained model takes, and of its answers, for its OpenAPI document."""
+
+from typing import Any, Final
+
+from agent.bundles.cell_values import OTHERS
+from agent.serving.named.model_names import (
+    DATE,
+    IMAGE,
+    INTEGER,
+    NUMBER,
+    Column,
+    ModelNames,
+    Prediction,
+)
+
+_CELLS: Final[dict[str, dict[str, Any]]] = {
+    NUMBER: {"type": "number"},
+    INTEGER: {"type": "integer"},
+    DATE: {"type": "string", "description": "ISO 8601, such as 2024-12-31 or 2024-12-31T23:59:00Z"},
+}
+
+
+def row_schema(names: ModelNames, *, is_form: bool = False) -> dict[str, Any]:
+    """Describe one row."""
+    return _object({one.name: _cell(one, is_form=is_form) for one in names.columns})
+
+
+def answer_schema(prediction: Prediction) -> dict[str, Any]:
+    """Describe the answer for one row."""
+    if not prediction.classes:
+        return _object({one.column: _CELLS[NUMBER] for one in prediction.values})
+    probabilities = _object(dict.fromkeys(prediction.classes, _CELLS[NUMBER]))
+    return _object({"class": {"enum": prediction.classes}, "probabilities": probabilities})
+
+
+def one_or_several(schema: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the schema, and that of a list of such values."""
+    return [schema, {"type": "array", "items": schema}]
+
+
+def _object(properties: dict[str, Any]) -> dict[str, Any]:
+    return {"type": "object", "properties": properties, "required": [*properties]}
+
+
+def _cell(column: Column, *, is_form: bool) -> dict[str, Any]:
+    if column.type == IMAGE:
+        encoding = {"format": "binary"} if is_form else {"contentEncoding": "base64"}
+        return {"type": "string", "contentMediaType": "image/*", **encoding}
+    if column.classes and OTHERS not in column.classes:
+        return {"type": "string", "enum": column.classes}
+    schema = _CELLS.get(column.type, {"type": "string"})
+    return schema | {"type": [schema["type"], "null"]} if column.may_be_missing else schema

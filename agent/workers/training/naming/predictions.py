@@ -1,0 +1,180 @@
+"""Finds out which column a model predicts, and how its output leads to that column's classes or values.
+
+The job's ``evaluate`` runs with made-up outputs of the model, and shows what it takes them for.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from random import Random
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+from torch.utils.data import Dataset
+
+from agent.serving.named.model_names import INTEGER, NUMBER, Column, Prediction
+from agent.training.trainer_messages import AttemptFailed
+from agent.workers.data.column_table import ColumnTable
+from agent.workers.training.metrics_validation import OUTPUTS
+from agent.workers.training.model_outputs import named_tensors, prediction
+from agent.workers.training.naming.linear_terms import (
+    STEP,
+    confirms,
+    fit_terms,
+    inverted,
+    is_close,
+)
+from agent.workers.training.naming.preprocessing import Preprocessing, replaced_forward
+from agent.workers.training.naming.row_tables import Row, made_up_numbers
+
+TRIALS = 12
+
+
+class Targets:
+    """The targets of single rows, and the output that is compared with them."""
+
+    def __init__(
+        self,
+        code: Preprocessing,
+        table: Callable[[Row], ColumnTable],
+        model: nn.Module,
+        output: object,
+        row: Row,
+    ) -> None:
+        """``table`` makes one of a row. ``output``: what ``model`` returns for ``row``."""
+        self._code, self._table, self._model, self._output, self._row = (
+            code,
+            table,
+            model,
+            output,
+            row,
+        )
+        self._place = -1
+        """Of the prediction among the outputs; -1: it is not clear."""
+        self._scores = torch.zeros(1, 0)
+        with suppress(AttemptFailed):
+            self._scores = prediction(output).clone()
+            tensors = [one for _, one in named_tensors(output)]
+            self._place = [one is prediction(output) for one in tensors].index(True)
+        found = self._evaluated(row, self._scores)
+        self._kind = next((one for one in OUTPUTS if one in found and "targets" in found), "")
+        """What the code's own ``evaluate`` returns for the built-in metrics; empty: nothing."""
+
+    def of(self, row: Row) -> Tensor | None:
+        """Return the targets of a row as a list of float64; None if the code has none for it."""
+        found = self._raw(row)
+        return None if found is None else found.detach().cpu().double().flatten()
+
+    def prediction(
+        self, targets: Sequence[Column], base: Row, rows: Sequence[Row]
+    ) -> Prediction | None:
+        """Return what the output means; None if that cannot be shown.
+
+        ``targets``: the columns that they come from. ``base``: a row with made-up numbers. ``rows``: real ones.
+        """
+        raw = self._raw(self._row)
+        if raw is None or self._place < 0 or len(self._scores) != 1 or not targets:
+            return None
+        kind = self._kind
+        if self._code.evaluate is None:
+            kind = "values" if raw.is_floating_point() else "logits"
+        if kind == "values":
+            return self._values(targets, base, rows)
+        if len(targets) > 1 or raw.numel() != 1 or (is_logits := self._is_logits(kind)) is None:
+            return None
+        classes = self._classes(targets[0], max(2, self._scores.numel()))
+        return Prediction(self._place, classes, is_logits) if classes else None
+
+    def _classes(self, column: Column, count: int) -> tuple[str, ...]:
+        """Return the class for each number that the targets have; none unless that is exactly one."""
+        cells = dict(enumerate(column.classes))
+        if column.type in (NUMBER, INTEGER):  # classes that the data has as numbers
+            cells = {number: str(number) for number in range(-1, count + 2)}
+        found: list[list[str]] = [[] for _ in range(count)]
+        for cell, name in cells.items():
+            target = self.of(self._row | {column.name: cell})
+            if target is not None and target.numel() == 1 and float(target) in range(count):
+                found[int(target)].append(name)
+        return tuple(one[0] for one in found) if all(len(one) == 1 for one in found) else ()
+
+    def _is_logits(self, kind: str) -> bool | None:
+        """Whether the scores are logits or probabilities; None if they are something else, or it is not known."""
+        is_single = self._scores.numel() == 1
+        if not self._kind:
+            if is_single:
+                return None  # it may have been trained as a logit, a probability or a value
+            are_shares = (self._scores >= 0).all() and is_close(self._scores.sum(), torch.ones(()))
+            return not are_shares
+        generator = torch.Generator().manual_seed(1)
+        scores = torch.rand(self._scores.shape, generator=generator) + 0.1
+        scores /= 2 if is_single else scores.sum()
+        found = self._returned(scores)
+        if found is None:
+            return None
+        for is_logits in (True, False):
+            wanted = _probabilities(scores, is_logits=is_logits)
+            given = _probabilities(found, is_logits=kind == "logits")
+            if given.shape == wanted.shape and torch.allclose(given, wanted, 1e-3, 0):
+                return is_logits
+        return None
+
+    def _values(
+        self, targets: Sequence[Column], base: Row, rows: Sequence[Row]
+    ) -> Prediction | None:
+        if any(one.type not in (NUMBER, INTEGER) for one in targets):
+            return None
+        terms, random = fit_terms(targets, base, self.of), Random(1)  # noqa: S311 - not a secret
+        trials = [base | made_up_numbers(targets, random) for _ in range(TRIALS)]
+        if terms is None or not confirms(terms, [*trials, *rows], self.of):
+            return None
+        names = {one.column for one in terms if one.column and one.scale}
+        if not len(names) == len(terms) == self._scores.numel():
+            return None
+        zeros = torch.zeros_like(self._scores)
+        some = torch.linspace(-0.7, 2.3, zeros.numel()).reshape(zeros.shape)
+        start, far, found = map(self._returned, (zeros, zeros + STEP, some))
+        if start is None or far is None or found is None or len(start) != len(terms):
+            return None
+        scales = (far - start) / STEP
+        if not is_close(scales * some.flatten() + start, found):
+            return None
+        values = map(inverted, terms, scales.tolist(), start.tolist())
+        return Prediction(self._place, values=tuple(values))
+
+    def _returned(self, scores: Tensor) -> Tensor | None:
+        """Return what the built-in metrics get if the model gives these scores."""
+        found = self._evaluated(self._row, scores).get(self._kind) if self._kind else scores
+        return None if found is None else torch.as_tensor(found).detach().cpu().double().flatten()
+
+    def _raw(self, row: Row) -> Tensor | None:
+        with suppress(Exception):  # of the job's code, which need not take made-up rows
+            if self._kind:
+                return torch.as_tensor(self._evaluated(row, self._scores)["targets"])
+            return torch.as_tensor(_targets_in(self._code.load(self._table(row))))
+        return None
+
+    def _evaluated(self, row: Row, scores: Tensor) -> Mapping[str, Any]:
+        def answer(*_args: object, **_kwargs: object) -> object:
+            if self._place >= 0:
+                prediction(self._output).data = scores.clone()
+            return self._output
+
+        if self._code.evaluate is not None:
+            # Metrics of the code's own may need more than one row.
+            with suppress(Exception), replaced_forward(self._model, answer):
+                return dict(self._code.evaluate(self._model, self._code.load(self._table(row))))
+        return {}
+
+
+def _targets_in(loaded: Any) -> Any:
+    """Return the targets in what ``load`` has made of one row; raises if it has none in the usual places."""
+    if isinstance(loaded, Dataset):
+        loaded = loaded[0]
+    return loaded["labels"] if isinstance(loaded, Mapping) else loaded[1:][-1]
+
+
+def _probabilities(scores: Tensor, *, is_logits: bool) -> Tensor:
+    scores = scores.double().flatten()
+    if len(scores) == 1:
+        scores = torch.cat([torch.zeros(1) if is_logits else 1 - scores, scores])
+    return scores.softmax(0) if is_logits else scores

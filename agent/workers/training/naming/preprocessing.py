@@ -1,0 +1,67 @@
+"""Runs a job's code from a table up to the first call of the model, and takes the model's inputs from that call."""
+
+import inspect
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from agent.workers.data.column_table import ColumnTable
+from agent.workers.training import default_loop
+
+
+class _Called(BaseException):
+    """Ends ``evaluate`` at its first call of the model; no ``Exception``, which the code might catch."""
+
+
+class Preprocessing:
+    """The functions of one import of a job's code."""
+
+    def __init__(self, function: Callable[[str], Any], inputs: Sequence[str]) -> None:
+        """``function`` returns what the code defines under a name. ``inputs``: the names of the exported model's."""
+        load, evaluate = (
+            one if callable(one) else None for one in map(function, ("load", "evaluate"))
+        )
+        self.load: Callable[[ColumnTable], Any] = load or (lambda table: table)
+        self.evaluate: Callable[[nn.Module, Any], Any] | None = evaluate
+        self._inputs = inputs
+        self._stand_in = nn.Linear(1, 1).eval()  # code may ask a parameter for its device
+
+    def of_table(self, table: ColumnTable, model: nn.Module) -> dict[str, Tensor] | None:
+        """Return the first batch that ``model`` gets; None if it gets none. Raises what the code does."""
+        names = (
+            self._inputs if model is self._stand_in else inspect.signature(model.forward).parameters
+        )
+        try:
+            with replaced_forward(model, _stop), torch.no_grad():
+                (self.evaluate or default_loop.evaluate)(model, self.load(table))
+        except _Called as called:
+            args, kwargs = called.args
+            given: Mapping[str, Any] = dict(zip(names, args, strict=False)) | kwargs
+            found = {name: given.get(name) for name in self._inputs}
+            batch = {
+                name: one for name, one in found.items() if isinstance(one, Tensor) and one.dim()
+            }
+            return batch if len(batch) == len(found) and all(map(len, batch.values())) else None
+        return None
+
+    def of_row(self, table: ColumnTable) -> dict[str, Tensor] | None:
+        """As ``of_table`` for a table of one row, and without the model, which a serving site does not build."""
+        found = self.of_table(table, self._stand_in)
+        return found if found and all(len(one) == 1 for one in found.values()) else None
+
+
+@contextmanager
+def replaced_forward(model: nn.Module, forward: Callable[..., Any]) -> Iterator[None]:
+    """Let ``forward`` answer the calls of the model."""
+    original, model.forward = model.forward, forward
+    try:
+        yield
+    finally:
+        model.forward = original
+
+
+def _stop(*args: object, **kwargs: object) -> None:
+    raise _Called(args, kwargs)

@@ -1,0 +1,193 @@
+"""Rows as plain cells: taken from a site's table or made up, and turned into the table that a job's code gets."""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from io import BytesIO
+from random import Random
+from typing import Any, TypeAlias
+
+import torch
+from torch import Tensor
+
+from agent.bundles import column_kinds
+from agent.bundles.cell_values import OTHERS
+from agent.bundles.code_bundle import CodeBundle, words
+from agent.bundles.column_kinds import column_name
+from agent.foundation.errors import ConfigError, UsageError
+from agent.serving.named.model_names import CLASS, DATE, IMAGE, INTEGER, NUMBER, TEXT, Cell, Column
+from agent.wire.data_report import COLUMNS_MAX, NAME_CHARS_MAX, ColumnInfo
+from agent.workers.data.column_table import ColumnTable, ColumnUnclear
+
+Row: TypeAlias = dict[str, Any]
+"""A ``Cell`` for each column, or the pixels of an image."""
+
+ROWS, IMAGE_ROWS = 16, 4
+COLUMNS_KEPT_MAX = 2000
+"""The names of more do not fit into the note."""
+IMAGE_BYTES_MAX = 4 << 20
+"""Larger photos are thinned out, because each is tried dozens of times."""
+SIDE = 64
+"""Of a made-up image for a model whose input does not show the size."""
+_TYPES = {
+    column_kinds.NUMBERS: NUMBER, column_kinds.EMPTY: NUMBER, column_kinds.DATES: DATE, column_kinds.TEXT: TEXT,
+    column_kinds.CLASSES: CLASS, **dict.fromkeys((*column_kinds.IMAGES, column_kinds.DEEP), IMAGE),
+}  # fmt: skip
+_FORMS = {column_kinds.GREY: "grey", column_kinds.COLOUR: "rgb", column_kinds.IDX: "idx"}
+
+NO_COLUMNS = "the site that has exported it does not know all columns of the data"
+NOT_SENT = "the code reads paths of files or boxes, which a request cannot have"
+MAY_BE_CELLS = "all columns are text, and the code does not name those that it reads"
+
+
+class Unproven(Exception):
+    """The model gets no names; the text is fixed, and has nothing of the data."""
+
+
+@dataclass(frozen=True, slots=True)
+class Sample:
+    """Rows to try the code on."""
+
+    columns: Sequence[Column]
+    rows: Sequence[Row]
+    unfit: Mapping[str, str] = field(default_factory=dict)
+    """Why the model cannot get names if the code reads a column."""
+
+    def read(self, names: Collection[str]) -> list[Column]:
+        """Return the columns that the code has read.
+
+        Raises:
+            Unproven: one cannot be sent, or named.
+        """
+        if reason := next((self.unfit[one] for one in names if one in self.unfit), ""):
+            raise Unproven(reason)
+        return [one for one in self.columns if one.name in names]
+
+
+def kept_rows(table: ColumnTable) -> ColumnTable | None:
+    """Return a few rows from all over a table, whose classes may be sorted; None if it is too wide to be named."""
+    is_of_images = any(_TYPES.get(one.kind) == IMAGE for one in table.infos)
+    count = min(table.count, IMAGE_ROWS if is_of_images else ROWS)
+    rows = [at * table.count // count for at in range(count)]
+    return table.take(rows) if rows and len(table) <= COLUMNS_KEPT_MAX else None
+
+
+def real_sample(table: ColumnTable, bundle: CodeBundle, *, is_folder: bool) -> Sample:
+    """Return the cells of ``kept_rows``."""
+    columns, cells, unfit = [], {}, {}
+    for info in table.infos:
+        try:
+            lazy = table.lazy_images if _TYPES.get(info.kind) == IMAGE else None
+            values = lazy.sample(range(table.count), IMAGE_BYTES_MAX) if lazy else table[info.name]
+        except ColumnUnclear:
+            continue
+        column = _column(info, bundle, is_folder=is_folder)
+        if info.kind not in _TYPES or (is_folder and info.name == "path"):
+            unfit[info.name] = NOT_SENT
+        columns.append(column)
+        is_plain = isinstance(values, Tensor) and column.type != IMAGE
+        cells[info.name] = values.tolist() if is_plain else values  # type: ignore[union-attr]
+    if all(one.type == TEXT for one in columns):  # as ``data_report`` keeps such names at the site
+        source = words(bundle).casefold()
+        unfit |= {one.name: MAY_BE_CELLS for one in columns if not source.has_string(one.name)}
+    rows = [{name: some[at] for name, some in cells.items()} for at in range(table.count)]
+    return Sample(columns, rows, unfit)
+
+
+def made_up_sample(infos: Sequence[ColumnInfo], bundle: CodeBundle, shape: Sequence[int]) -> Sample:
+    """Return rows for the columns that the sites have reported; ``shape``: of the model's first input.
+
+    Raises:
+        Unproven: the report lacks some, or parts of their names.
+    """
+    if not 0 < len(infos) <= COLUMNS_MAX or any(len(one.name) >= NAME_CHARS_MAX for one in infos):
+        raise Unproven(NO_COLUMNS)
+    if any(one.kind not in _TYPES or one.name == "path" for one in infos):
+        raise Unproven(NOT_SENT)
+    columns = [_column(one, bundle, is_folder=False) for one in infos]
+    size = tuple(shape[-2:]) if len(shape) > 2 else (SIDE, SIDE)  # noqa: PLR2004 - rows, height, width
+    random, rows = Random(1), []  # noqa: S311 - not a secret
+    for number in range(IMAGE_ROWS if any(one.type == IMAGE for one in columns) else ROWS):
+        row: Row = {one.name: number % (len(one.classes) or 2) + random.random() * (one.type in (NUMBER, DATE)) for one in columns}  # fmt: skip
+        for one in columns:
+            if one.type == TEXT:
+                row[one.name] = " ".join(
+                    random.choices(("the", "a", "good", "Bad", "day", "7"), k=number + 1)
+                )
+            elif one.type == IMAGE:
+                channels = {"idx": (), "grey": (1,)}.get(one.form.removesuffix("16"), (3,))
+                dtype = torch.uint16 if one.form.endswith("16") else torch.uint8
+                row[one.name] = torch.randint(256, (*channels, *size)).to(dtype)
+        rows.append(row)
+    is_unnamed = all(one.type == TEXT for one in columns)
+    unfit = {one.name: MAY_BE_CELLS for one in infos if is_unnamed and not one.is_named}
+    return Sample(columns, rows, unfit)
+
+
+def made_up_numbers(columns: Sequence[Column], random: Random) -> Row:
+    """Return cells of all sizes for columns without texts or images; float32 holds them exactly."""
+    row: Row = {}
+    for one in columns:
+        number = random.randint(-64, 64) * random.choice((1, 64, 4096))
+        whole = random.randrange(len(one.classes)) if one.classes else number
+        row[one.name] = number / 64 if one.type in (NUMBER, DATE) else whole
+    return row
+
+
+def filler(column: Column) -> Cell:
+    """Return the cell for a column that requests do not have. Code may leave out rows with 0, or without a class."""
+    if column.classes:
+        return next((at for at, one in enumerate(column.classes) if one not in ("", OTHERS)), 0)
+    return "" if column.type == TEXT else 1
+
+
+def table_of(columns: Sequence[Column], rows: Sequence[Row]) -> ColumnTable:
+    """Return the rows as the code gets those that are held out."""
+    return ColumnTable(
+        {one.name: _values(one, [row[one.name] for row in rows]) for one in columns}, len(rows)
+    )
+
+
+def decoded(content: bytes, column: Column) -> Tensor:
+    """Return the pixels of an image in a request, as training has them.
+
+    Raises:
+        UsageError: it is damaged, or has other bits a pixel.
+    """
+    from agent.workers.data.images.image_files import COLOUR, GREY, decode  # noqa: PLC0415 - Pillow
+
+    try:
+        pixels = decode(BytesIO(content), COLOUR if column.form.startswith("rgb") else GREY)
+    except ConfigError as error:
+        raise UsageError(
+            f"column {column.name!r}: the image cannot be read", why=error.why
+        ) from None
+    if (bits := 8 * pixels.element_size()) != (wanted := 16 if column.form.endswith("16") else 8):
+        raise UsageError(f"column {column.name!r}: expected {wanted} bits a pixel, given {bits}")
+    return pixels[0] if column.form == "idx" else pixels
+
+
+def _column(info: ColumnInfo, bundle: CodeBundle, *, is_folder: bool) -> Column:
+    name, kind = info.name, _TYPES.get(info.kind, TEXT)
+    wanted = {column_name(key): one for key, one in bundle.types}.get(name, "")
+    declared = next((one.names for one in bundle.classes if column_name(one.column) == name), ())
+    if kind == CLASS and declared:
+        return Column(name, CLASS, classes=declared)
+    if kind == CLASS or wanted == "int64":  # the labels of IDX files are numbers
+        return Column(name, INTEGER)
+    if kind in (NUMBER, DATE):
+        kind = DATE if wanted.endswith("date") else kind
+        return Column(name, kind, "" if wanted in ("", "float32") else "float64")
+    if info.kind == column_kinds.DEEP:
+        return Column(name, IMAGE, "rgb16" if wanted == "rgb" else "grey16")
+    return Column(name, kind, _FORMS.get(info.kind, "file" * is_folder))
+
+
+def _values(column: Column, cells: list[Any]) -> Any:
+    if column.type == TEXT:
+        return cells
+    if column.type == IMAGE:
+        is_alike = len({one.shape for one in cells}) == 1
+        return torch.stack(cells) if is_alike else [one.clone() for one in cells]
+    if column.type in (CLASS, INTEGER):
+        return torch.tensor([int(one) for one in cells], dtype=torch.int64)
+    return torch.tensor(cells, dtype=torch.float64 if column.form else torch.float32)
