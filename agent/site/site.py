@@ -298,8 +298,10 @@ class Site:
                     self.site_blobs.update_models(now)
                 self.site_blobs.schedule_rollout_check(now)
                 self.site_blobs.serving_changed(now)
-            case ModelFailed(key, reason, is_temporary=True):
-                self.site_models.delayed(key, reason)
+            case ModelFailed(key, reason, is_temporary=True, metadata=metadata):
+                self.site_models.delayed(key, reason, metadata)
+                if needs_code(metadata):  # which has to be fetched
+                    self.site_blobs.update_models(now)
                 self.site_blobs.serving_changed(now)
             case ModelFailed(key, reason, is_crash):
                 self._outbox += self.site_models.failed(key, reason, is_crash=is_crash)

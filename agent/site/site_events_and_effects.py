@@ -163,6 +163,8 @@ class ModelFailed:
     is_temporary: bool = False
     """True if the load is retried automatically: a model that its code calls, or its model server, does not answer
     now."""
+    metadata: str = ""
+    """With ``is_temporary``: the model's, if it is known already."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -325,7 +327,13 @@ class Judged:
     classes: tuple[str, ...] = ()
     """These three are as in ``Rollout``."""
     is_approved: bool = False
-    """The operator has approved the version's code."""
+    """The operator has approved the code of the version, or that of ``load``."""
+    load: ModelVersion | None = None
+    """For a job's model, the version with the job's code."""
+    load_refusal: str = ""
+    """Why that may not run here."""
+    attempt: int = 0
+    """With a ``target``: that of the rollout, as each measures anew; 0: the deployment replaces no version."""
 
 
 @dataclass(frozen=True, slots=True)

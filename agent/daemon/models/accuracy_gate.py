@@ -23,8 +23,10 @@ from agent.daemon.models.worker_process import Supervision
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
 from agent.drivers.system.python_command import module_command
 from agent.drivers.training.holdout_files import Holdout
-from agent.foundation.errors import AtollError, Busy, UsageError
+from agent.foundation.errors import AtollError, Busy, Corruption, NotFound, UsageError
+from agent.serving.named.model_names import needs_code
 from agent.site.site_events_and_effects import BlobDamaged, Judged, LoadModel, ModelFailed
+from agent.training.trainer_messages import AttemptFailed
 from agent.wire.accuracy_messages import AccuracyReply, AccuracyRequest, AskedWorker
 from agent.wire.catalog_documents import ModelVersion, Rollout
 from agent.wire.gateway_control_messages import AttachWorker
@@ -38,6 +40,14 @@ TRIES_MAX = 3
 """To load a version that needs no model server; one that does is tried until its server answers."""
 
 _log = logging.getLogger("atoll.processes")
+
+
+class _NotAllowed(Exception):
+    """The version has turned out to need code that may not see the rows."""
+
+
+class _CodeAwaited(Busy):
+    """The code that prepares the version's input is not here yet."""
 
 
 class AccuracyGate:
@@ -76,8 +86,7 @@ class AccuracyGate:
         elif has_passed:
             self._pass(wanted, load)
         elif why := self._why_not(wanted.version, judged):
-            _log.info("model %s is not judged by accuracy here: %s", _label(wanted.version), why)
-            load(replace(wanted, judged=None))
+            _load_unjudged(wanted, load, why)
         else:
             self._running[key] = wanted, self._site.spawn(self._judge(wanted, judged, load))
 
@@ -119,6 +128,10 @@ class AccuracyGate:
         self._site.feed(ModelFailed(key, MEASURING, is_temporary=True))
         try:
             found = await self._measure_patiently(wanted, judged)
+        except _NotAllowed as error:
+            del self._running[key]
+            _load_unjudged(wanted, load, str(error))
+            return
         except (AtollError, OSError) as error:
             found = AccuracyReply(problem=getattr(error, "why", "") or str(error))
         damaged = await self._site.files.damaged(version) if found.problem else None
@@ -146,23 +159,49 @@ class AccuracyGate:
         while True:
             try:
                 async with self._turn:
-                    return await self._measure(wanted.version, judged)
+                    return await self._measure(wanted, judged)
             except Busy as error:
-                tries += 1
+                tries += not isinstance(error, _CodeAwaited)
                 if tries >= TRIES_MAX and not wanted.version.kind.keeps_trying:
                     raise
                 self._site.feed(ModelFailed(wanted.key, error.why or error.what, is_temporary=True))
             await asyncio.sleep(RETRY_S)
 
-    async def _measure(self, version: ModelVersion, judged: Judged) -> AccuracyReply:
+    async def _measure(self, wanted: LoadModel, judged: Judged) -> AccuracyReply:
+        version = wanted.version
         if find_spec("torch") is None:
             raise UsageError(
                 "the data are read with the packages for training; see docs/install.md"
             )
         async with AsyncExitStack() as stack:
-            workers = (await self._start(version, stack),)
-            request = _request(self._plan.holdouts[judged.holdout], judged, workers)
+            workers = [await self._start(version, stack)]
+            metadata = workers[0].loaded.metadata
+            if needs_code(metadata):
+                self._site.feed(
+                    ModelFailed(wanted.key, MEASURING, is_temporary=True, metadata=metadata)
+                )
+                workers.append(await self._start_code(judged, stack))
+            request = _request(self._plan.holdouts[judged.holdout], judged, tuple(workers))
             return await _run(request, self._log_of(version))
+
+    async def _start_code(self, judged: Judged, stack: AsyncExitStack) -> AskedWorker:
+        """As ``_start``, for the job's code that prepares a trained model's input."""
+        if judged.load is None:
+            raise UsageError(
+                "its input needs its job's code; push it under the name and version that the job has published"
+            )
+        if why := judged.load_refusal or self._why_not(judged.load, judged):
+            raise _NotAllowed(why)
+        try:
+            return await self._start(judged.load, stack)
+        except (
+            NotFound,
+            Corruption,
+            AttemptFailed,
+        ) as error:  # the site fetches it, or its packages
+            raise _CodeAwaited(
+                f"its accuracy is measured when its job's code is here: {error}"
+            ) from None
 
     async def _start(self, version: ModelVersion, stack: AsyncExitStack) -> AskedWorker:
         """Load the version in a worker that ends with ``stack``."""
@@ -197,6 +236,11 @@ class AccuracyGate:
                 return self._to_gateway(replace(message, stays_here=True), given)
         finally:
             memory.close()
+
+
+def _load_unjudged(wanted: LoadModel, load: Callable[[LoadModel], None], why: str) -> None:
+    _log.info("model %s is not judged by accuracy here: %s", _label(wanted.version), why)
+    load(replace(wanted, judged=None))
 
 
 def _label(version: ModelVersion) -> str:

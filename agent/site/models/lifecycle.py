@@ -67,6 +67,8 @@ class ModelState:
     """It is not fetched yet, because traffic is expensive now."""
     is_forbidden: bool = False
     """It is code that the operator has not allowed here."""
+    judged: Judged | None = None
+    """What it had to reach when it was loaded last."""
 
     @property
     def is_stuck(self) -> bool:
@@ -213,7 +215,23 @@ class SiteModels:
         elif not self._has_worker:
             return []
         item.stage, item.reason = "loading", BEING_LOADED
-        return [LoadModel(key, item.version, self._accuracy_required(item.version))]
+        item.judged = self._accuracy_required(item.version)
+        return [LoadModel(key, item.version, item.judged)]
+
+    def measure_again(self, keys: Collection[bytes], now: float) -> list[SiteEffect]:
+        """Load those of these versions anew that were loaded before their rollout asked for accuracy, as a job's model is."""
+        effects: list[SiteEffect] = []
+        is_any = False
+        for key in keys:
+            item = self.items.get(key)
+            if item is None or not (item.is_at_worker or (item.stage == "refused" and item.judged)):
+                continue
+            wanted, before = self._accuracy_required(item.version), item.judged
+            if wanted is None or item.unable or wanted.attempt in (0, before and before.attempt):
+                continue
+            effects += [UnloadModel(key)] if item.is_at_worker else []
+            item.stage, item.judged, is_any = "held", wanted, True
+        return [*effects, *self.advance(now)] if is_any else []
 
     def is_refused(self, version: ModelVersion) -> bool:
         """Whether this site could serve the version, but it is broken or its code may not run."""
@@ -312,11 +330,12 @@ class SiteModels:
         version = item.version
         return [Noted(f"model {version.name}:{version.version} is ready on {providers[0]}")]
 
-    def delayed(self, key: bytes, reason: str) -> None:
+    def delayed(self, key: bytes, reason: str, metadata: str = "") -> None:
         """A model has to wait for another one that its code calls, or for the server that has it."""
         item = self.items.get(key)
         if item is not None and item.is_at_worker:
             item.stage, item.reason = "loading", reason[:REASON_CHARS_MAX]
+            item.metadata = metadata or item.metadata
 
     def failed(self, key: bytes, reason: str, *, is_crash: bool) -> list[SiteEffect]:
         """A worker refused it, or crashed while it loaded or ran it.

@@ -36,6 +36,7 @@ from agent.site.models.blob_search import BlobSearch
 from agent.site.models.lifecycle import SiteModels
 from agent.site.models.member_index import MemberIndex
 from agent.site.models.rollouts import Rollouts
+from agent.site.models.trained_versions import load_versions
 from agent.site.models.version_selection import ModelVersions
 from agent.site.site_events_and_effects import (
     AskSite,
@@ -162,6 +163,9 @@ class SiteBlobs:
         self._rollouts_at = NEVER
         if not (self.rollouts.parts or self.rollouts.running()):
             return False
+        keys = [model_key(one.model, one.version) for one in self.rollouts.running()]
+        for effect in self.site_models.measure_again(keys, now):
+            self._emit(effect)
         before = {model: part.state for model, part in self.rollouts.parts.items()}
         writes = self.rollouts.check(self.versions.placements(as_written=True), now)
         if writes:
@@ -422,7 +426,10 @@ class SiteBlobs:
             return Judged(terms.holdout, terms.accuracy_min)
         if self.rollouts.has_passed(body):  # a restart must not take minutes, nor end the version
             return None
+        permission = self.site_models.permission
+        load = load_versions(self._catalog).get((version.name, version.version))
         return Judged(
             terms.holdout, terms.accuracy_min, terms.target, terms.inputs, terms.classes,
-            version.manifest in self.site_models.permission.approved,
+            (load or version).manifest in permission.approved, load,
+            "" if load is None else permission.refusal_of_model(load), terms.attempt,
         )  # fmt: skip

@@ -1,6 +1,7 @@
 """The held-out rows of a data set, with their cells as an application would send them."""
 
 import math
+from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 from io import BytesIO
 from pathlib import Path
@@ -20,16 +21,16 @@ from agent.workers.data.images.image_files import ImageFiles
 from agent.workers.data.local_data import read_local_data
 
 IMAGE = "image"
-EPOCH = datetime.fromtimestamp(0, UTC)
-_TYPES = {NUMBERS: "float64", EMPTY: "float64", DATES: "text"}
-"""So that no digit is lost, and dates stay as they are written."""
+_TYPES = {NUMBERS: "float64", EMPTY: "float64", DATES: "date"}
+"""So that no digit is lost."""
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class HeldOutRows:
     """The rows that a job without ``time_column`` or ``group_column`` holds out."""
 
-    def __init__(self, data: LocalData, target: str) -> None:
-        """Read them.
+    def __init__(self, data: LocalData, target: str, texts: Iterable[str] = ()) -> None:
+        """Read them; ``texts``: columns whose cells stay as they are written, as the target's do.
 
         Raises:
             ConfigError: the data cannot be read.
@@ -41,9 +42,9 @@ class HeldOutRows:
         self.target = target.casefold()
         if not Path(data.path).is_dir() and target in table:
             types = {one.name: _TYPES[one.kind] for one in table.infos if one.kind in _TYPES}
-            self._table = read_local_data(data, {}, types=types | {self.target: "text"})[1]
-        self._days = {one.name: table[one.name] for one in table.infos if one.kind == DATES}
-        self._kinds = {one.name: one.kind for one in table.infos}
+            types |= {one.casefold(): "text" for one in (target, *texts) if one in table}
+            self._table = read_local_data(data, {}, types=types)[1]
+        self._kinds = {one.name: one.kind for one in self._table.infos}
         self.require(target)
 
     @property
@@ -72,7 +73,18 @@ class HeldOutRows:
         return self._labels[cell] if self._labels and isinstance(cell, int) else str(cell)
 
     def cell(self, name: str, row: int) -> Any:
-        """A text or a number; None for a missing number."""
+        """A text, a number, or a date as in ISO 8601; None for a missing number or date."""
+        cell = self._stored(name, row)
+        if self._kinds.get(name.casefold()) != DATES or not isinstance(cell, int | float):
+            return cell
+        moment = _EPOCH + timedelta(milliseconds=round(cell * 86_400_000))
+        return moment.isoformat().removesuffix("T00:00:00+00:00")
+
+    def element(self, name: str, row: int) -> Any:
+        """A cell for a tensor, as in training: a date is days since 1970, and a missing number NaN."""
+        return math.nan if (cell := self._stored(name, row)) is None else cell
+
+    def _stored(self, name: str, row: int) -> Any:
         cell = None if self.is_image(name) else self._table[name][row]
         if isinstance(cell, str):
             return cell
@@ -80,13 +92,6 @@ class HeldOutRows:
             raise Unmeasurable(f"the column {name!r} has neither texts nor numbers")
         number = float(cell)
         return None if math.isnan(number) else int(number) if number.is_integer() else number
-
-    def date(self, name: str, row: int) -> Any:
-        """A date in ISO 8601, however it is written; as ``cell`` for another column."""
-        if name not in self._days:
-            return self.cell(name, row)
-        days = float(self._days[name][row])
-        return None if math.isnan(days) else (EPOCH + timedelta(days)).isoformat()
 
     def pixels(self, row: int) -> NDArray[np.uint8 | np.uint16]:
         """A picture of shape (channels, height, width)."""

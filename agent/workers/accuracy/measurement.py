@@ -24,7 +24,7 @@ from agent.workers.accuracy.answers import Prediction, count_right
 from agent.workers.accuracy.errors import RowFailed, Unmeasurable
 from agent.workers.accuracy.held_out_rows import HeldOutRows
 from agent.workers.accuracy.model_link import ModelLink
-from agent.workers.accuracy.questions import question_for
+from agent.workers.accuracy.questions import question_for, text_columns
 from agent.workers.sandbox.sandbox import confine
 
 ROWS_MAX = 2000
@@ -38,14 +38,14 @@ NICENESS = 19
 
 
 def measure(data: LocalData, terms: Rollout, models: Sequence[ModelLink]) -> AccuracyReply:
-    """Ask the model about the held-out rows.
+    """Ask the model about the held-out rows; ``models``: as for ``question_for``.
 
     Raises:
         Unmeasurable: they do not fit together.
         ConfigError: the data cannot be read.
     """
-    rows = HeldOutRows(data, terms.target)
-    ask = question_for(models[0], rows, terms.inputs)
+    rows = HeldOutRows(data, terms.target, text_columns(models[0], terms.inputs))
+    ask = question_for(models, rows, terms.inputs)
     chosen = rows.chosen(TEXTS_MAX if models[0].signature.platform == LANGUAGE else ROWS_MAX)
     if not chosen:
         raise Unmeasurable(f"no held-out row has a value in {terms.target!r}")

@@ -10,7 +10,6 @@ from agent.serving.error_responses import OK
 from agent.serving.fair_queue import Priority, QueueTurn
 from agent.serving.json_with_nan import read_json
 from agent.serving.model_signature import signature_of_metadata
-from agent.serving.named.questions import read_question
 from agent.serving.plain_input_conversion import infer_request
 from agent.serving.plain_output_conversion import JSON, plain_response
 from agent.serving.python_function_signature import kinds_of
@@ -52,11 +51,7 @@ class ModelLink:
             RowFailed, Unmeasurable: as ``infer``.
         """
         try:
-            if (question := read_question(body, content_type, self.signature)) is not None:
-                return [read_json(question.response(*self.infer(*question.request())[-1]).body)]
             request = infer_request(body, content_type, self.signature)
-        except Unmeasurable:
-            raise
         except AtollError as error:
             raise RowFailed(str(error)) from None
         return self.values(self.infer(*request))

@@ -1,7 +1,6 @@
 """Asks a model about one row, in the form that its signature calls for."""
 
 import json
-import math
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
@@ -9,11 +8,15 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from agent.foundation.errors import AtollError
+from agent.serving.json_with_nan import read_json
 from agent.serving.language.model_interface import REQUEST
 from agent.serving.language.tasks import GENERATE
 from agent.serving.model_signature import FREE, LANGUAGE, PLATFORM, TensorSpec
-from agent.serving.named.model_names import DATE, Column, names_of
-from agent.serving.plain_input_conversion import is_binary
+from agent.serving.named.model_names import CLASS, TEXT, names_of
+from agent.serving.named.questions import read_question
+from agent.serving.plain_input_conversion import form_request, is_binary
+from agent.serving.plain_output_conversion import JSON, plain_response
 from agent.workers.accuracy.answers import CLASS_KEYS, Prediction, prediction_in
 from agent.workers.accuracy.errors import RowFailed, Unmeasurable
 from agent.workers.accuracy.held_out_rows import HeldOutRows
@@ -28,22 +31,38 @@ Question = Callable[[int], Prediction]
 """Asks about the row with that number; raises ``RowFailed`` or ``Unmeasurable``."""
 
 
-def question_for(model: ModelLink, rows: HeldOutRows, inputs: Sequence[str]) -> Question:
-    """Return how to ask ``model``; ``inputs``: the columns that the rollout names for it, in order.
+def text_columns(model: ModelLink, inputs: Sequence[str]) -> list[str]:
+    """The columns that the model takes as texts, even if they look like numbers."""
+    if (names := names_of(model.signature)) is not None and names.columns:
+        return [one.name for one in names.columns if one.type in (TEXT, CLASS)]
+    kinds, specs = model.kinds.inputs, model.signature.inputs
+    found = [
+        one.name for one in specs if one.datatype.kind == "bytes" and kinds[one.name] != "json"
+    ]
+    is_only = len(inputs) == 1 and (specs[0].name in found or model.signature.platform == LANGUAGE)
+    return [*found, *inputs] if is_only else found
+
+
+def question_for(models: Sequence[ModelLink], rows: HeldOutRows, inputs: Sequence[str]) -> Question:
+    """Return how to ask a model.
+
+    Args:
+        models: the model and, if it is a job's and needs it, the version that runs the job's ``load``.
+        rows: the data.
+        inputs: the columns that the rollout names for it, in order.
 
     Raises:
         Unmeasurable: it is not clear which column goes where.
     """
+    model = models[0]
     for name in inputs:
         rows.require(name)
+    if (names := names_of(model.signature)) is not None and names.columns:
+        return _for_trained(models, rows, [one.name for one in names.columns])
     if model.signature.platform == LANGUAGE:
         if GENERATE not in dict(model.signature.notes).get("tasks", ""):
             raise Unmeasurable("it generates no text, so no answer of it is right or wrong")
         return partial(_generated, model, rows, _only(inputs or rows.others))
-    if (named := names_of(model.signature)) is not None and named.terms and not inputs:
-        for one in named.columns:
-            rows.require(one.name)
-        return partial(_of_named_columns, model, rows, named.columns)
     needed = [one for one in model.signature.inputs if one.name not in model.kinds.optional]
     columns = [*inputs] or rows.others
     known = {name.casefold() for name in columns}
@@ -58,13 +77,37 @@ def question_for(model: ModelLink, rows: HeldOutRows, inputs: Sequence[str]) -> 
     return partial(_by_names, model, rows, {name: name for name in names})
 
 
-def _of_named_columns(
-    model: ModelLink, rows: HeldOutRows, columns: Sequence[Column], row: int
-) -> Prediction:
-    """Ask a model that a job has trained; in a list, because a row's only key may be the name of its tensor."""
-    values = {one.name: rows.cell(one.name, row) for one in columns}
-    values |= {one.name: rows.date(one.name, row) for one in columns if one.type == DATE}
-    return _class_in(model, model.ask(json.dumps([values]).encode()))
+def _for_trained(models: Sequence[ModelLink], rows: HeldOutRows, columns: list[str]) -> Question:
+    for name in columns:
+        rows.require(name)
+        if name == rows.target:
+            raise Unmeasurable(f"it takes the target, {name}")
+    model = models[0]
+
+    def ask(row: int) -> Prediction:
+        if len(columns) == 1 and rows.is_image(columns[0]):
+            body, content_type = rows.file(columns[0], row), FILE
+        else:
+            # In a list, because a row's only key may be the name of a tensor.
+            cells = [{one: rows.cell(one, row) for one in columns}]
+            body, content_type = json.dumps(cells).encode(), JSON
+        try:
+            question = read_question(body, content_type, model.signature)
+            assert question is not None, "a row by names is no tensor"
+            prepared = b""
+            if question.needs_code:
+                load = models[1]
+                (answer,) = load.infer(*form_request(question.for_code(), load.signature))
+                prepared = plain_response(*answer, load.signature).body
+            (answer,) = model.infer(*question.request(prepared))
+            found = read_json(question.response(*answer).body)
+        except Unmeasurable:
+            raise
+        except AtollError as error:
+            raise RowFailed(str(error)) from None
+        return prediction_in(found) if question.names.prediction else _class_in(model, [found])
+
+    return ask
 
 
 def _only(columns: Sequence[str]) -> str:
@@ -93,7 +136,7 @@ def _for_one_input(
                 mend='list them in the rollout table: inputs = ["age", "bmi"]',
             )
         return lambda row: _ask(
-            model, {spec.name: _batch(spec, [_or_nan(rows.cell(one, row)) for one in columns])}
+            model, {spec.name: _batch(spec, [rows.element(one, row) for one in columns])}
         )
     column = _only(columns)
     if kind == "tensor" and rows.is_image(column):
@@ -106,18 +149,14 @@ def _batch(spec: TensorSpec, cells: list[Any]) -> list[Any]:
     return [cells] * spec.shape[0] if spec.shape[1:] and spec.shape[0] > 1 else cells
 
 
-def _or_nan(cell: Any) -> Any:
-    return math.nan if cell is None else cell
-
-
 def _by_names(model: ModelLink, rows: HeldOutRows, columns: dict[str, str], row: int) -> Prediction:
     """``columns``: the column for each input."""
     values: dict[str, Any] = {}
     for name, column in columns.items():
-        cell, kind = rows.cell(column, row), model.kinds.inputs[name]
+        kind = model.kinds.inputs[name]
+        values[name] = cell = (rows.element if kind == "tensor" else rows.cell)(column, row)
         if kind == "text":
-            cell = "" if cell is None else str(cell)
-        values[name] = _or_nan(cell) if kind == "tensor" else cell
+            values[name] = "" if cell is None else str(cell)
     if "truncation" in model.kinds.optional and "truncation" not in values:
         values["truncation"] = True  # a classifier would refuse long texts
     return _ask(model, values)

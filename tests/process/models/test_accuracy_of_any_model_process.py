@@ -1,6 +1,6 @@
 """``accuracy_min`` with a ``target``: each kind of model gets the accuracy that its own library finds on the held-out rows.
 
-``make test`` judges an ONNX model and a Python model, ``make prove`` all kinds.
+``make test`` judges ONNX models, a job's among them, and Python models; ``make prove`` all kinds.
 """
 
 import csv
@@ -35,6 +35,15 @@ PYTHON = f"""
 def answer(hue: float, alcohol: float, models) -> str:
     print("SAW", hue)
     return {WINES}[models.MODEL(X=[[hue, alcohol]])["label"][0]]
+"""
+TRAINED = """
+import torch
+
+def model():
+    return torch.nn.Linear(2, 3)
+
+def load(table):
+    return torch.stack([FEATURE, 4 * table["hue"] - 4], 1), table["wine"]
 """
 
 
@@ -106,6 +115,16 @@ def verdict(site: Daemon, name: str, version: str = "1", **terms: object) -> str
     return found["reason"] if found["state"] == "refused" else ""
 
 
+def decided(site: Daemon, name: str) -> dict:
+    """The site's part in the model's rollout, once that has failed or ended."""
+
+    def settled() -> dict:
+        (row,) = site.get("/1/rollouts", model=name)["rollouts"]
+        return row["here"] if row["here"]["stage"] in ("failed", "ended") else {}
+
+    return wait_for(settled, 300, "the rollout is decided", [site])
+
+
 def assert_accuracy(reason: str, right: object) -> None:
     right = np.asarray(right)
     assert 0 < right.mean() < 1, "the comparison would say little"
@@ -172,12 +191,7 @@ def test_a_rollout_goes_back_from_a_bad_version_and_on_with_a_good_one(
 
     def stage_of(file: str, version: str) -> dict:
         push(site, site.folder / file, "wine", "--version", version, "--no-wait")
-
-        def settled() -> dict:
-            (row,) = site.get("/1/rollouts", model="wine")["rollouts"]
-            return row["here"] if row["here"]["stage"] in ("failed", "ended") else {}
-
-        return wait_for(settled, 300, "the rollout is decided", sites)
+        return decided(site, "wine")
 
     assert re.search(
         r"its accuracy on 89 held-out rows of 'closed' is 0\.[0-4]",
@@ -187,6 +201,49 @@ def test_a_rollout_goes_back_from_a_bad_version_and_on_with_a_good_one(
     assert (
         f"wine:3: its accuracy on 89 held-out rows of 'closed' is {wines.mean():.3f}" in site.log()
     )
+
+
+def trained(site: Daemon, folder: Path, feature: str) -> None:
+    """The gate finds the accuracy that the job has found on the same held-out rows."""
+    (folder / "wine.py").write_text(TRAINED.replace("FEATURE", feature))
+    name = "logged" if "log" in feature else "linear"
+    keys = {
+        "name": name,
+        "code": "wine.py",
+        "dataset": "wines",
+        "publish": name,
+        "deploy_sites": ["here"],
+        "rounds": 2,
+        "epochs": 5,
+    }
+    lines = [f"{key} = {json.dumps(value)}" for key, value in keys.items()]
+    (folder / "job.toml").write_text(
+        "\n".join([*lines, f"classes = {{ wine = {json.dumps(WINES)} }}"])
+    )
+    python_model(site, name, "def answer() -> str:\n    return ''")
+    set_terms(site, name, accuracy_min=1.0, holdout="wines", target="wine")
+    job = site.json("job", "submit", str(folder / "job.toml"))["id"]
+    wait_for(lambda: site.get(f"/1/jobs/{job}")["published"], 500, "the job ends", [site])
+    right = round(89 * site.get(f"/1/jobs/{job}")["final"]["accuracy"])
+    site.cli("job", "result", job, "--out", str(folder / "out"))
+    push(site, folder / "out/model.onnx", name, "--version", job, "--no-wait")
+    assert_accuracy(decided(site, name)["reason"], np.arange(89) < right)
+    set_terms(site, name, job, accuracy_min=1.0, holdout="closed", target="wine")
+    site.cli("rollout", "resume", name, "--again")
+    if name == "logged":  # its code may not see those rows
+        wait_for(lambda: decided(site, name)["stage"] == "ended", 300, "it is not judged", [site])
+    else:
+        wait_for(
+            lambda: "rows of 'closed'" in decided(site, name)["reason"], 300, "it fails", [site]
+        )
+
+
+def with_names(site: Daemon, folder: Path) -> None:
+    trained(site, folder, 'table["alcohol"] - 13')
+
+
+def with_its_code(site: Daemon, folder: Path) -> None:
+    trained(site, folder, '(table["alcohol"] / 13).log() * 13')
 
 
 def pictures(site: Daemon, _: Path) -> None:
@@ -271,7 +328,11 @@ def upstream(site: Daemon, _: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "kind", [upstream, *([pictures, pipeline, language, gguf] if PROVES else [])]
+    "kind",
+    [
+        with_names,
+        *([with_its_code, pictures, pipeline, language, gguf, upstream] if PROVES else []),
+    ],
 )
 def test_the_accuracy_is_that_of_the_models_own_answers(
     sites: list[Daemon], kind: Callable[[Daemon, Path], None], tmp_path: Path

@@ -14,6 +14,7 @@ from agent.serving.python_function_signature import kinds_of
 from agent.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import Rollout
 from agent.workers.accuracy.errors import RowFailed, Unmeasurable
+from agent.workers.accuracy.held_out_rows import HeldOutRows
 from agent.workers.accuracy.measurement import measure
 from agent.workers.accuracy.model_link import ModelLink
 
@@ -57,6 +58,17 @@ def test_inputs_get_the_columns_of_their_names_with_all_digits(data: LocalData):
         "PATIENT": "[[123456789012]]", "dose": "[[1.5]]", "age": "[[NaN]]", "city": '[["Rome"]]',
     }  # fmt: skip
     assert 30 < found.rows == found.right < 50, "rows without a target are left out"
+
+
+def test_codes_stay_texts_and_dates_are_days_in_a_tensor_and_iso_elsewhere(tmp_path: Path):
+    (tmp_path / "rows.csv").write_text("icd,seen,ill\n" + "038.90,31.12.1970,1\n" * 4)
+    data, model = (
+        LocalData(str(tmp_path / "rows.csv")),
+        Recorder(icd=("BYTES", (-1,)), seen=("FP32", (-1,))),
+    )
+    measure(data, Rollout(target="ill"), [model])
+    assert model.given == {"icd": '["038.90"]', "seen": "[364]"}
+    assert HeldOutRows(data, "ill").cell("seen", 0) == "1970-12-31"
 
 
 @pytest.mark.parametrize("batch", [-1, 1, 3])
