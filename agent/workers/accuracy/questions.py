@@ -57,8 +57,8 @@ def question_for(models: Sequence[ModelLink], rows: HeldOutRows, inputs: Sequenc
     model = models[0]
     for name in inputs:
         rows.require(name)
-    if (names := names_of(model.signature)) is not None and names.columns:
-        return _for_trained(models, rows, [one.name for one in names.columns])
+    if (trained := names_of(model.signature)) is not None and trained.columns:
+        return _for_trained(models, rows, [one.name for one in trained.columns])
     if model.signature.platform == LANGUAGE:
         if GENERATE not in dict(model.signature.notes).get("tasks", ""):
             raise Unmeasurable("it generates no text, so no answer of it is right or wrong")
