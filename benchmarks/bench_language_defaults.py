@@ -5,6 +5,7 @@ Installs llama.cpp into .cache, and compiles its kernels for this processor, whi
 
 The model is SmolLM2-135M-Instruct: pushed without options, and in Q8_0, which agrees with the original as often.
 Both servers get the same requests over HTTP and take turns. No prompt is cached, and the tokens that end an answer are forbidden.
+The differences are no larger than those between runs, in which the ratio has been as low as 0.93 for one stream and for the prompt, and 1.2 for four.
 The last rows show what a site leaves of the machine: how much CPU time a busy loop gets for each core but one while it generates.
 """
 
