@@ -135,7 +135,9 @@ class CodePermission:
             return self.why_no_models
         if version.kind.needs_torch and self._version_of("torch") is None:
             return "its code needs PyTorch, which comes with the packages for training; see docs/install.md"
-        if self._of_models != "signers" and version.manifest not in self.approved:
+        # Only admins sign models, but a job's code may be a submitter's.
+        is_trusted = self._of_models == "signers" and not version.kind.is_attached
+        if not is_trusted and version.manifest not in self.approved:
             short = version.manifest.hex()[:SHOWN_CHARS]
             return (
                 f"its code is not approved here; the operator can read it with atoll code show {short} and allow it "

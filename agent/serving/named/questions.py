@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import orjson
 
+from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import AtollError, UsageError
 from agent.serving.error_responses import TooLarge
 from agent.serving.form_data import (
@@ -242,7 +243,16 @@ class _Body:
         if not given or not given.keys() <= self._inputs:
             return False
         has_columns = any(map(RowReader(self._names).knows, given))
-        return not has_columns or all(map(self._is_tensor, given.values()))
+        if not has_columns:
+            return True
+        # Single numbers are a row, unless the model gets them unchanged: then released clients keep their answer.
+        is_unchanged = all(self._is_unchanged(name) for name in given)
+        return all(self._is_tensor(one) and (is_unchanged or isinstance(one, list)) for one in given.values())  # fmt: skip
+
+    def _is_unchanged(self, name: str) -> bool:
+        """Whether the model's input of this name is just the column of this name."""
+        terms = self._names.terms.get(name, ())
+        return [(one.column, one.scale, one.offset, one.by_class) for one in terms] == [(column_name(name), 1, 0, ())]  # fmt: skip
 
     def _is_tensor(self, value: Any) -> bool:
         first = value

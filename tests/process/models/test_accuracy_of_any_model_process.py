@@ -222,7 +222,9 @@ def trained(site: Daemon, folder: Path, feature: str) -> None:
     )
     python_model(site, name, "def answer() -> str:\n    return ''")
     set_terms(site, name, accuracy_min=1.0, holdout="wines", target="wine")
-    job = site.json("job", "submit", str(folder / "job.toml"))["id"]
+    submitted = site.json("job", "submit", str(folder / "job.toml"))
+    site.cli("code", "approve", submitted["code"])
+    job = submitted["id"]
     wait_for(lambda: site.get(f"/1/jobs/{job}")["published"], 500, "the job ends", [site])
     right = round(89 * site.get(f"/1/jobs/{job}")["final"]["accuracy"])
     site.cli("job", "result", job, "--out", str(folder / "out"))

@@ -9,6 +9,7 @@ from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.ids import Digest, JobId
 from agent.site.code_permission import CodePermission, not_run
 from agent.wire.catalog_documents import Job, ModelVersion
+from agent.wire.model_kinds import LOAD
 
 CODE = Digest(bytes(range(32)))
 SHORT = "000102030405"
@@ -73,6 +74,14 @@ def test_no_code_runs_where_it_cannot_be_confined():
     job = replace(JOB, code=CODE)
     assert code.refusal(job, "signers") == "the kernel cannot confine it"
     assert code.refusal(replace(JOB, code=b""), "signers") == ""
+
+
+def test_trust_in_the_signers_of_models_does_not_cover_the_code_of_a_job():
+    load = ModelVersion("risk", "1-load", CODE, 9, "onnx", ()).as_kind(LOAD)
+    code = CodePermission({}, {"torch": "2"}.get, of_models="signers")
+    assert f"atoll code approve {SHORT}" in code.refusal_of_model(load)
+    code.decide(CODE, 7.0, is_approved=True)
+    assert code.refusal_of_model(load) == ""
 
 
 def test_the_operator_decides_which_models_may_be_code():

@@ -12,7 +12,7 @@ import torch
 from torch import Tensor, nn
 from torch.utils.data import Dataset
 
-from agent.serving.named.model_names import INTEGER, NUMBER, Column, Prediction
+from agent.serving.named.model_names import CLASS, INTEGER, NUMBER, Column, Prediction
 from agent.training.trainer_messages import AttemptFailed
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.training.metrics_validation import OUTPUTS
@@ -80,6 +80,8 @@ class Targets:
             kind = "values" if raw.is_floating_point() else "logits"
         if kind == "values":
             return self._values(targets, base, rows)
+        if not kind and targets[0].type != CLASS:
+            return None  # several outputs for a number may be its quantiles
         if len(targets) > 1 or raw.numel() != 1 or (is_logits := self._is_logits(kind)) is None:
             return None
         classes = self._classes(targets[0], max(2, self._scores.numel()))

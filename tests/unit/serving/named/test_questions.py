@@ -74,6 +74,16 @@ def test_a_wrong_row_is_refused_with_its_number_and_column(change, told) -> None
         numbers(json.dumps([ROW, row]).encode())
 
 
+@pytest.mark.parametrize("body", [b'{"age": 61}', b"age=61"])
+def test_a_number_named_like_an_input_is_standardized_as_in_training(body: bytes) -> None:
+    def question(term: Term) -> object:
+        names = ModelNames((Column("age", "number"),), terms={"age": (term,)})
+        return read_question(body, CURL, model(names, "age"))
+
+    assert question(Term("age", 0.1, -5)).rows == [{"age": 61}]
+    assert question(Term("age")) is None
+
+
 @pytest.mark.parametrize("names", [TABLE, TEXTS, ModelNames(tensors_only="why")])
 @pytest.mark.parametrize("name", ["x", "text", "age"])
 def test_tensors_stay_tensors(names, name) -> None:

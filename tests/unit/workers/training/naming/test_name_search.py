@@ -264,6 +264,7 @@ def evaluate(returned):
         ("(t['ill'] > 0).long()", 2, "", None, None),
         ("t['ill']", 3, evaluate("{'logits': -y, 'targets': d[1]}"), None, None),
         ("t['ill'].float()", 1, evaluate("{'mean': y.mean()}"), None, None),
+        ("t['cost']", 3, evaluate("{'pinball': (y - d[1][:, None]).abs().mean()}"), None, None),
         ("t['cost'].log()", 1, "", None, None),
     ],
 )  # fmt: skip
