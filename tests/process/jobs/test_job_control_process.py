@@ -15,11 +15,13 @@ import pytest
 import torch
 from daemon_cluster import (
     Daemon,
+    digits,
     make_founder,
     make_member,
     running,
     scratch,
     start_together,
+    that_met,
     wait_for,
 )
 from released_sites import released_program
@@ -212,3 +214,13 @@ def test_job_try_stops_starts_and_evaluates_as_a_cluster_does(
     (only,) = hub.json("job", "try", file, *given)["rounds"]
     chances = reference(sites, 1, 2, 3)(inputs).softmax(1).numpy()
     assert only["metrics"]["loss"] == pytest.approx(log_loss(targets, chances), abs=1e-5)
+
+
+def test_a_recipe_starts_from_its_earlier_result() -> None:
+    with that_met({"one": "DE", "two": "DE"}, digits(300)) as both:
+        recipe = {"code": None, "recipe": "mnist-2nn", "dataset": "digits"}
+        first = run_job(both, rounds=2, patience=1, **recipe)
+        again = run_job(both, start=first["id"], evaluate_only=True, **recipe)
+        assert again["final"]["metrics"] == pytest.approx(first["best"]["metrics"])
+        other = run_job(both, start=first["id"], **recipe | {"recipe": "mnist-cnn"})
+        assert "start does not have the names and shapes" in other["reason"]
