@@ -10,6 +10,7 @@ import asyncio
 import json
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -17,6 +18,7 @@ from typing import Any
 from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, SourceFile, parse_bundle
 from agent.cli.bundles.source_files import pack_sources
 from agent.cli.jobs.dataset_description import NAMES_SHOWN, absent_columns, ask_statistics, notes
+from agent.cli.jobs.start_parameters import SUFFIX
 from agent.cli.shared.client import Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import abridged, utc
@@ -32,6 +34,8 @@ from agent.training.data_statistics.worker_messages import SumsFailed, SumsReque
 from agent.training.trainer_messages import LocalData
 
 FILE = "statistics.json"
+JOBS_MAX = 500
+"""Ids in the kept copy: as many as the jobs whose results a site keeps by default."""
 
 
 def with_statistics_of_sites(
@@ -69,6 +73,14 @@ def with_statistics_of_sites(
     return bundle
 
 
+def note_job(spec: JobSpec, job_file: Path, job_id: str) -> None:
+    """Record in the kept copy that this job has used it."""
+    if spec.statistics and (kept := _read_kept(path := _kept_path(spec, job_file))):
+        kept["jobs"] = [*kept.get("jobs", ()), job_id][-JOBS_MAX:]
+        with suppress(OSError):  # a job that starts from this one is warned
+            path.write_text(_json(kept), encoding="utf-8")
+
+
 def with_statistics_of_sample(
     bundle: CodeBundle, spec: JobSpec, job_file: Path, sample: LocalData
 ) -> CodeBundle:
@@ -95,11 +107,18 @@ def _with_those_of_start(bundle: CodeBundle, spec: JobSpec, job_file: Path) -> C
     path, asked = _kept_path(spec, job_file), _request(spec, bundle)
     kept = _read_kept(path)
     before = kept.get("request", {})
-    if any(before.get(key) != asked[key] for key in ("columns", "classes", "types")):
+    earlier = spec.start.partition(":")[0]
+    is_other = not spec.start.endswith(SUFFIX) and earlier not in kept.get("jobs", ())
+    if is_other or any(before.get(key) != asked[key] for key in ("columns", "classes", "types")):
         _tell(
-            f"WARNING: {path} does not have these statistics; new ones may differ from those that start was trained with"
+            f"WARNING: {path} does not have the statistics of start; new ones may differ from those that start was trained with"
         )
         return None
+    if (label := before.get("residency")) and not (spec.residency and {*spec.residency} <= {*label}):  # fmt: skip
+        raise UsageError(
+            f"the statistics in {path} may be in {', '.join(label)} only",
+            mend=f"write residency = {json.dumps(label)} in the job file, or delete that file for new statistics",
+        )
     _tell(f"{_extent(kept)}, as of {utc(kept['at'])}; a job with start keeps those in {path}")
     return _added(bundle, spec, job_file, kept)
 

@@ -12,7 +12,7 @@ from agent.cli.bundles.wheel_locking import locked_wheels, wheels_folder
 from agent.cli.jobs.base_model_checks import check_base, prepared_base
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.start_parameters import uploaded_start
-from agent.cli.jobs.statistics_for_code import with_statistics_of_sites
+from agent.cli.jobs.statistics_for_code import note_job, with_statistics_of_sites
 from agent.cli.jobs.status import follow
 from agent.cli.shared.catalog_document_submission import load_signer, submit_bodies, unpack_body
 from agent.cli.shared.config_lookup import admin_client
@@ -68,6 +68,7 @@ def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
     if is_submitter(client, author):
         body = replace(body, id=own_job_id(body.id, author))
     submit_bodies(client, signer, [body])
+    note_job(spec, Path(args.file), body.id)
     if warning := draft.get("warning"):  # older agents send none
         print(f"atoll: {clean(warning)}", file=sys.stderr)
     approved = {"code": body.code.hex()} if body.code else {}

@@ -116,6 +116,8 @@ class AccuracyGate:
             return f"no data set {judged.holdout!r} for it"
         if version.kind.needs_approval and not bound.may_run(is_approved=judged.is_approved):
             return f"the setting code of data set {judged.holdout!r} does not allow its code"
+        if not bound.may_ask(version.name, is_approved=judged.is_approved):
+            return f"the setting models of data set {judged.holdout!r} does not list it"
         server = self._plan.upstreams.get(version.upstream_name)
         if version.kind.needs_upstream and server is not None and server.is_public:
             return "its upstream is public, and rows do not leave the site"

@@ -30,6 +30,11 @@ class Holdout:
         """Whether the operator allows the data to be used for the model."""
         return any(fnmatchcase(model, pattern) for pattern in self.models)
 
+    def may_ask(self, model: str, *, is_approved: bool) -> bool:
+        """Whether a rollout may name columns for the model. The verdicts tell of them, so the default ``*`` is not enough."""
+        is_listed = any(one != "*" and fnmatchcase(model, one) for one in self.models)
+        return is_listed or (self.may_judge(model) and self.may_run(is_approved=is_approved))
+
     def opened(self) -> tuple[int, int]:
         """Open images and labels read-only; return the descriptors.
 

@@ -427,7 +427,9 @@ class SiteBlobs:
         if self.rollouts.has_passed(body):  # a restart must not take minutes, nor end the version
             return None
         permission = self.site_models.permission
-        load = load_versions(self._catalog).get((version.name, version.version))
+        # A Python model under a job's name and version needs an approval of its own.
+        loads = {} if version.kind.needs_approval else load_versions(self._catalog)
+        load = loads.get((version.name, version.version))
         return Judged(
             terms.holdout, terms.accuracy_min, terms.target, terms.inputs, terms.classes,
             (load or version).manifest in permission.approved, load,

@@ -55,8 +55,7 @@ def question_for(models: Sequence[ModelLink], rows: HeldOutRows, inputs: Sequenc
         Unmeasurable: it is not clear which column goes where.
     """
     model = models[0]
-    for name in inputs:
-        rows.require(name)
+    _check_inputs(rows, inputs)
     if (trained := names_of(model.signature)) is not None and trained.columns:
         return _for_trained(models, rows, [one.name for one in trained.columns])
     if model.signature.platform == LANGUAGE:
@@ -77,11 +76,15 @@ def question_for(models: Sequence[ModelLink], rows: HeldOutRows, inputs: Sequenc
     return partial(_by_names, model, rows, {name: name for name in names})
 
 
-def _for_trained(models: Sequence[ModelLink], rows: HeldOutRows, columns: list[str]) -> Question:
+def _check_inputs(rows: HeldOutRows, columns: Sequence[str]) -> None:
     for name in columns:
         rows.require(name)
-        if name == rows.target:
+        if name.casefold() == rows.target.casefold():
             raise Unmeasurable(f"it takes the target, {name}")
+
+
+def _for_trained(models: Sequence[ModelLink], rows: HeldOutRows, columns: list[str]) -> Question:
+    _check_inputs(rows, columns)
     model = models[0]
 
     def ask(row: int) -> Prediction:

@@ -74,6 +74,8 @@ def sites(server: SmallModelServer) -> Iterator[list[Daemon]]:
             f'[datasets.{name}]\npath = "{path}"\nholdout = 0.5\ncode = "{"none" if name == "closed" else "signers"}"'
             for name, path in bound.items()
         ]
+        tables[1] += '\nmodels = ["wine", "taster", "linear", "logged"]'
+        tables += [f'[datasets.default]\npath = "{wines}"']
         tables += [
             '[serving.code]\nallowed = "signers"\nprocesses = 1',
             f'[upstreams.near]\nurl = "{server.url}"',
@@ -166,6 +168,14 @@ def test_a_python_model_gets_the_rows_only_where_code_may_see_them(
     assert "SAW" not in site.cli("model", "logs", "taster").stdout
     assert "the setting code of data set 'closed' does not allow its code" in site.log()
     assert_accuracy(verdict(site, "taster", holdout="wines", target="wine"), wines)
+
+
+def test_no_model_gets_the_target_or_a_table_that_its_operator_has_not_opened(sites: list[Daemon], wines: np.ndarray) -> None:  # noqa: ARG001  # fmt: skip
+    site, terms = sites[0], {"target": "wine", "classes": WINES}
+    push(site, site.folder / "bad.onnx", "nosy")
+    assert verdict(site, "nosy", holdout="default", inputs=INPUTS, **terms) == ""
+    assert "the setting models of data set 'default' does not list it" in site.log()
+    assert "takes the target" in verdict(site, "nosy", holdout="wines", inputs=["hue", "Wine"], **terms)  # fmt: skip
 
 
 def test_no_row_reaches_a_model_at_another_site(sites: list[Daemon], wines: np.ndarray) -> None:  # noqa: ARG001

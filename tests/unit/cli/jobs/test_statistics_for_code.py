@@ -29,6 +29,7 @@ def files(folder: Path, **keys: object) -> dict[str, bytes]:
     (job_file := folder / "job.toml").touch()
     bundle = make_bundle(spec, job_file)
     bundle = statistics_for_code.with_statistics_of_sites(bundle, spec, job_file, Namespace())
+    statistics_for_code.note_job(spec, job_file, f"{spec.name}-00000001")
     return {one.path: one.content for one in bundle.files}
 
 
@@ -61,3 +62,18 @@ def test_a_job_with_start_keeps_the_statistics_on_other_data(tmp_path: Path, cap
     assert "WARNING" not in capsys.readouterr().err
     files(tmp_path, statistics=["*"], **more)
     assert "new ones may differ from those that start was trained with" in capsys.readouterr().err
+
+
+def test_a_job_with_start_does_not_take_the_statistics_of_another_job(tmp_path: Path, capsys) -> None:  # fmt: skip
+    files(tmp_path)
+    files(tmp_path, name="b", dataset="other")
+    files(tmp_path, start="a-00000001:best")
+    assert "does not have the statistics of start" in capsys.readouterr().err
+
+
+def test_kept_statistics_stay_within_their_residency(tmp_path: Path) -> None:
+    files(tmp_path, residency=["DE", "FR"])
+    files(tmp_path, start="first.safetensors", residency=["DE"])
+    for wider in ([], ["DE", "IT"]):
+        with pytest.raises(UsageError, match="may be in DE, FR only"):
+            files(tmp_path, start="first.safetensors", residency=wider)

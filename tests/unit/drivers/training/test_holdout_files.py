@@ -40,3 +40,13 @@ def test_a_link_is_not_followed(tmp_path: Path) -> None:
     (tmp_path / "t10k-images-idx3-ubyte").symlink_to(tmp_path / "secret")
     with pytest.raises(OSError, match="symbolic"):
         Holdout(tmp_path, ("*",)).opened()
+
+
+def test_the_default_does_not_let_a_rollout_choose_columns(tmp_path: Path) -> None:
+    def may_ask(model: str, code: str, *, is_approved: bool = False) -> bool:
+        return Holdout(tmp_path, (model,), code=code).may_ask("risk", is_approved=is_approved)
+
+    assert may_ask("risk", "none")
+    assert may_ask("*", "signers")
+    assert may_ask("*", "approved", is_approved=True)
+    assert not any([may_ask("*", "none"), may_ask("*", "approved"), may_ask("other", "signers")])
