@@ -89,11 +89,11 @@ def _checked_file(path: Path) -> Path:
     return path.resolve()  # in the cache of Hugging Face it is a link
 
 
-def check_base(spec: JobSpec, code: CodeBundle, base: Path) -> str:
+def check_base(spec: JobSpec, code: CodeBundle, base: Path, *, has_kind: bool = False) -> str:
     """Build the model once with its base, in the sandbox of a site; return the job's ``publish_as``.
 
     A machine that lacks PyTorch or a package that the code needs leaves this to the sites, and so does a model whose shape
-    depends on the data.
+    depends on the data. ``has_kind``: the job file has ``publish_as``, perhaps an empty one.
 
     Raises:
         UsageError: they do not fit together, or the job could not publish its result.
@@ -111,10 +111,10 @@ def check_base(spec: JobSpec, code: CodeBundle, base: Path) -> str:
                     raise UsageError(why) from None
             else:
                 return spec.publish_as or kind
-    if code.has_base_folder and spec.publish and not spec.publish_as:
+    if code.has_base_folder and spec.publish and not has_kind:
         raise UsageError(
             "the model cannot be built here, so it is not known what the job publishes", why=why,
-            mend='correct that, or add publish_as = "language", or "pipeline" for a text classifier, to the job file',
+            mend='correct that, or write publish_as into the job file: "language", "pipeline" for a text classifier, or "" for ONNX',
         )  # fmt: skip
     return spec.publish_as
 

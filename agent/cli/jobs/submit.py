@@ -43,7 +43,8 @@ def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
     code = make_bundle(spec, Path(args.file)) if spec.code else None
     code = with_statistics_of_sites(code, spec, Path(args.file), args)
     code, base = temporary.enter_context(prepared_base(spec, Path(args.file), code))
-    if code is not None and base is not None and (kind := check_base(spec, code, base)):
+    has_kind = "publish_as" in raw
+    if code and base and (kind := check_base(spec, code, base, has_kind=has_kind)):
         raw = {**raw, "publish_as": kind}
     signer = load_signer(args)
     client = admin_client(args)

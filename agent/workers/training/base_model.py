@@ -64,7 +64,7 @@ class BaseModel:
     def load(self, model: nn.Module, share: Sequence[str]) -> Sequence[str]:
         """Copy the tensors into the model, and freeze its parameters that do not travel.
 
-        A model that has read them itself keeps its values: PiSSA, for one, moves a part of each matrix into the adapter.
+        What transformers has read itself keeps its values: PiSSA, for one, moves a part of each matrix into the adapter.
 
         ``share``: patterns of those that travel. Returns the names that the model lacks.
 
@@ -89,7 +89,14 @@ class BaseModel:
         has_read = self._is_folder and any(
             state[own].dim() > 1 and self._holds(name, state[own]) for own, name in sources.items()
         )
-        if not has_read:
+        if has_read:
+            read = _parts_of_transformers(model)
+            self._fill(
+                {own: one for own, one in state.items() if not own.startswith(read)},
+                sources,
+                filled,
+            )
+        else:
             _refuse_derived_adapters(model)
             self._fill(state, sources, filled)
         for name, parameter in model.named_parameters():
@@ -98,14 +105,18 @@ class BaseModel:
             is_replaced = ORIGINAL in name and _without_peft(name) in trained
             if parameter.data_ptr() not in filled and not is_replaced:
                 # ``from_pretrained`` gives the tensors of some models new names.
-                same = (one for one in lacking if has_read and self._holds(one, parameter))
+                same = (
+                    one
+                    for one in (*lacking, *self._tensors)
+                    if has_read and self._holds(one, parameter)
+                )
                 if (found := next(same, None)) is None:
                     raise _unfit(
                         f"{name!r} of the model is neither in the base nor in share",
                         f"the base has {_some(lacking or self._tensors)}",
                         "correct share in the job file, or the names in the model",
                     )
-                del lacking[found]
+                lacking.pop(found, None)
             parameter.requires_grad = False
         return [*lacking]
 
@@ -134,7 +145,7 @@ class BaseModel:
         self, state: Mapping[str, Tensor], sources: Mapping[str, str], filled: Collection[int]
     ) -> None:
         for own, name in sources.items():
-            if state[own].numel():
+            if own in state and state[own].numel():
                 state[own].copy_(self._view(self._tensors[name]))
         for own, place in state.items():  # peft's copy of a tied weight is not tied
             original = state.get(_COPY.sub(ORIGINAL, own), place)
@@ -177,6 +188,14 @@ def _stored_names(stored: Collection[str], state: Collection[str]) -> Mapping[st
     # The first is for a file that was saved from such a model.
     ways = ({own: own for own in state}, {own: _without_peft(own) for own in state})
     return max(map(best, ways), key=len)
+
+
+def _parts_of_transformers(model: nn.Module) -> tuple[str, ...]:
+    """The starts of the names of tensors that ``from_pretrained`` may have read."""
+    parts = model.named_modules(remove_duplicate=False)
+    return tuple(
+        name and f"{name}." for name, one in parts if hasattr(type(one), "from_pretrained")
+    )
 
 
 def _refuse_derived_adapters(model: nn.Module) -> None:

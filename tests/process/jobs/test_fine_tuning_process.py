@@ -1,7 +1,7 @@
 """examples/classifier and examples/chats at two sites: from raw files to an application's curl.
 
 ``make test`` gives them tiny random models. ``make prove`` uses the real ones, and compares the results with plain
-transformers and peft on the pooled data, for rows that no site has.
+transformers and peft on the pooled data, for rows that no site has; it adds a site of the last release.
 """
 
 import contextlib
@@ -21,6 +21,7 @@ import torch
 import transformers
 from daemon_cluster import ROOT, Daemon, scratch, that_met, wait_for
 from preloaded import preloaded
+from released_sites import released_program
 from safetensors.torch import load_file
 
 from agent.cli.models.hugging_face.download import downloaded
@@ -50,6 +51,11 @@ class Sites:
             self.pooled[name] = rows[TESTED[name] :][:TRAINED_MAX]
 
     def bind(self, site: Daemon) -> None:
+        if site.name == "old":
+            path = self.folder / "chats.jsonl"
+            site.configure(f'[datasets.chats]\npath = "{path}"\ncode = "signers"')
+            site.program = released_program(self.folder / "released")
+            return
         settings = ""
         for name, rows in self.pooled.items():
             file = site.folder / f"{name}.jsonl"
@@ -110,7 +116,9 @@ class Sites:
 def cluster() -> Iterator[Sites]:
     with scratch() as folder:
         made = Sites(folder)
-        with that_met({"berlin": "DE", "rome": "IT"}, made.bind):
+        with that_met(
+            {"berlin": "DE", "rome": "IT"} | ({"old": "FR"} if PROVES else {}), made.bind
+        ):
             yield made
 
 
@@ -174,6 +182,8 @@ def test_a_language_model_with_lora_answers_chats(cluster: Sites) -> None:
         body = {"model": "pushed", "messages": chats[0][:-1], "temperature": 0, "max_tokens": 12}
         assert cluster.curl("/v1/chat/completions", body)["choices"][0]["message"]["content"] == answers[0]  # fmt: skip
         return
+    reasons = {one["name"]: one["reason"] for one in job["participants"]}
+    assert "knows a folder as base" in reasons["old"]
     rows = {"messages": [json.dumps(one["messages"]) for one in cluster.pooled["chats"]]}
     _, pooled = plain(out, "chats.py", rows, job["rounds"])
     ours = float(code["evaluate"](merged, tested)["accuracy"])

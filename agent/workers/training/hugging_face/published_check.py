@@ -54,10 +54,10 @@ def _generates_alike(
         return False
     tokens = [*_first_tokens(model, evaluate), *tokenizer(decoder.TEXT)["input_ids"]]
     tokens = tokens[: decoder.TOKENS]
+    model.inner.set_attn_implementation("eager")  # the others ignore Gemma 2's bound
     with torch.no_grad():
         trained = model.model.eval().float().cpu()(input_ids=torch.tensor([tokens])).logits[0]
     merged = model.merge()
-    merged.set_attn_implementation("eager")  # the others ignore Gemma 2's bound
     exact, rounded = decoder.scores_before_and_after_rounding(merged, Order("", "", notes), tokens)
     return (
         decoder.distance(exact, trained.numpy()) <= max(decoder.EXACT_MAX, model.error_max)

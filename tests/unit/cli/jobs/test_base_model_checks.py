@@ -98,5 +98,6 @@ def test_a_machine_that_cannot_build_the_model_must_be_told_what_is_published(tm
     code = replace(CODE, has_base_folder=True)
     with pytest.raises(UsageError, match=r"lacks no-such-package.*publish_as"):
         check_base(spec, code, tmp_path)
-    assert check_base(replace(spec, publish_as="language"), code, tmp_path) == "language"
+    for kind in ("language", ""):
+        assert check_base(replace(spec, publish_as=kind), code, tmp_path, has_kind=True) == kind
     assert check_base(spec, CODE, tmp_path) == ""

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from agent.cli.models.hugging_face.needed_files import fetch_needed, projector_for
+from agent.cli.models.hugging_face.needed_files import fetch_base, fetch_needed, projector_for
 from agent.foundation.errors import UsageError
 
 BESIDES = dict.fromkeys((
@@ -22,13 +22,15 @@ def model(architecture: str, *names: str, **config: Any) -> dict[str, Any]:
     return {"config.json": {"architectures": [architecture], **config}, **dict.fromkeys(names)}
 
 
-def fetched(folder: Path, files: dict[str, Any], wanted: str = "") -> tuple[str, set[str]]:
+def fetched(
+    folder: Path, files: dict[str, Any], wanted: str = "", choose=fetch_needed
+) -> tuple[str, set[str]]:
     def fetch(names: Iterable[str]) -> None:
         for name in names:
             (folder / name).parent.mkdir(parents=True, exist_ok=True)
             (folder / name).write_text(json.dumps(files[name] or {}))
 
-    path = fetch_needed(files.keys(), wanted, fetch, folder)
+    path = choose(files.keys(), wanted, fetch, folder)
     there = {str(one.relative_to(folder)) for one in folder.rglob("*") if one.is_file()}
     return str(path.relative_to(folder)), there
 
@@ -68,6 +70,13 @@ def test_a_single_file_comes_with_its_other_parts(
     tmp_path: Path, files: dict, wanted: str, found: list[str]
 ) -> None:
     assert fetched(tmp_path, files, wanted) == (found[0], {*found})
+
+
+def test_a_base_for_training_may_have_any_architecture(tmp_path: Path) -> None:
+    needed = model("T5ForConditionalGeneration", "model.safetensors", "spiece.model")
+    assert fetched(tmp_path / "a", needed | BESIDES, choose=fetch_base) == (".", {*needed})
+    with pytest.raises(UsageError, match=r"has no config\.json with model\.safetensors"):
+        fetched(tmp_path / "b", model("BertModel") | BESIDES, choose=fetch_base)
 
 
 def test_one_projector_is_chosen_for_a_gguf_model(tmp_path: Path) -> None:

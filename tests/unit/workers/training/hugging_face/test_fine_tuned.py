@@ -94,6 +94,16 @@ def test_a_new_head_of_another_shape_must_be_shared(sources, reads) -> None:
         built(sources["bert"], reads=reads, share=("*lora_*",))
 
 
+def test_own_layers_beside_a_pretrained_body_are_filled_too(sources) -> None:
+    folder = sources["bert"] / "base"
+    body = transformers.AutoModel.from_pretrained(folder, dtype=torch.float32)
+    layers = {"bert": body, "classifier": torch.nn.Linear(64, 2), "new": torch.nn.Linear(2, 2)}
+    base = BaseModel(memoryview((sources["bert"] / "packed").read_bytes()), is_folder=True)
+    assert base.load(torch.nn.ModuleDict(layers), ("new.*",)) == []
+    original = AutoModelForSequenceClassification.from_pretrained(folder, dtype=torch.float32)
+    assert torch.equal(layers["classifier"].weight, original.classifier.weight)
+
+
 def test_tensors_that_transformers_renames_are_recognized(tmp_path) -> None:
     config = transformers.ViTConfig(
         hidden_size=8,
@@ -142,6 +152,24 @@ def test_the_folder_has_the_classes_of_the_job_and_the_tokenizer_of_the_code(sou
         FineTuned(model, bundle, sources["bert"], (own, 1)).save(tmp_path)
         assert json.loads((tmp_path / "config.json").read_text())["id2label"]["1"] == wanted
     assert transformers.AutoTokenizer.from_pretrained(tmp_path).model_max_length == 9
+
+
+@pytest.mark.parametrize(
+    ("kind", "name", "sizes"),
+    [
+        ("t5", "Seq2SeqLM", {"d_model": 8, "d_kv": 4, "d_ff": 8, "num_layers": 1, "num_heads": 2, "vocab_size": 20}),
+        ("gpt2", "CausalLM", {"n_embd": 8, "n_layer": 1, "n_head": 2, "vocab_size": 20}),
+        ("vit", "ImageClassification", {"hidden_size": 8, "num_hidden_layers": 1, "num_attention_heads": 2, "image_size": 16}),
+    ],
+)  # fmt: skip
+def test_other_architectures_get_a_folder_too(tmp_path, kind, name, sizes) -> None:
+    loader = getattr(transformers, f"AutoModelFor{name}")
+    loader.from_config(AutoConfig.for_model(kind, **sizes)).save_pretrained(tmp_path / "base")
+    lora = peft.LoraConfig(target_modules="all-linear", init_lora_weights=False)
+    model = peft.get_peft_model(loader.from_pretrained(tmp_path / "base"), lora)
+    FineTuned(model, BUNDLE, tmp_path, ()).save(tmp_path / "out")
+    old, new = (loader.from_pretrained(tmp_path / one).parameters() for one in ("base", "out"))
+    assert not all(map(torch.equal, old, new))
 
 
 def test_what_a_folder_cannot_hold_is_not_dropped_silently(sources, tmp_path) -> None:
