@@ -182,8 +182,10 @@ def test_a_language_model_with_lora_answers_chats(cluster: Sites) -> None:
         body = {"model": "pushed", "messages": chats[0][:-1], "temperature": 0, "max_tokens": 12}
         assert cluster.curl("/v1/chat/completions", body)["choices"][0]["message"]["content"] == answers[0]  # fmt: skip
         return
-    reasons = {one["name"]: one["reason"] for one in job["participants"]}
-    assert "knows a folder as base" in reasons["old"]
+    assert {one["name"] for row in job["rounds_done"] for one in row["counted"]} == {
+        "berlin",
+        "rome",
+    }
     rows = {"messages": [json.dumps(one["messages"]) for one in cluster.pooled["chats"]]}
     _, pooled = plain(out, "chats.py", rows, job["rounds"])
     ours = float(code["evaluate"](merged, tested)["accuracy"])
