@@ -87,7 +87,8 @@ class BaseModel:
         for name in sources.values():
             lacking.pop(name, None)
         has_read = self._is_folder and any(
-            state[own].dim() > 1 and self._holds(name, state[own]) for own, name in sources.items()
+            self._holds(name, state[own]) and _is_learned(state[own])
+            for own, name in sources.items()
         )
         if has_read:
             read = _parts_of_transformers(model)
@@ -157,6 +158,13 @@ class BaseModel:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")  # the file cannot be written to, and is not
             return torch.frombuffer(content, dtype=TYPES[stored.dtype]).reshape(stored.shape)
+
+
+def _is_learned(tensor: Tensor) -> bool:
+    """Whether a new model cannot have these values by itself, as it has those of buffers and constants."""
+    return (
+        isinstance(tensor, nn.Parameter) and tensor.dim() > 1 and bool(tensor.min() < tensor.max())
+    )
 
 
 def _without_peft(name: str) -> str:

@@ -104,6 +104,16 @@ def test_own_layers_beside_a_pretrained_body_are_filled_too(sources) -> None:
     assert torch.equal(layers["classifier"].weight, original.classifier.weight)
 
 
+def test_a_constant_that_equals_the_files_does_not_leave_the_model_random(tmp_path) -> None:
+    sizes = {f"{part}_{name}": 1 for part in ("encoder", "decoder") for name in ("layers", "attention_heads", "ffn_dim")}  # fmt: skip
+    config = transformers.BartConfig(vocab_size=16, d_model=8, **sizes)
+    (saved := transformers.BartForConditionalGeneration(config)).save_pretrained(tmp_path)
+    model = transformers.BartForConditionalGeneration(config)  # its final_logits_bias is zero, too
+    base = BaseModel(memoryview((tmp_path / "model.safetensors").read_bytes()), is_folder=True)
+    base.load(model, ("lm_head.*",))
+    assert all(map(torch.equal, model.parameters(), saved.parameters()))
+
+
 def test_tensors_that_transformers_renames_are_recognized(tmp_path) -> None:
     config = transformers.ViTConfig(
         hidden_size=8,
