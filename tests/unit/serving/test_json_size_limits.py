@@ -46,7 +46,7 @@ def body(value: bytes, count: int = 1_100_000) -> bytes:
 READERS = {
     "/v1": api._read,
     "infer": lambda text: parse_request(memoryview(text), None, language_signature("m", "1", ())),
-    "ask": plain_input_conversion._parsed,
+    "ask": plain_input_conversion.parsed_json,
     "config": lambda text: model_repository._read_batch_max("m", text.decode()),
     "language worker": lambda text: read_content(text.decode()),
 }
