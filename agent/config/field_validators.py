@@ -207,6 +207,24 @@ def read_place(text: str) -> tuple[str, tuple[float, float]] | None:
     return found[1], (latitude, longitude)
 
 
+def named_keys(value: object) -> str | None:
+    """People as ``NAME=PUBLIC``, each with a key and a name of their own."""
+    assert isinstance(value, tuple)
+    for text in value:
+        name, _, key = text.partition("=")
+        if not NAME.fullmatch(name) or not re.fullmatch("[0-9a-fA-F]{64}", key):
+            # Not shown, as it may be a private key.
+            return "has an entry that is not NAME=PUBLIC, with a name in lower case and the 64 hex digits that `atoll admin key` prints"
+    if len(set(read_named_keys(value).values())) < len(value):
+        return "has a name or a key twice"
+    return None
+
+
+def read_named_keys(texts: tuple[str, ...]) -> dict[bytes, str]:
+    """The names in a list that ``named_keys`` accepts, by raw public key."""
+    return {bytes.fromhex(key): name for name, _, key in (one.partition("=") for one in texts)}
+
+
 def daily_hours(value: object) -> str | None:
     """A part of each day, as ``read_hours`` reads it; or empty."""
     if not value or read_hours(str(value)) is not None:

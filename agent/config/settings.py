@@ -30,10 +30,12 @@ from agent.config.field_validators import (
     is_loopback,
     mail_address,
     map_place,
+    named_keys,
     network_interface,
     program_name,
     proxy_exception,
     proxy_url,
+    read_named_keys,
     read_place,
     server_url,
     split_host_port,
@@ -54,6 +56,8 @@ DATASETS_MAX = 256
 """Each is a line in every job's eligibility check."""
 NO_PROXY_MAX = 256
 """Each is compared at every new connection; companies list some dozens."""
+PEOPLE_MAX = 64
+"""In a list of keys; all are compared at each use."""
 PLACES_MAX = 1000
 """More towns than a map shows apart."""
 RUN_THREADS_MAX = 64
@@ -280,6 +284,12 @@ class PagePart:
     host: Annotated[str, host_name] = "127.0.0.1"
     port: Annotated[int, Between(1, 65_535)] = 8003
     places: Annotated[tuple[str, ...], LengthLimit(PLACES_MAX), Each(map_place)] = ()
+    viewers: Annotated[tuple[str, ...], LengthLimit(PEOPLE_MAX), named_keys] = ()
+
+    @property
+    def viewers_by_key(self) -> dict[bytes, str]:
+        """``viewers``: names by raw public key."""
+        return read_named_keys(self.viewers)
 
     @property
     def is_local(self) -> bool:

@@ -16,7 +16,7 @@ FILE = "atoll-page.html"
 
 def ui(args: argparse.Namespace) -> int:
     """Print a link that opens the page once, and open it if this person has a screen."""
-    url = str(admin_client(args).post("/1/page")["url"])
+    url = str(admin_client(args).post("/1/page/read-only" if args.read_only else "/1/page")["url"])
     if args.json:
         print_json({"url": url})
         return 0

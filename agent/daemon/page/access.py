@@ -1,6 +1,6 @@
-"""Who may use the web UI: one-time links, sign-ins with an admin's key, and sessions.
+"""Who may use the web UI: one-time links, sign-ins with a key, and sessions.
 
-A link is for the person who may use the admin socket anyway. Elsewhere an admin proves to have a key: the browser signs
+A link is for the person who may use the admin socket anyway. Elsewhere a person proves to have a key: the browser signs
 ``sign_in_text`` with it. The text holds the page's address, so a foreign page cannot pass the signature on.
 Sessions go on when the agent restarts, as it does for each upgrade: ``kept`` returns them at its end, without the secrets that
 browsers have, and ``resume`` takes them at its next start. After a crash people sign in again.
@@ -15,6 +15,7 @@ from typing import TypeVar
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
+from agent.daemon.page.roles import Role
 from agent.foundation.errors import Refused
 from agent.foundation.ids import short
 
@@ -27,6 +28,8 @@ SESSION_S = 43_200.0
 SESSIONS_MAX = 64
 """The oldest ends when there are more; also the limit of open links and of challenges."""
 SECRET_BYTES = 24
+READ_ONLY = b"read-only"
+"""Stands for the key after a read-only link. No admin has this id, so an older release ends the session after a downgrade."""
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -40,11 +43,11 @@ class Session:
     """The only one that may use it, see ``agent.daemon.page.connection_owner``."""
     until: float
     admin: bytes = b""
-    """Id of the admin key that signed in; empty after a one-time link."""
+    """Id of the key that signed in; after a one-time link empty, or ``READ_ONLY``."""
 
     @property
     def is_local(self) -> bool:
-        """Whether it began with a link, which only users of the admin socket get."""
+        """Whether it began with a link that allows changes, which only users of the admin socket get."""
         return not self.admin
 
 
@@ -76,17 +79,19 @@ class PageAuthentication:
         self,
         entropy: Callable[[int], bytes],
         admins: Callable[[], Mapping[bytes, Ed25519PublicKey]],
+        others: Callable[[], Mapping[bytes, tuple[Ed25519PublicKey, Role]]] = dict,
     ) -> None:
-        """``admins``: the cluster's present admins by the id of their key."""
-        self._entropy, self._admins = entropy, admins
+        """``admins``: the cluster's present admins by the id of their key; ``others``: who else may sign in now."""
+        self._entropy, self._admins, self._others = entropy, admins, others
+        self._read_only_links: OrderedDict[str, float] = OrderedDict()
         self._links: OrderedDict[str, float] = OrderedDict()
         self._challenges: OrderedDict[str, float] = OrderedDict()
         self._sessions: OrderedDict[bytes, Session] = OrderedDict()
         """By the digest of their secret."""
 
-    def make_link(self, now: float) -> str:
+    def make_link(self, now: float, *, is_read_only: bool = False) -> str:
         """Return the secret of a new link, valid once."""
-        return self._issue(self._links, now + LINK_S)
+        return self._issue(self._read_only_links if is_read_only else self._links, now + LINK_S)
 
     def open_link(self, secret: str, address: str, now: float) -> str:
         """Begin a session with a link; returns the session's secret.
@@ -94,6 +99,8 @@ class PageAuthentication:
         Raises:
             Refused: the link is unknown, used or too old.
         """
+        if self._read_only_links.pop(secret, 0.0) > now:
+            return self._begin(Session(address, now + SESSION_S, READ_ONLY))
         if self._links.pop(secret, 0.0) <= now:
             raise Refused(
                 "this link is not valid any more",
@@ -109,26 +116,26 @@ class PageAuthentication:
     def sign_in(
         self, challenge: str, admin: bytes, signature: bytes, origin: str, address: str, now: float
     ) -> str:
-        """Begin a session with an admin's signature; returns the session's secret.
+        """Begin a session with a signature; returns the session's secret.
 
         Args:
             challenge: from ``make_challenge``.
-            admin: id of the admin's key.
+            admin: id of the key.
             signature: of ``sign_in_text(origin, challenge)``.
             origin: the page's own, as the browser has it.
             address: the browser's, see ``agent.daemon.page.connection_owner``.
             now: monotonic, seconds.
 
         Raises:
-            Refused: the challenge is too old, the key is no admin's, or the signature is wrong.
+            Refused: the challenge is too old, the key may not sign in, or the signature is wrong.
         """
         if self._challenges.pop(challenge, 0.0) <= now:
             raise Refused("the sign-in took too long", mend="choose the key again")
-        key = self._admins().get(admin)
+        key, _ = self._holder(admin)
         if key is None:
             raise Refused(
                 f"the key {short(admin)} is not an admin key",
-                why="the cluster's trust log does not name it, or it was removed",
+                why="the cluster's trust log does not name it, or it was removed; nor is it among [page] viewers",
                 mend="choose the file admin.key, or have this key added: atoll admin add PUBLIC",
             )
         try:
@@ -144,9 +151,18 @@ class PageAuthentication:
         session = self._sessions.get(_digest(secret))
         if session is None or session.until <= now or session.address != address:
             return None
-        if session.admin and session.admin not in self._admins():
-            return None
-        return session
+        return session if self.role(session) else None
+
+    def role(self, session: Session) -> Role | None:
+        """What the session may do now; None if its key may no longer sign in."""
+        if session.admin == READ_ONLY:
+            return "viewer"
+        return "admin" if session.is_local else self._holder(session.admin)[1]
+
+    def _holder(self, key_id: bytes) -> tuple[Ed25519PublicKey | None, Role | None]:
+        if (key := self._admins().get(key_id)) is not None:
+            return key, "admin"
+        return self._others().get(key_id, (None, None))
 
     def end(self, secret: str) -> None:
         """Sign out."""
@@ -167,7 +183,7 @@ class PageAuthentication:
             left_s = one.ends_at - wall
             if 0 < left_s <= SESSION_S:  # more: the clock was set back meanwhile
                 _add(self._sessions, one.digest, Session(one.address, now + left_s, one.admin))
-        return any(one.is_local for one in self._sessions.values())
+        return any(one.is_local or one.admin == READ_ONLY for one in self._sessions.values())
 
     def _issue(self, group: OrderedDict[str, float], until: float) -> str:
         secret = self._entropy(SECRET_BYTES).hex()

@@ -4,17 +4,20 @@ import asyncio
 import importlib
 import logging
 import os
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 from aiohttp import web
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.config.settings import SiteSettings
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.core.store_queries import read_meta
 from agent.daemon.health.commands import AdminCommands
+from agent.daemon.page.roles import Role
 from agent.daemon.upgrades.status import AdminUpgrade
 from agent.drivers.database.store import Store
 from agent.drivers.network.gateway_certificate import ServedCertificate
@@ -51,21 +54,23 @@ class AdminPage:
         members: "Members",
         admin_routes: Sequence[web.RouteDef],
         views: Callable[[], Sequence[web.RouteDef]],
+        others: Callable[[], Mapping[bytes, tuple[Ed25519PublicKey, Role]]] = dict,
     ) -> None:
         """``questions``: asks other sites how they are.
 
         ``views`` returns the routes of single views; it is called in a thread when the web UI is first used.
+        ``others``: see ``PageAuthentication``.
         """
         self._settings, self._site, self._questions = settings, site, questions
         self._store, self._commands, self._members = store, commands, members
-        self._admin_routes, self._views = admin_routes, views
+        self._admin_routes, self._views, self._others = admin_routes, views, others
         self._access: PageAuthentication | None = None
         self._local: PageServer | None = None
         self._servers: list[PageServer] = []
         self._reports: SiteReports | None = None
         self._opening = asyncio.Lock()
 
-    async def link(self) -> str:
+    async def link(self, *, is_read_only: bool = False) -> str:
         """A link that opens the web UI once.
 
         Raises:
@@ -75,7 +80,8 @@ class AdminPage:
             access = await self._loaded()
             local = await self._serve_here(access)
         shown = f"[{self._host}]" if ":" in self._host else self._host
-        return f"http://{shown}:{local.port}/#link={access.make_link(_now())}"
+        secret = access.make_link(_now(), is_read_only=is_read_only)
+        return f"http://{shown}:{local.port}/#link={secret}"
 
     async def start(self, spawn: Callable[..., object]) -> None:
         """Open the web UI to admins elsewhere, and to people who were signed in when the agent stopped."""
@@ -139,7 +145,7 @@ class AdminPage:
                 await asyncio.to_thread(importlib.import_module, f"agent.daemon.page.{name}")
             from agent.daemon.page.access import PageAuthentication  # noqa: PLC0415 - loaded by now
 
-            self._access = PageAuthentication(os.urandom, self._site.trust.admins)
+            self._access = PageAuthentication(os.urandom, self._site.trust.admins, self._others)
         return self._access
 
     @property
@@ -224,10 +230,14 @@ class AdminPage:
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""
 
-        async def link(_: web.Request) -> web.Response:
-            return answer({"url": await self.link()})
+        async def link(_: web.Request, *, is_read_only: bool) -> web.Response:
+            return answer({"url": await self.link(is_read_only=is_read_only)})
 
-        return [web.post("/1/page", link)]
+        # Two routes, because an older agent would ignore an argument and give a link for admins.
+        return [
+            web.post("/1/page", partial(link, is_read_only=False)),
+            web.post("/1/page/read-only", partial(link, is_read_only=True)),
+        ]
 
 
 def _now() -> float:

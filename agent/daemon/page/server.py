@@ -3,7 +3,7 @@
 ======  ====================  ==========================================================
 GET     /                     the page, for everyone: it holds nothing of the site
 GET     /static/FILE          its modules, styles and data
-GET     /session              who is signed in, at which site, and a hash of the page's files
+GET     /session              who is signed in, in which role, at which site, and a hash of the page's files
 POST    /session              ``{"link"}`` or ``{"challenge", "admin", "signature"}``; sets the cookie
 POST    /session/challenge    what an admin signs to sign in
 DELETE  /session              signs out
@@ -11,6 +11,8 @@ GET     /events               see ``agent.daemon.page.shared_answers``
         /1/...                routes of the admin API, as in ``ADMIN_ROUTES``
         /data/...             further routes of the views
 ======  ====================  ==========================================================
+
+``agent.daemon.page.roles`` says who may use which.
 
 A foreign web page cannot use the session of an operator's browser: the cookie is ``SameSite=Strict``, changes need
 the page's own Origin, reads are refused unless the browser calls them same-origin (Fetch Metadata), and the Host header
@@ -39,6 +41,7 @@ from agent.daemon.page.compression import packed
 from agent.daemon.page.compression import response as compressed_response
 from agent.daemon.page.connection_owner import browser_address
 from agent.daemon.page.loop_share import LoopShare
+from agent.daemon.page.roles import may_use
 from agent.daemon.page.shared_answers import SharedAnswers
 from agent.drivers.network.tls_handshake_limits import HandshakeGate
 from agent.foundation.errors import AtollError, Refused, UsageError
@@ -296,6 +299,14 @@ class PageServer:
         if session is None:
             mend = "run `atoll ui`, or sign in with an admin's key"
             return _error(401, "nobody is signed in", mend=mend)
+        role, resource = self._access.role(session), request.match_info.route.resource
+        route = f"{request.method} {resource.canonical if resource else ''}"
+        if role is None or not may_use(role, route):
+            raise Refused(
+                "only admins may do this",
+                why=f"you are signed in as a {role}",
+                mend="sign out, then sign in with an admin's key",
+            )
         request[SESSION] = session
         if request.path == "/events":
             return await handler(request)
@@ -327,7 +338,8 @@ class PageServer:
         session = self._session(request)
         if session is None:
             return answer({"signed_in": False})
-        return answer({"signed_in": True, "is_local": session.is_local, **self._about})
+        who = {"is_local": session.is_local, "role": self._access.role(session)}
+        return answer({"signed_in": True, **who, **self._about})
 
     async def _challenge(self, _: web.Request) -> web.Response:
         return answer({"challenge": self._access.make_challenge(_now())})

@@ -214,7 +214,7 @@ function showModel(place, site, name) {
   const some = element("p", { class: "hint" });
   const plots = element("section", { class: "panel", hidden: true }, element("div", { class: "pair" }, requests.element, latency.element), some);
   let drawn = []; // sites and versions that have lines
-  const tried = trial(site, name);
+  const tried = site.isAdmin() ? trial(site, name) : null;
   const stack = element("div", { class: "stack" }, element("section", { class: "panel long" }, element("h3", {}, "Served at"), finding, places.element), plots, rollout.element);
   let isFirst = true;
   place.append(
@@ -222,8 +222,8 @@ function showModel(place, site, name) {
     element("div", { class: "bar" }, element("h2", { class: "item" }, name), facts, problem),
     element(
       "div",
-      { class: "columns trial-first" },
-      element("section", { class: "panel" }, element("h3", {}, "Try it"), tried.element), // first, as the rest changes its length
+      { class: tried && "columns trial-first" },
+      tried && element("section", { class: "panel" }, element("h3", {}, "Try it"), tried.element), // first, as the rest changes its length
       stack,
     ),
   );
@@ -255,7 +255,7 @@ function showModel(place, site, name) {
     requests.update(busy.map((one) => series(one, "requests_by_sample", (value) => value / answer.sample_s, answer)));
     latency.update(busy.map((one) => series(one, "p99_ms_by_sample", (value) => value, answer)));
     rollout.update(answer.rollout);
-    tried.versions(answer.versions);
+    tried?.versions(answer.versions);
     if (isFirst) stack.prepend(...(answer.rollout ? [rollout.element] : []), ...(busy.length ? [plots] : [])); // what begins later pushes nothing down
     isFirst = false;
   }

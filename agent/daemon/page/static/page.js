@@ -4,6 +4,7 @@
 // `site` offers:
 //   name                        the site that serves the page
 //   signsHere()                 whether this site's own admin key signs, which somebody at this machine could use anyway
+//   isAdmin()                   whether the session may change things; controls of the class for-admins are hidden if not
 //   get(path), post(path, body) a read or a change; both throw a SiteError {message, why, mend}
 //   follow(path, handler)       calls handler(answer, error) now and at each change; returns what ends it
 //   ask(name, question, arguments)  asks any site ("log", "drain", ...); an admin's key signs the question
@@ -37,6 +38,8 @@ const VIEWS = [
   ["flows", "Data flows", flows],
   ["upgrades", "Upgrades", upgrades],
 ];
+const FOR_ADMINS = ["datasets"]; // views of which nothing is left for others
+const ROLES = { admin: "", viewer: "read-only " };
 const MESSAGE_MS = 8_000;
 const RETRY_MS = 3_000;
 
@@ -86,7 +89,7 @@ function signInForm(problem, done) {
   });
   return [
     told,
-    element("label", { for: "key" }, "Your admin key"),
+    element("label", { for: "key" }, "Your key file"),
     file,
     element("p", { class: "hint" }, "The key is used only in this browser and is never sent anywhere."),
     element("p", { class: "hint" }, "At the site itself, ", element("code", {}, "atoll ui"), " opens this page without a key."),
@@ -116,8 +119,9 @@ async function signIn(file) {
 
 function open() {
   top.hidden = false;
-  setText(document.getElementById("whereabouts"), `at ${session.name}`);
-  navigation.replaceChildren(...VIEWS.map(([name, title]) => element("a", { href: `#/${name}` }, title)));
+  document.body.dataset.role = session.role;
+  setText(document.getElementById("whereabouts"), `${ROLES[session.role]}at ${session.name}`);
+  navigation.replaceChildren(...views().map(([name, title]) => element("a", { href: `#/${name}` }, title)));
   connection = connect({ told: tellConnection, signedOut: signInAgain });
   navigate();
 }
@@ -138,6 +142,10 @@ function signInAgain() {
   const done = async () => {
     const now = await request("GET", "/session");
     if (!now.signed_in) return;
+    if (now.role !== session.role) {
+      location.reload(); // the views were made for the other role
+      return;
+    }
     session = now;
     clearInterval(looking);
     dialog.close("done");
@@ -174,9 +182,11 @@ document.getElementById("sign-out").addEventListener("click", async () => {
 });
 
 // --- views -------------------------------------------------------------------------------------
+const views = () => VIEWS.filter(([name]) => isAdmin() || !FOR_ADMINS.includes(name));
+
 function address() {
   const [name, ...rest] = location.hash.replace(/^#\//, "").split("/");
-  const known = VIEWS.some(([one]) => one === name) ? name : VIEWS[0][0];
+  const known = views().some(([one]) => one === name) ? name : VIEWS[0][0];
   let item = rest.join("/");
   try {
     item = decodeURIComponent(item);
@@ -224,6 +234,7 @@ function siteFor(mine) {
   const site = {
     name: session.name,
     signsHere,
+    isAdmin,
     get: (path) => request("GET", path),
     async post(path, body = {}) {
       const answer = await request("POST", path, body);
@@ -260,6 +271,7 @@ document.querySelector(".skip").addEventListener("click", (event) => {
 });
 
 // --- what views use ----------------------------------------------------------------------------
+const isAdmin = () => session.role === "admin";
 const signsHere = () => session.is_local && session.signs;
 
 async function ask(name, question, given = {}) {

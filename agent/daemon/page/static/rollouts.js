@@ -90,7 +90,7 @@ export function waves() {
 export function changeButtons(act) {
   const buttons = CHANGES.map(([change, title, look]) => element("button", { type: "button", class: look, disabled: true, onclick: () => act(change, title) }, title));
   return {
-    element: element("span", { class: "actions" }, buttons),
+    element: element("span", { class: "actions for-admins" }, buttons),
     allow: (changes) => CHANGES.forEach(([change], index) => (buttons[index].disabled = !changes.includes(change))),
   };
 }

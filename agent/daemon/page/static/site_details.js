@@ -29,7 +29,7 @@ export function siteDetails(aside, name, site, near) {
   aside.replaceChildren(
     element("div", { class: "bar title" }, heading, element("button", { type: "button", class: "quiet", "aria-label": "Close", onclick: () => site.show("") }, "✕")),
     state,
-    element("div", { class: "site-actions" }, drain, log, settings, upgrade),
+    element("div", { class: "site-actions for-admins" }, drain, log, settings, upgrade),
     content,
   );
   heading.focus({ preventScroll: false });

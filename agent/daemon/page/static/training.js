@@ -72,7 +72,7 @@ function showJob(place, site, id) {
   const warnings = element("section", { class: "panel data-warnings", hidden: true });
   const now = element("dl", { class: "facts" });
   const progress = element("div", { class: "progress" });
-  const cancel = element("button", { type: "button", class: "danger", hidden: true, onclick: () => cancelJob(site, id) }, "Cancel");
+  const cancel = element("button", { type: "button", class: "danger for-admins", hidden: true, onclick: () => cancelJob(site, id) }, "Cancel");
   const result = element("div", { class: "result" });
   const which = element("select", { id: "metric", hidden: true });
   const label = element("label", { for: "metric", hidden: true }, "Metric");
@@ -254,7 +254,7 @@ function drawResult(place, job) {
   place.dataset.key = key;
   if (!ENDED.includes(job.state) || !job.round) return place.replaceChildren();
   const link = (part, text) =>
-    element("li", {}, element("a", { href: `/data/job/result/${part}?job=${encodeURIComponent(job.id)}`, download: "" }, text));
+    element("li", { class: "for-admins" }, element("a", { href: `/data/job/result/${part}?job=${encodeURIComponent(job.id)}`, download: "" }, text));
   return place.replaceChildren(
     element("h3", {}, "Result"),
     element("p", {}, job.final ? `${measured(job.final.metrics, job.mean_over_sites)} on ${number(job.final.held_out)} samples held out` : "It was not evaluated."),

@@ -26,7 +26,7 @@ def test_the_link_is_not_among_the_arguments_of_the_browser(
     file = tmp_path / module.FILE
     file.write_text("of the last time")
     file.chmod(0o644)
-    assert module.ui(SimpleNamespace(json=False)) == 0  # type: ignore[arg-type]
+    assert module.ui(SimpleNamespace(json=False, read_only=False)) == 0  # type: ignore[arg-type]
     assert opened == [file.as_uri()]
     assert file.stat().st_mode & 0o777 == 0o600
     assert f"url={URL}" in file.read_text()

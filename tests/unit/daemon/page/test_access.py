@@ -106,3 +106,27 @@ def test_the_oldest_session_ends_when_there_are_too_many(access) -> None:
     ]
     found = [access.find(secret, "127.0.0.1", 2.0) is not None for secret in secrets]
     assert found == [False] + [True] * SESSIONS_MAX
+
+
+def test_a_read_only_link_stays_read_only_after_a_restart(access, admins) -> None:
+    link = access.make_link(0.0, is_read_only=True)
+    secret = access.open_link(link, "here", 1.0)
+    with pytest.raises(Refused):
+        access.open_link(link, "here", 1.0)
+    again = PageAuthentication(Secrets(), lambda: admins)
+    (kept,) = access.kept(2.0, 100.0)
+    assert kept.admin, "an older release would take it for a link of the operator"
+    assert again.resume([kept], 0.0, 101.0)
+    session = again.find(secret, "here", 1.0)
+    assert (again.role(session), session.is_local) == ("viewer", False)
+
+
+def test_a_viewer_s_session_ends_when_the_key_is_no_longer_listed() -> None:
+    others = {ADMIN: (KEY.public_key(), "viewer")}
+    access = PageAuthentication(Secrets(), dict, lambda: others)
+    challenge = access.make_challenge(0.0)
+    signature = KEY.sign(sign_in_text(ORIGIN, challenge))
+    secret = access.sign_in(challenge, ADMIN, signature, ORIGIN, "there", 1.0)
+    assert access.role(access.find(secret, "there", 2.0)) == "viewer"
+    others.clear()
+    assert access.find(secret, "there", 2.0) is None

@@ -11,7 +11,7 @@ import pytest
 from aiohttp import web
 
 from agent.daemon.api.json_bodies import answer, read_object
-from agent.daemon.page import models, server, shared_answers, training
+from agent.daemon.page import models, roles, server, shared_answers, training
 from agent.daemon.page.access import PageAuthentication
 from agent.daemon.page.loop_share import LoopShare
 from agent.daemon.page.server import PageServer
@@ -94,9 +94,35 @@ async def test_data_is_for_people_who_are_signed_in() -> None:
         assert await (await browser.get("/data/state")).json() == {"state": "ready"}
         session = await (await browser.get("/session")).json()
         assert len(session.pop("page")) == 16
-        assert session == {"signed_in": True, "is_local": True, "name": "tower-1"}
+        assert session == {"signed_in": True, "is_local": True, "role": "admin", "name": "tower-1"}
         await browser.ask("DELETE", "/session")
         assert (await browser.get("/data/state")).status == 401
+
+
+async def test_a_viewer_can_use_only_the_listed_routes() -> None:
+    site = Site()
+    site.routes += [
+        web.get("/data/sites/{name}", site.show),
+        web.post("/data/sites/{name}", site.change),
+    ]
+    async with opened(site) as (browser, access):
+        await sign_in(browser, access)
+        assert (await browser.get("/data/state")).status == 200  # now among the shared answers
+        link = access.make_link(asyncio.get_running_loop().time(), is_read_only=True)
+        await browser.post("/session", json={"link": link})
+        session = await (await browser.get("/session")).json()
+        assert (session["role"], session["is_local"]) == ("viewer", False)
+        assert (await browser.get("/data/sites/shop-7")).status == 200
+        for method, path in (
+            ("GET", "/data/state"), ("HEAD", "/data/state"), ("POST", "/data/state"),
+            ("POST", "/data/sites/shop-7"), ("GET", "/data/unknown"),
+        ):  # fmt: skip
+            assert (await browser.ask(method, path, json={"state": "x"})).status == 403
+        assert site.state == "ready"
+
+
+def test_viewers_have_only_reads() -> None:
+    assert all(route.startswith("GET ") for route in roles.FOR_VIEWERS)
 
 
 @pytest.mark.parametrize(
