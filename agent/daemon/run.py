@@ -17,6 +17,7 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.lifecycle import REQUESTS_S_MAX, Lifecycle
 from agent.daemon.hardware.feature import wire_hardware
 from agent.daemon.health.feature import wire_health
+from agent.daemon.history.feature import wire_history
 from agent.daemon.jobs.feature import wire_jobs
 from agent.daemon.mesh.feature import wire_mesh
 from agent.daemon.models.feature import wait_for_gateway, wire_models
@@ -99,6 +100,7 @@ async def _start(
     parts = AdminContext.of(core, trust, audit, mesh, jobs, models, hardware)
     health = core.add(wire_health(core, parts))
     core.add(await wire_alerts(core, parts, health.doctor))
+    core.add(wire_history(core, parts, health.doctor))
     page = core.add(wire_page(core, parts, health.commands))
 
     admin_api = await AdminServer.start(settings.admin_socket, core.routes())

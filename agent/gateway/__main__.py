@@ -176,7 +176,8 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
         http.port, data.port, *(0 if one is None else one.port for one in (grpc, metrics))
     )
     background = [
-        control.report(), control.report_models(), HealthChecker(state, peers).run(),
+        control.report(), control.report_models(), control.keep_reporting_history(),
+        HealthChecker(state, peers).run(),
         *([] if settings.http_fd is None else [_start_when_settled(http, state)]),
         *([] if settings.grpc_fd is None or grpc is None else [_start_when_settled(grpc, state)]),
     ]  # fmt: skip
@@ -189,6 +190,7 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
         for task in tasks:
             task.cancel()
         state.lag.stop()
+        control.report_history()
         listeners = [one.close() for one in (http, data, grpc, metrics) if one is not None]
         await asyncio.gather(*tasks, *listeners, return_exceptions=True)
         for index in (*state.workers, *state.code.processes):

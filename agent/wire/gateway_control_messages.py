@@ -9,6 +9,7 @@ from typing import Annotated, Literal
 
 from agent.wire.catalog_documents import BlobDigest, Policy
 from agent.wire.gateway_settings import GatewaySettings
+from agent.wire.history_points import Requests
 from agent.wire.limits import DOCUMENTS_MAX, INVENTORY_MAX
 from agent.wire.membership_records import (
     INVENTORY_ENTRY_BYTES,
@@ -34,6 +35,8 @@ TOKENS_AT_ONCE = 128
 """Tokens in one message; the gateway reads them in a millisecond."""
 KNOWN_MAX = 256
 """Entries about other sites; enough for what a person reads in ``atoll route explain``."""
+ENDED_MODELS_MAX = 1000
+"""Models in one report for the history; the requests of further ones count only for the whole site."""
 
 
 # --- control -> gateway --------------------------------------------------------------------------
@@ -589,6 +592,15 @@ class ModelsUsed:
     counted: Annotated[tuple[Counted, ...], AtMost(KNOWN_MAX)]
 
 
+@dataclass(frozen=True, slots=True)
+class RequestsEnded:
+    """For the site's history: the requests since the last message of this kind. An idle gateway sends it too."""
+
+    took_ms: Counter
+    models: Annotated[tuple[tuple[str, Requests, Requests], ...], AtMost(ENDED_MODELS_MAX)]
+    """The name or ``WHOLE_SITE``, the requests of this site's applications, and those of other sites."""
+
+
 TO_GATEWAY = Tagged(
     {
         1: ViewChange,
@@ -632,6 +644,7 @@ FROM_GATEWAY = Tagged(
         17: DialAsked,
         18: RelayEnded,
         19: RelayDoubted,
+        20: RequestsEnded,
     }
 )
 

@@ -30,7 +30,7 @@ class MonthlyTraffic:
         self, stored: str, read: Callable[[], TrafficBytes], now: Callable[[], datetime] = wall
     ) -> None:
         """``stored``: the ``meta`` row, or empty; ``read``: bytes since the start of the agent."""
-        self._read, self._now = read, now
+        self.read, self._now = read, now
         self._month, self._sum, self._seen = "", NOTHING, NOTHING
         month, _, amounts = stored.partition(" ")
         if _AMOUNTS.fullmatch(amounts):
@@ -67,7 +67,7 @@ class MonthlyTraffic:
         return metric_family("atoll_mesh_bytes_total", "counter", text, samples)
 
     def _update(self) -> None:
-        month, seen = f"{self._now():%Y-%m}", self._read()
+        month, seen = f"{self._now():%Y-%m}", self.read()
         before = self._sum if month == self._month else NOTHING
         self._sum = TrafficBytes(
             *(old + new - last for old, new, last in zip(before, seen, self._seen, strict=True))

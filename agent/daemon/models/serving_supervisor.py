@@ -112,6 +112,8 @@ class GatewayProcess:
         self.gateway_ready = asyncio.Event()
         self.traffic: gateway_control_messages.Traffic | None = None
         self.model_requests = RecentModelRequests()
+        self.on_requests: Callable[[gateway_control_messages.RequestsEnded], None] = lambda _: None
+        """Adds them to the site's history."""
         self._settings = settings
         self.gateway = ChildProcess(
             "gateway", "agent.gateway", gateway_control_messages.TO_GATEWAY.pack(settings),
@@ -147,7 +149,7 @@ class GatewayProcess:
         for number in tuple(self._taken):
             self._applications_taken(number)  # the next gateway starts with the current tokens
 
-    def _from_gateway(self, data: bytes) -> None:  # noqa: C901, PLR0912 - one case a message
+    def _from_gateway(self, data: bytes) -> None:  # noqa: C901, PLR0912, PLR0915 - one case a message
         message = gateway_control_messages.FROM_GATEWAY.unpack(data)
         match message:
             case gateway_control_messages.GatewayReady():
@@ -192,6 +194,8 @@ class GatewayProcess:
             case gateway_control_messages.ModelsUsed():
                 counts = {one.key: _counts(one) for one in message.counted}
                 self.model_requests.note(counts, monotonic_s())
+            case gateway_control_messages.RequestsEnded():
+                self.on_requests(message)
             case gateway_control_messages.Traffic():
                 self.traffic = message
                 load = message.in_flight / message.slots if message.slots else 0.0

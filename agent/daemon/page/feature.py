@@ -26,7 +26,8 @@ def wire_page(core: Core, parts: AdminContext, commands: AdminCommands) -> PageF
     """The web UI can use the routes of the features that were added before it."""
     page = AdminPage(
         core.settings, core.site, core.questions, core.store, commands=commands, members=parts.members,
-        admin_routes=core.routes(), views=lambda: view_routes(parts), others=lambda: _others(core),
+        admin_routes=core.routes(), views=lambda: view_routes(parts, core.questions),
+        others=lambda: _others(core),
     )  # fmt: skip
     core.lifecycle.close_later(page.stop)
     return PageFeature(routes=page.routes(), start=lambda: page.start(core.driver.spawn))

@@ -22,6 +22,7 @@ FOR_VIEWERS = frozenset(
         "GET /data/models",
         "GET /data/models/requests",
         "GET /data/model",
+        "GET /data/history",
         "GET /data/job",
         "GET /data/upgrade",
         "GET /data/upgrade/release",

@@ -1,10 +1,12 @@
-"""The routes of the web UI's views of models, training and data flows, for ``AdminPage``."""
+"""The routes of the web UI's views of models, history, training and data flows, for ``AdminPage``."""
 
 from pathlib import Path
 
 from aiohttp import web
 
 from agent.daemon.admin_context import AdminContext
+from agent.daemon.core.site_names import name_of
+from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.models.rollout_status import AdminRollouts
 from agent.daemon.page.model_views import PageModels
 from agent.daemon.storage.catalog_listing import AdminCatalog
@@ -13,10 +15,11 @@ _LOCAL = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}  # noqa: S104 - compared, not
 """How this machine reaches a port that listens at every address."""
 
 
-def view_routes(parts: AdminContext) -> list[web.RouteDef]:
+def view_routes(parts: AdminContext, questions: SiteQuestions) -> list[web.RouteDef]:
     """Return them. Called in a thread, as loading the modules takes a moment."""
     from agent.daemon.page import (  # noqa: PLC0415
         flows,
+        history,
         model_trials,
         models,
         training,
@@ -31,7 +34,16 @@ def view_routes(parts: AdminContext) -> list[web.RouteDef]:
         Path(certificate) if certificate else None,
         applications.for_page,
     )
+    curves = history.PageHistory(
+        questions.ask,
+        lambda: (
+            {name_of(site, one) for one in (site.me, *site.swim.members())}
+            | {identity.claims.name for identity, _ in parts.renewing.away()}
+        ),
+        lambda: {name for name, _ in site.versions.all_versions()},
+    )
     return [
+        *curves.routes(),
         *models.routes(
             PageModels(site, parts.models, AdminRollouts(site), catalog, parts.model_requests)
         ),

@@ -512,6 +512,17 @@ class ControlChannel:
                     refusal = AuditRefusal(site, one.subject, one.who, why, one.count)
                     await self._channel.send(FROM_GATEWAY.pack(refusal))
 
+    async def keep_reporting_history(self) -> None:
+        """Send the requests for the site's history, until cancelled."""
+        while True:
+            await asyncio.sleep(MODELS_EVERY_S)
+            self.report_history()
+
+    def report_history(self) -> None:
+        """Send the requests since the last time. If the control process misses them, it also misses their time."""
+        with contextlib.suppress(Busy, Unreachable):
+            self._channel.post(FROM_GATEWAY.pack(self._state.history.take(monotonic_s())))
+
     def _counts_since_report(self) -> Iterator[Counted]:
         for key, counts in tuple(self._state.version_counts.items()):
             if (found := counts.take()).all:

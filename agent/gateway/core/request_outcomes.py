@@ -26,6 +26,7 @@ from agent.serving.error_responses import (
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
 from agent.serving.trace_context import SPAN_BYTES, Trace
 from agent.wire.gateway_control_messages import KnownModel
+from agent.wire.history_points import WHOLE_SITE
 
 OUTCOME_CHARS_MAX = 200
 
@@ -123,7 +124,9 @@ class RequestRecorder:
         by_application.requests += 1
 
         def record(outcome: RequestOutcome) -> None:
-            is_failed = (outcome.status or SERVER_ERROR) >= CLIENT_ERROR
+            status = outcome.status or SERVER_ERROR
+            is_failed = status >= CLIENT_ERROR
+            self._state.history.note(WHOLE_SITE, status, outcome.took_s, is_received=is_received)
             metrics.errors += is_failed
             by_application.errors += is_failed
             if outcome.status == FORBIDDEN:
@@ -132,7 +135,7 @@ class RequestRecorder:
                 what, _, why = outcome.error.partition("; ")
                 self._state.refusals.note(subject, application, why or what)
             if outcome.model is not None:
-                self._record(request_id, outcome.model, outcome)
+                self._record(request_id, outcome.model, outcome, is_received=is_received)
                 if outcome.trace is not None:
                     attributes = {"atoll.application": application}
                     self._span("server", "infer", request_id, outcome.model, outcome, attributes)
@@ -165,8 +168,16 @@ class RequestRecorder:
                 {**named, **attributes},
             )  # fmt: skip
 
-    def _record(self, request_id: str, model: KnownModel, outcome: RequestOutcome) -> None:
+    def _record(
+        self,
+        request_id: str,
+        model: KnownModel,
+        outcome: RequestOutcome,
+        *,
+        is_received: bool = False,
+    ) -> None:
         status = outcome.status or SERVER_ERROR
+        self._state.history.note(model.name, status, outcome.took_s, is_received=is_received)
         by_model = self._state.metrics.of(model.name, model.version)
         if status >= CLIENT_ERROR:
             by_model.failed(status, outcome.took_s, wall_s())

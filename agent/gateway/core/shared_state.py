@@ -16,6 +16,7 @@ from agent.foundation.errors import Unreachable
 from agent.foundation.ids import SiteId
 from agent.gateway.core.code_worker_pool import CodeModels
 from agent.gateway.core.dead_peer_cancellation import PeerFailures
+from agent.gateway.core.history_counts import HistoryCounts
 from agent.gateway.core.metrics import GatewayMetrics, QueueMetrics, VersionCounts
 from agent.gateway.core.request_spans import RequestSpans
 from agent.gateway.core.shutdown import Shutdown
@@ -54,6 +55,7 @@ class SiteState:
         self.metrics = GatewayMetrics()
         self.version_counts: dict[bytes, VersionCounts] = {}
         """Runs of the models that this site is to serve, by key."""
+        self.history = HistoryCounts(monotonic_s())
         self.queue_metrics = QueueMetrics()
         self.batch_max: dict[str, int] = {}
         """``max_batch_size`` of models for which a load has set it."""

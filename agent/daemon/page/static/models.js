@@ -218,7 +218,7 @@ function showModel(place, site, name) {
   const stack = element("div", { class: "stack" }, element("section", { class: "panel long" }, element("h3", {}, "Served at"), finding, places.element), plots, rollout.element);
   let isFirst = true;
   place.append(
-    element("p", {}, element("a", { href: "#/models" }, "All models")),
+    element("p", {}, element("a", { href: "#/models" }, "All models"), " · ", element("a", { href: `#/history//${encodeURIComponent(name)}` }, "Its history")),
     element("div", { class: "bar" }, element("h2", { class: "item" }, name), facts, problem),
     element(
       "div",

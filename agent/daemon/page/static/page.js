@@ -24,6 +24,7 @@ import { fromBase64, keyId, readKey, signBytes } from "./admin_key.js";
 import { SiteError, connect, request, requestLines } from "./connection.js";
 import * as datasets from "./datasets.js";
 import * as flows from "./flows.js";
+import * as curves from "./history.js";
 import * as models from "./models.js";
 import * as sites from "./sites.js";
 import * as training from "./training.js";
@@ -33,6 +34,7 @@ import { clock, element, explanation, setAttribute, setText } from "./elements.j
 const VIEWS = [
   ["sites", "Sites", sites],
   ["models", "Models", models],
+  ["history", "History", curves],
   ["datasets", "Data sets", datasets],
   ["training", "Training", training],
   ["flows", "Data flows", flows],

@@ -34,11 +34,12 @@ function widthOf(text) {
 /**
  * `update(marks, isAsked)` takes {key, x, y, kind, name, group, about}: a place on the plane, a state, a name, that of its region, and
  * a sentence for screen readers. Unless a person has asked for other marks, they keep their places while somebody may aim
- * at one. Options: label, background (an SVG element in the plane's units), fitMax
- * and scaleMax (pixels for a unit, to show all marks and at most), open(key), and
+ * at one. Options: label, background (an SVG element in the plane's units), fitMax(marks)
+ * and scaleMax (pixels for a unit, to show all marks and at most), drifts (marks move all the time, and the picture does not
+ * follow them), open(key), and
  * drawLines({lines, camera, at}), which draws into an SVG group behind the marks, in pixels; at(key) is where a mark is.
  */
-export function plane({ label, background, fitMax, scaleMax, open, drawLines = () => {} }) {
+export function plane({ label, background, fitMax, scaleMax, drifts = false, open, drawLines = () => {} }) {
   let marks = [];
   let latest = []; // as they were told last, while `marks` keep their places
   let places = new Map(); // key -> {mark, dx, dy, x, y, element, shape}
@@ -84,7 +85,7 @@ export function plane({ label, background, fitMax, scaleMax, open, drawLines = (
     const scale = Math.min(
       (size.width - 2 * margin) / (right - left || 1e-9),
       (size.height - 2 * margin) / (bottom - top || 1e-9),
-      fitMax,
+      fitMax(marks),
     );
     return { scale, x: size.width / 2 - (scale * (left + right)) / 2, y: size.height / 2 - (scale * (top + bottom)) / 2 };
   }
@@ -230,12 +231,15 @@ export function plane({ label, background, fitMax, scaleMax, open, drawLines = (
     }
     for (const place of former.values()) place.element.remove();
     if (!isHeld && (isMoved || isLate)) {
-      if (isFitted && (isOther || isLate)) camera = whereAllFit();
+      if (isFitted && (isOther || isLate || !drifts)) camera = whereAllFit();
       isCrowded = true;
     }
     isLate = isHeld && (isMoved || isLate);
     schedule();
   }
+
+  // Marks that kept their places follow now; the next news may be far off.
+  for (const name of ["pointerleave", "focusout"]) whole.addEventListener(name, () => setTimeout(() => isLate && update(latest)));
 
   function make(key) {
     const shape = svg("path");

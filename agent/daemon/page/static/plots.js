@@ -1,9 +1,9 @@
 // Plots drawn as SVG, each with its figures in a table behind it.
 
-import { element, number, setChildren, setText, svg, table } from "./elements.js";
+import { clock, day, element, number, setChildren, setText, svg, table } from "./elements.js";
 
 const HEIGHT = 212;
-const MARGIN = { top: 10, right: 12, bottom: 38, left: 52 };
+const MARGIN = { top: 10, right: 12, bottom: 38, ticks: 22, left: 52 }; // ticks: the bottom without the name of the axis
 const COLOURS = 8;
 const TICK = new Intl.NumberFormat("en", { maximumSignificantDigits: 6 }); // 0.9925 and 0.993 must differ
 
@@ -18,11 +18,27 @@ export function ticks(low, high, count = 4) {
   return found;
 }
 
+const TIME_STEPS_S = [60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200, 86_400, 172_800, 432_000, 864_000];
+
+/** Round local times between two Unix times, at most `count` of them, each with its label. */
+function timeTicks(low, high, count) {
+  const step = TIME_STEPS_S.find((one) => (high - low) / one < count) ?? TIME_STEPS_S.at(-1);
+  const east = (at) => -60 * new Date(1000 * at).getTimezoneOffset();
+  const found = [];
+  for (let local = Math.ceil((low + east(low)) / step) * step; local - east(high) <= high; local += step) {
+    const at = local - east(local - east(low));
+    found.push([at, local % 86_400 ? clock(at) : day(at).slice(0, -5)]);
+  }
+  return found;
+}
+
 /**
  * Lines over a common x axis. `update([{name, points: [[x, y], ...]}])` draws them; y may be null for a gap.
- * Options: title, x and y (names of the axes, with units), low and high (fixed limits of y), height.
+ * Options: title, x and y (names of the axes, with units), low and high (fixed limits of y), height, isTime (x is Unix time),
+ * empty (shown without figures).
  */
-export function lineChart({ title, x, y, low, high, height = HEIGHT }) {
+export function lineChart({ title, x, y, low, high, height = HEIGHT, isTime = false, empty = "No figures yet" }) {
+  const showX = isTime ? (at) => `${day(at).slice(0, -5)} ${clock(at)}` : number;
   let series = [];
   let width = 0;
   const picture = svg("svg", { role: "img", "aria-label": title, height });
@@ -46,7 +62,7 @@ export function lineChart({ title, x, y, low, high, height = HEIGHT }) {
     picture.setAttribute("viewBox", `0 0 ${width} ${height}`);
     if (!points.length) {
       scale = null;
-      picture.replaceChildren(svg("text", { class: "empty", x: width / 2, y: height / 2 }, "No figures yet"));
+      picture.replaceChildren(svg("text", { class: "empty", x: width / 2, y: height / 2 }, empty));
       return;
     }
     const xs = series.flatMap((one) => one.points.map(([at]) => at));
@@ -60,11 +76,16 @@ export function lineChart({ title, x, y, low, high, height = HEIGHT }) {
       high: Math.max(high ?? -Infinity, yTicks.at(-1), ...ys),
     };
     const across = width - MARGIN.left - MARGIN.right;
-    const down = height - MARGIN.top - MARGIN.bottom;
+    const axis = height - (isTime ? MARGIN.ticks : MARGIN.bottom);
+    const down = axis - MARGIN.top;
     const toX = (at) => MARGIN.left + (across * (at - limits.left)) / (limits.right - limits.left || 1);
     const toY = (value) => MARGIN.top + down * (1 - (value - limits.low) / (limits.high - limits.low || 1));
     scale = { toX, xs: [...new Set(xs)].sort((a, b) => a - b) };
-    const axis = height - MARGIN.bottom;
+    const xTicks = isTime
+      ? timeTicks(limits.left, limits.right, Math.max(2, across / 60))
+      : ticks(limits.left, limits.right, Math.max(5, Math.floor(width / 110)))
+          .filter((at) => at <= limits.right && (Number.isInteger(at) || !xs.every(Number.isInteger)))
+          .map((at) => [at, TICK.format(at)]);
     picture.replaceChildren(
       svg(
         "g",
@@ -73,10 +94,8 @@ export function lineChart({ title, x, y, low, high, height = HEIGHT }) {
           svg("line", { x1: MARGIN.left, x2: width - MARGIN.right, y1: toY(at), y2: toY(at) }),
           svg("text", { x: MARGIN.left - 6, y: toY(at) + 4, "text-anchor": "end" }, TICK.format(at)),
         ]).flat(),
-        ticks(limits.left, limits.right, Math.max(5, Math.floor(width / 110)))
-          .filter((at) => at <= limits.right && (Number.isInteger(at) || !xs.every(Number.isInteger)))
-          .map((at) => svg("text", { x: toX(at), y: axis + 16, "text-anchor": "middle" }, TICK.format(at))),
-        svg("text", { x: MARGIN.left + across / 2, y: height - 4, "text-anchor": "middle" }, x),
+        xTicks.map(([at, label]) => svg("text", { x: Math.min(toX(at), width - 3.5 * label.length), y: axis + 16, "text-anchor": "middle" }, label)),
+        !isTime && svg("text", { x: MARGIN.left + across / 2, y: height - 4, "text-anchor": "middle" }, x),
       ),
       ...series.map((one, index) =>
         svg("path", { class: `series s${index % COLOURS}`, d: path(one.points, toX, toY) }),
@@ -98,7 +117,7 @@ export function lineChart({ title, x, y, low, high, height = HEIGHT }) {
     const values = series
       .map((one) => [one.name, one.points.find(([where]) => where === nearest)?.[1]])
       .filter(([, value]) => value !== null && value !== undefined);
-    setText(note, `${x} ${number(nearest)}: ${values.slice(0, 8).map(([name, value]) => `${name} ${number(value)}`).join(", ")}`);
+    setText(note, `${isTime ? "" : `${x} `}${showX(nearest)}: ${values.slice(0, 8).map(([name, value]) => `${name} ${number(value)}`).join(", ")}`);
   }
 
   picture.addEventListener("pointermove", read);
@@ -115,7 +134,7 @@ export function lineChart({ title, x, y, low, high, height = HEIGHT }) {
     const names = series.map((one) => one.name);
     if (shown?.names.join("\n") !== names.join("\n")) {
       shown?.table.element.remove();
-      const columns = [x, ...names].map((name, index) => ({ title: name, numeric: true, value: (row) => row[index], show: (row) => number(row[index]) }));
+      const columns = [x, ...names].map((name, index) => ({ title: name, numeric: true, value: (row) => row[index], show: (row) => (index ? number : showX)(row[index]) }));
       shown = { names, table: table({ caption: `${title}, ${y}`, key: ([at]) => at, columns }) };
       figures.append(shown.table.element);
     }
@@ -135,7 +154,7 @@ export function lineChart({ title, x, y, low, high, height = HEIGHT }) {
     element: figure,
     update(given) {
       series = given;
-      setChildren(legend, series.length > 1 ? series.map((one, index) => element("li", { class: `s${index % COLOURS}` }, one.name)) : []);
+      setChildren(legend, series.length > 1 || isTime ? series.map((one, index) => element("li", { class: `s${index % COLOURS}` }, one.name)) : []);
       draw();
       fillTable();
     },

@@ -23,7 +23,8 @@ export function siteDetails(aside, name, site, near) {
   const causes = element("ul", { class: "causes" });
   const facts = element("dl", { class: "facts" });
   const models = element("ul", { class: "models" });
-  const content = element("div", { class: "site-content", hidden: true }, causes, facts, element("h3", {}, "Models"), models);
+  const history = element("p", {}, element("a", { href: `#/history/${name}/` }, "Requests and load over time"));
+  const content = element("div", { class: "site-content", hidden: true }, history, causes, facts, element("h3", {}, "Models"), models);
   let isDraining = false;
   let version = null;
   aside.replaceChildren(

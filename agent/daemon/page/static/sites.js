@@ -5,7 +5,7 @@ import { badge, choice, element, explanation, number, percent, plural, searchFie
 import { drawRings, farthestOf, neighbours, placeByLatency } from "./latency.js";
 import { plane } from "./plane.js";
 import { connectionOf, heardOf, siteDetails } from "./site_details.js";
-import { placeSites, readWorld } from "./world_map.js";
+import { MAP_SCALE, drawScale, placeSites, readWorld } from "./world_map.js";
 
 const FILTERS = [
   ["good", "Well"],
@@ -22,8 +22,7 @@ const PICTURES = [
   ["firmware", "Firmware"],
   ["regions", "Regions"],
 ];
-const MAP_SCALE = { fitMax: 30, scaleMax: 400 }; // pixels for a degree: a country, a town
-const LATENCY_SCALE = { fitMax: 3, scaleMax: 40 };
+const LATENCY_SCALE = { fitMax: () => 3, scaleMax: 40, drifts: true };
 const NEIGHBOURS = 3;
 const NONE = "No site matches.";
 const REGION = "region-"; // begins the key of a region's mark
@@ -133,14 +132,14 @@ export function mount(root, site) {
 
   const marks = (rows, places) =>
     rows.map((row) => {
-      const [x, y] = places.get(row.site);
-      return { key: row.site, x, y, kind: row.kind, name: row.name, group: row.kind === "bad" ? null : row.region, about: [row.state, ...row.causes].join(". "), isHere: row.is_here };
+      const [x, y, isExact] = places.get(row.site);
+      return { key: row.site, x, y, isExact, kind: row.kind, name: row.name, group: row.kind === "bad" ? null : row.region, about: [row.state, ...row.causes].join(". "), isHere: row.is_here };
     });
   const keyOf = (name) => answer.sites.find((one) => one.name === name)?.site ?? null;
 
   async function showMap() {
     const { background, countries, credit } = await readWorld();
-    const made = plane({ label: "Sites on a map", background, ...MAP_SCALE, open });
+    const made = plane({ label: "Sites on a map", background, ...MAP_SCALE, open, drawLines: drawScale });
     const elsewhere = table({
       caption: "Sites that are not on the map",
       key: (row) => row.site,

@@ -1,9 +1,26 @@
 // The world's outline, and where sites are on it.
 
-import { svg } from "./elements.js";
+import { number, svg } from "./elements.js";
+import { ticks } from "./plots.js";
 
 const ZERO = 80; // as in packaging/world_outline.py
 const REGION_DEGREES = 1.2; // between the regions of a country whose sites have no place of their own
+const [COUNTRY, TOWN, STREET] = [60, 20_000, 80_000]; // pixels for a degree
+const KM_A_DEGREE = 111.32;
+
+/** Sites with places of their own fill the map, even within one town; one place alone, or a guessed one, is shown in its country. */
+export const MAP_SCALE = {
+  fitMax: (marks) => (marks.every((one) => one.isExact) && marks.some((one) => one.x !== marks[0].x || one.y !== marks[0].y) ? TOWN : COUNTRY),
+  scaleMax: STREET,
+};
+
+/** A scale bar, where the map is so close that the outline no longer tells its size. */
+export function drawScale({ lines, camera }) {
+  if (camera.scale <= 2 * COUNTRY) return lines.firstChild && lines.replaceChildren();
+  const kmAPixel = KM_A_DEGREE / Math.cosh(((camera.y / camera.scale) * Math.PI) / 180) / camera.scale; // at the upper edge
+  const [, km] = ticks(0, 240 * kmAPixel);
+  return lines.replaceChildren(svg("path", { class: "scale", d: `M16 24v5h${km / kmAPixel}v-5` }), svg("text", { class: "scale", x: 20, y: 22 }, number(km, "km")));
+}
 
 /** Degrees to the plane: Mercator, y to the south. */
 export function project([latitude, longitude]) {
@@ -33,7 +50,7 @@ function path([x, y, steps]) {
 }
 
 /**
- * The place of each site: its own or its region's by the setting `page.places`; otherwise its country, with the regions
+ * The place of each site as [x, y, isExact]: its own or its region's by the setting `page.places`; otherwise its country, with the regions
  * around the middle. Sites whose country is unknown have none.
  */
 export function placeSites(sites, places, countries) {
@@ -50,7 +67,7 @@ export function placeSites(sites, places, countries) {
   for (const site of sites) {
     const known = places[site.name] ?? places[site.region];
     const country = countryOf(site);
-    if (known) found.set(site.site, project(known));
+    if (known) found.set(site.site, [...project(known), true]);
     else if (countries[country]) {
       const all = regions.get(country);
       const [x, y] = project(countries[country]);

@@ -1,0 +1,145 @@
+"""Collects this site's points in memory, writes them now and then, and answers the question ``history``."""
+
+import asyncio
+import base64
+import logging
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, TypeVar
+
+from agent.daemon.api.json_bodies import Json
+from agent.daemon.core.reachability import Check
+from agent.daemon.history.machine_readings import Reading
+from agent.drivers.database.history_file import PERIODS, HistoryFile, Period
+from agent.drivers.system.clock import wall_s
+from agent.foundation.errors import Busy, StoreFault, UsageError
+from agent.foundation.valid_name_patterns import MODEL
+from agent.wire.gateway_control_messages import RequestsEnded
+from agent.wire.history_points import NO_POINT, WHOLE_SITE, Curve, Point
+from agent.wire.messagepack_codec import pack
+
+T = TypeVar("T")
+QUESTION = "history"
+READ_EVERY_S = 15.0
+WRITE_EVERY_S = 300.0
+"""Spares SD cards; as much is lost if the agent is killed."""
+UNWRITTEN_MAX = 5000
+"""Points that wait for the disk, a few megabytes: three days of an idle site. Beyond that the oldest minutes are dropped."""
+WAITING_MAX = 8
+"""Reads that wait for the disk; one that hangs must not take the places of all other questions."""
+CLOSE_S = 1.5
+"""Time for the last write; the rest of the site needs some of ``STOP_TIMEOUT_S`` too."""
+
+_log = logging.getLogger("atoll.history")
+
+
+def read_selection(given: Mapping[str, Any]) -> tuple[Period, str]:
+    """The ``period`` and ``model`` of a question or a query.
+
+    Raises:
+        UsageError: there is no such period, or the model has no valid name.
+    """
+    period, model = given.get("period", "hour"), given.get("model", WHOLE_SITE)
+    if not isinstance(period, str) or period not in PERIODS:
+        raise UsageError(f"period: {period!r:.80} is unknown", why=f"known: {', '.join(PERIODS)}")
+    if model != WHOLE_SITE and not (isinstance(model, str) and MODEL.fullmatch(model)):
+        raise UsageError(f"model: {model!r:.80} is not the name of a model")
+    return PERIODS[period], model
+
+
+class SiteHistory:
+    """One thread uses the file, in the order of the calls, so a read sees each point either there or in memory."""
+
+    def __init__(self, file: HistoryFile, now: Callable[[], float] = wall_s) -> None:
+        """``now``: the wall clock."""
+        self._file, self._now = file, now
+        self._thread = ThreadPoolExecutor(1, "history")
+        self._waiting: set[asyncio.Future[Any]] = set()
+        self._unwritten: dict[int, dict[str, Point]] = {}
+        """By minute, in the order of their arrival."""
+        self._fault: StoreFault | None = None
+
+    def requests_ended(self, report: RequestsEnded) -> None:
+        """Add a report of the gateway."""
+        points = {model: Point(own, received) for model, own, received in report.models}
+        points[WHOLE_SITE] = Point(counted_ms=report.took_ms).plus(points.get(WHOLE_SITE, NO_POINT))
+        self.add(points, report.took_ms)
+
+    def add(self, points: Mapping[str, Point], took_ms: int) -> None:
+        """Add what happened in the last ``took_ms``, by model."""
+        self._keep(PERIODS["hour"].start(self._now() - took_ms / 2000), points)
+
+    def _keep(self, at: int, points: Mapping[str, Point]) -> None:
+        minute = self._unwritten.setdefault(at, {})
+        for model, point in points.items():
+            minute[model] = minute[model].plus(point) if model in minute else point
+        while sum(map(len, self._unwritten.values())) > UNWRITTEN_MAX:
+            del self._unwritten[next(iter(self._unwritten))]
+
+    async def follow_machine(self, read: Callable[[], Reading]) -> None:
+        """Add the machine's readings, until cancelled."""
+        before = read()
+        while True:
+            await asyncio.sleep(READ_EVERY_S)
+            reading = read()
+            point, before = reading.since(before), reading
+            self.add({WHOLE_SITE: point}, point.measured_ms)
+
+    async def keep_writing(self) -> None:
+        """Write until cancelled."""
+        while True:
+            await asyncio.sleep(WRITE_EVERY_S)
+            await self.write()
+
+    async def write(self) -> None:
+        """Write what is in memory; if the disk refuses, it stays there."""
+        minutes, self._unwritten, now = self._unwritten, {}, self._now()
+        if not minutes:
+            return
+        try:
+            await self._in_thread(lambda: self._file.add(minutes, now))
+        except StoreFault as fault:
+            if self._fault is None:
+                _log.warning("%s; the latest history is kept in memory meanwhile", fault)
+            self._fault, newer, self._unwritten = fault, self._unwritten, {}
+            for at, points in (*minutes.items(), *newer.items()):
+                self._keep(at, points)
+        else:
+            self._fault = None
+
+    async def close(self) -> None:
+        """Write the rest."""
+        try:
+            await asyncio.wait_for(self.write(), CLOSE_S)
+        except TimeoutError:
+            _log.warning("the disk is slow; the last minutes of the history may be lost")
+
+    async def answer(self, arguments: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - all may know
+        """The ``Curve`` of a ``period`` and a ``model``, packed and in base64."""
+        period, model = read_selection(arguments)
+        if len(self._waiting) >= WAITING_MAX:
+            raise Busy("the history's disk is busy", mend="try again later")
+        now, unwritten = self._now(), {at: {**one} for at, one in self._unwritten.items()}
+
+        def read() -> bytes:
+            points = self._file.read(period, model, now, unwritten)
+            return pack(Curve(int(now), tuple(points.items())))
+
+        return {"curve": base64.b64encode(await self._in_thread(read)).decode()}
+
+    async def _in_thread(self, work: Callable[[], T]) -> T:
+        """A caller that gives up does not end the work, which counts as waiting until it is done."""
+        done = asyncio.get_running_loop().run_in_executor(self._thread, work)
+        self._waiting.add(done)
+        done.add_done_callback(self._ended)
+        return await asyncio.shield(done)
+
+    def _ended(self, done: "asyncio.Future[Any]") -> None:
+        self._waiting.discard(done)
+        done.exception()  # one that nobody takes would reach the loop, whose handler stops the site
+
+    def check(self) -> Check:
+        """For ``atoll doctor``."""
+        if (fault := self._fault) is None:
+            return "history", True, f"written every {WRITE_EVERY_S / 60:.0f} minutes", ""
+        return "history", False, f"{fault.what}: {fault.why}", fault.mend
