@@ -1,52 +1,153 @@
-"""Makes the pictures of the page for the manual, ``docs/pictures``, with two hundred simulated sites.
+"""Makes the manual's pictures of the web UI, ``docs/pictures``, from eight real sites on this machine.
 
-python tests/process/page_pictures.py
+python tests/process/page_pictures.py [--minutes 60] [--folder DIR]
+
+The sites serve three models to a client for so long, and train once. A folder keeps them and their histories for the next run.
 """
 
+import argparse
 import asyncio
+import contextlib
+import math
 import sys
 import tempfile
+import time
 from pathlib import Path
+from random import Random
 
 ROOT = Path(__file__).parents[2]
 sys.path.insert(0, str(ROOT))
 
 import aiohttp  # noqa: E402 - after the path
-import simulated_views  # noqa: E402
+import orjson  # noqa: E402
 from chromium import Chromium  # noqa: E402
-from simulated_page import SimulatedPage  # noqa: E402
+from daemon_cluster import (  # noqa: E402
+    Daemon,
+    make_founder,
+    make_member,
+    running,
+    scratch,
+    start_together,
+    submit_job,
+    wait_for,
+    write_digits,
+)
+from serving_models import CLS, MAGIKA  # noqa: E402
 
 OUT = ROOT / "docs/pictures"
 SIZE = (1180, 720)
 QUALITY = 60
-VIEWS = {
-    "sites": ("sites", "document.querySelector('.in-trouble')?.innerText.includes('port 7412')"),
-    "models": ("models", "!!document.querySelector('.models-table tbody tr')"),
-    "training": ("training/digits-00000000", "!!document.querySelector('.rounds')"),
-    "flows": ("flows", "!!document.querySelector('.band')"),
-    "upgrades": ("upgrades", "document.querySelector('main').innerText.includes('0.2.0')"),
+PLACES = {
+    "hub-frankfurt": ("DE", 50.1, 8.7), "shop-hamburg": ("DE", 53.6, 10.0), "shop-berlin": ("DE", 52.5, 13.4),
+    "plant-munich": ("DE", 48.1, 11.6), "shop-paris": ("FR", 48.9, 2.4), "plant-lyon": ("FR", 45.8, 4.8),
+    "shop-utrecht": ("NL", 52.1, 5.1), "shop-milan": ("IT", 45.5, 9.2),
 }  # fmt: skip
-"""The address of each, and what is true once it is drawn."""
+"""Shops accept no calls. The last one loses its power."""
+TRAINING = ("hub-frankfurt", "plant-munich", "plant-lyon")
+MODELS = {
+    "file-type": (MAGIKA, "hub-frankfurt,plant-lyon", "bytes", "INT32", [1, 2048]),
+    "text-angle": (CLS, "plant-munich,shop-berlin,shop-paris", "x", "FP32", [1, 3, 48, 192]),
+    "double": (ROOT / "examples/double.onnx", ",".join(PLACES), "x", "FP32", [1, 2]),
+}
+"""The file, its sites, and its input."""
+VIEWS = {
+    "sites": ("sites", ".in-trouble td"),
+    "history": ("history", ".curves path.series"),
+    "models": ("models", ".models-table tbody tr"),
+    "training": ("training/{job}", ".rounds"),
+    "flows": ("flows", ".band"),
+}
+"""The address of each, and an element that is there once it is drawn."""
 
 
-async def main() -> None:
-    """Open each view and write what the window shows."""
-    simulated_views.MARKUP = "camera-7"  # tests put HTML there
-    with tempfile.TemporaryDirectory() as folder:
-        async with aiohttp.ClientSession() as http:
-            browser = await Chromium.start(http, Path(folder))
-            page = await SimulatedPage.start(browser, Path(folder))
-            page.views.add_models(1000)
+def make_sites(folder: Path) -> list[Daemon]:
+    sites = [Daemon(folder, name, host=f"127.0.98.{n}") for n, name in enumerate(PLACES, 1)]
+    places = [f"{name}={north},{east}" for name, (_, north, east) in PLACES.items()]
+    for part, site in enumerate(sites):
+        settings = f'[discovery]\nmdns = false\nseeds = ["{sites[0].host}:7411"]\n[page]\nplaces = {places}\n'
+        if site.name.startswith("shop"):
+            settings += "[network]\ninbound = false\n"
+        if site.name in TRAINING:
+            if not (data := site.folder / "data").exists():
+                write_digits(data, part=part, samples=900 + 300 * part)
+            settings += f'[datasets.digits]\npath = "{data}"\n'
+        site.configure(settings)
+        if not site.identity_dir.exists():
+            if part:
+                make_member(sites[0], site, PLACES[site.name][0], site.name.partition("-")[2])
+            else:
+                make_founder(site)
+    return sites
+
+
+def deploy_and_train(hub: Daemon) -> str:
+    """Return the id of the job."""
+    if jobs := hub.get("/1/jobs")["jobs"]:
+        return jobs[0]["id"]
+    for name, (file, sites, *_) in MODELS.items():
+        hub.cli("model", "push", str(file), "--name", name, "--version", "1", "--sites", sites)
+    return submit_job(hub, rounds=12, sites_min=len(TRAINING), publish="digits")
+
+
+async def send_requests(http: aiohttp.ClientSession, sites: list[Daemon]) -> None:
+    """A few a second, in waves; now and then a wrong one."""
+    random = Random()
+    while True:
+        await asyncio.sleep(random.expovariate(4 + 2.5 * math.sin(time.monotonic() / 150)))
+        (model,) = random.choices([*MODELS], (3, 2, 4))
+        _, _, name, datatype, shape = MODELS[model]
+        data = bytes(4 * math.prod(shape) if random.random() > 0.01 else 4)
+        given = {"name": name, "datatype": datatype, "shape": shape, "parameters": {"binary_data_size": len(data)}}  # fmt: skip
+        head = orjson.dumps({"inputs": [given]})
+        headers = {"Inference-Header-Content-Length": str(len(head)), "Atoll-Residency": random.choice(("EU", "DE,FR"))}  # fmt: skip
+        url = f"http://{random.choice(sites).http}/v2/models/{model}/infer"
+        async with http.post(url, data=head + data, headers=headers) as response:
+            await response.read()
+
+
+async def take_pictures(http: aiohttp.ClientSession, hub: Daemon, job: str) -> None:
+    with tempfile.TemporaryDirectory() as profile:
+        browser = await Chromium.start(http, Path(profile))
+        try:
             await browser.show(*SIZE)
-            await page.open("sites")
-            for name, (address, is_drawn) in VIEWS.items():
-                await browser.run(f"location.hash = '#/{address}'")
-                await browser.until(is_drawn)
+            await browser.go(hub.json("ui")["url"])
+            await browser.until("!!document.querySelector('.mark')")
+            for name, (address, drawn) in VIEWS.items():
+                await browser.run(f"location.hash = '#/{address.format(job=job)}'")
+                await browser.until(f"!!document.querySelector('{drawn}')")
                 await asyncio.sleep(2)  # the map and figures arrive
                 await browser.picture(OUT / f"{name}.webp", "webp", QUALITY)
+        finally:
             await browser.close()
-            await page.close()
+
+
+async def serve_and_show(sites: list[Daemon], job: str, minutes: float) -> None:
+    hub, *_, last = sites
+    async with aiohttp.ClientSession() as http:
+        sending = asyncio.create_task(send_requests(http, sites[:-1]))
+        await asyncio.wait([sending], timeout=60 * minutes)
+        await asyncio.to_thread(last.crash)
+        await asyncio.to_thread(wait_for, lambda: last.name not in hub.alive(), 60)
+        await take_pictures(http, hub, job)
+        sending.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await sending
+
+
+def main() -> None:
+    """Run the sites, open each view and write what the window shows."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--minutes", type=float, default=60)
+    parser.add_argument("--folder", type=Path)
+    args = parser.parse_args()
+    Daemon.program = ()
+    with contextlib.nullcontext(args.folder) if args.folder else scratch() as folder:
+        folder.mkdir(exist_ok=True)
+        sites = make_sites(folder)
+        with running(*sites):
+            start_together(*sites)
+            asyncio.run(serve_and_show(sites, deploy_and_train(sites[0]), args.minutes))
 
 
 if __name__ == "__main__":
-    asyncio.run(main())
+    main()

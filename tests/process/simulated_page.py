@@ -9,6 +9,7 @@ from typing import Self
 
 from chromium import Chromium
 from large_fleet import LargeFleet
+from simulated_history import history_routes
 from simulated_sites import SimulatedSites
 from simulated_views import SimulatedViews
 
@@ -77,6 +78,7 @@ class SimulatedPage:
         """Listen; ``server`` and ``url`` are those of the latest call."""
         routes = [*self.sites.routes(self._reports, self.folder / "none.key"), *self.views.routes()]
         routes += questions.routes(self.sites, self.key)
+        routes += history_routes(self.sites.rows)
         if self._fleet is not None:
             own = self._fleet.routes(self._reports)
             routes = [*own, *(one for one in routes if one.path not in {it.path for it in own})]

@@ -20,6 +20,7 @@ from chromium import AIM, FRAMES, POLL_S, WAIT_S, Chromium
 from large_fleet import LargeFleet
 from PIL import Image
 from simulated_page import SimulatedPage
+from simulated_sites import PLACES
 from simulated_views import MARKUP
 
 from agent.cli.cluster.ui import write_redirect
@@ -552,6 +553,52 @@ async def test_the_logs_of_more_sites_than_one_request_names_are_read_with_eithe
     assert "2 of 40 logs" in await browser.run("document.querySelector('.problem').innerText")
 
 
+@pytest.mark.parametrize("site_count", [6])
+async def test_curves_keep_their_gaps_and_name_the_sites_that_are_missing(
+    browser: Chromium, page: SimulatedPage
+) -> None:
+    for row in page.sites.rows:
+        row["status"] = "dead" if row["name"] == "hub-berlin-3" else "alive"
+    lines = "[...document.querySelectorAll('.plot:first-child path.series')].map((one) => one.getAttribute('d').split('M').length - 1)"
+    latest = "[...document.querySelector('.plot tbody tr:last-child').cells].slice(1).map((one) => one.textContent).join()"
+    await page.open("history")
+    assert await browser.until(f"{lines}.length && {lines}") == [2], "one line, in two parts"
+    assert await browser.run("document.querySelector('.unheard').innerText") == (
+        "No figures from hub-berlin-3 (it is offline: the other sites do not hear it)."
+    )
+    await browser.click(".plot summary")
+    await browser.until(f"{latest} === '50'")
+    await browser.click("[aria-label='Each site in this period'] tbody button")
+    await browser.until(f"{latest} === '10,1'")
+    await select(browser, "#history-model", "model-1")
+    await browser.until(f"{latest} === '1,1'")
+    await browser.click("[aria-label=Period] :nth-child(3)")
+    await browser.until("document.querySelectorAll('.plot tbody tr').length >= 181")
+    await browser.run("localStorage.removeItem('history'); location.hash = '#/sites/hub-berlin-3'")
+    await browser.click(".site-content a")
+    await browser.until("document.querySelector('.unheard').innerText.includes('hub-berlin-3')")
+    assert await browser.run("document.querySelector('.curves').hidden")
+
+
+@pytest.mark.parametrize("site_count", [6])
+async def test_the_map_fits_the_shops_of_one_town_and_follows_one_that_moves(
+    browser: Chromium, page: SimulatedPage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for number, row in enumerate(page.sites.rows):
+        monkeypatch.setitem(PLACES, row["name"], (52.5 + number / 100, 13.4 + number % 3 / 50))
+    fits = """(() => {
+      const frame = document.querySelector(".plane").getBoundingClientRect();
+      const ys = [...document.querySelectorAll(".mark[transform]")].map((one) => one.getBoundingClientRect().y);
+      const [top, bottom] = [Math.min(...ys), Math.max(...ys)];
+      return top > frame.top && bottom < frame.bottom && bottom - top > 0.6 * frame.height;
+    })()"""
+    await page.open("sites")
+    await browser.until(f"{fits} && document.querySelector('text.scale').textContent === '1 km'")
+    monkeypatch.setitem(PLACES, row["name"], (37.4, 13.4))
+    page.tell("/data/sites")
+    await browser.until(f"{fits} && !document.querySelector('text.scale')")
+
+
 async def select(browser: Chromium, selector: str, value: str) -> None:
     await browser.run(
         f"((one) => {{ one.value = '{value}'; one.dispatchEvent(new Event('change')); }})"
@@ -578,11 +625,11 @@ async def test_nothing_on_the_page_is_a_barrier(
         (
             ("sites", "table", ".site-picture td"), ("models/model-11", "", ".preview"),
             ("sites/hub-berlin-3", "map", ".site-details dd"), ("training/digits-00000001", "", ".rounds"),
-            ("flows", "", ".band"),
+            ("flows", "", ".band"), ("history/hub-berlin-3/", "", ".curves path.series"),
         ) if is_dark else (
             ("sites", "map", ".mark[transform]"), ("models", "", ".models-table td"),
             ("sites/hub-berlin-3", "latency", ".view:has(.mark[transform]) dd"), ("flows", "", ".band"),
-            ("upgrades", "", ".view:has(td) .wave"),
+            ("upgrades", "", ".view:has(td) .wave"), ("history", "", ".curves path.series"),
         )
     ):  # fmt: skip
         await browser.run(f"localStorage.sites = '{picture}'; location.hash = '#/{view}'")
