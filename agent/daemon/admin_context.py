@@ -66,6 +66,8 @@ class AdminContext:
     jobs: AdminJobs
     results: AdminJobResults
     http: str
+    needs_restart: Callable[[], tuple[str, ...]]
+    """The keys of changed settings that are not in effect yet."""
     stop: Callable[[], None]
     started_at: float
     why_not_ready: Callable[[], str]
@@ -84,6 +86,7 @@ class AdminContext:
             site=core.site, driver=core.driver, effect_runner=core.effect_runner, store=core.store,
             trainers=core.trainers, hardware=core.hardware, obstacles=core.obstacles,
             http=host_port(listen.http_host, listen.http_port),
+            needs_restart=lambda: core.reloading.needs_restart,
             stop=lifecycle.stop, started_at=lifecycle.started_at, why_not_ready=lambda: lifecycle.why_not_ready,
             trust=core.site.trust, renewing=trust.renewing, admin_trust=trust.admin,
             audit=audit.log, witnessing=audit.witnessing, egress=audit.egress,

@@ -15,6 +15,7 @@ from agent.daemon.core.addresses import Addresses
 from agent.daemon.core.feature import wire_core
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.lifecycle import REQUESTS_S_MAX, Lifecycle
+from agent.daemon.core.restart import start_again
 from agent.daemon.hardware.feature import wire_hardware
 from agent.daemon.health.feature import wire_health
 from agent.daemon.history.feature import wire_history
@@ -54,25 +55,30 @@ def main(settings: SiteSettings, config: Path | None = None) -> int:
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     end_log = keep_recent(settings.recent_log, "control")
     try:
-        return asyncio.run(_run(settings, config, Addresses(settings)))
+        addresses = Addresses(settings)
+        ended = asyncio.run(_run(settings, config, addresses))
     except KeyboardInterrupt:
         return 130
     finally:
         end_log()
+    if ended.is_restarting:
+        start_again(config, addresses.kept)
+    return ended.exit_code
 
 
-async def _run(settings: SiteSettings, config: Path | None, addresses: Addresses) -> int:
+async def _run(settings: SiteSettings, config: Path | None, addresses: Addresses) -> Lifecycle:
     async with Lifecycle() as lifecycle:
         core, inference = await _start(settings, config, addresses, lifecycle)
         if await lifecycle.wait_for_stop():
             core.driver.feed(StopAnnounced())
-            # Another version then starts at once, and answers the clients that connect from now on.
-            is_followed = bool(addresses.kept) and core.site.upgrade.is_under_way
+            # The next agent then starts at once, and answers the clients that connect from now on.
+            is_upgraded = lifecycle.notifier.is_active and core.site.upgrade.is_under_way
+            is_followed = bool(addresses.kept) and (is_upgraded or lifecycle.is_restarting)
             await lifecycle.complete(inference.complete(REQUESTS_S_MAX, is_followed=is_followed))
             # Announce the leave before anything closes; it spreads while the children end. After
             # a restart the first record replaces it.
             core.driver.feed(LeaveRequested())
-    return lifecycle.exit_code
+    return lifecycle
 
 
 async def _start(

@@ -140,7 +140,7 @@ class Retention:
 
     def __init__(self, *, unnamed_s: float = UNNAMED_S, now: float) -> None:
         """``unnamed_s``: how long an unreferenced blob stays."""
-        self._unnamed_s = unnamed_s
+        self.unnamed_s = unnamed_s
         self._since: dict[Digest, tuple[BlobUse, float]] = {}
         """Current use of each unwanted blob, and since when."""
         self._retry_at: dict[Digest, float] = {}
@@ -186,7 +186,7 @@ class Retention:
     def goes_at(self, digest: Digest) -> float:
         """Return when an unreferenced blob will be deleted; ``NEVER`` for any other."""
         standing, since = self._since.get(digest, (BlobUse.WANTED, 0.0))
-        return since + self._unnamed_s if standing is BlobUse.UNNAMED else NEVER
+        return since + self.unnamed_s if standing is BlobUse.UNNAMED else NEVER
 
     def _blobs_listed(self, blobs: Mapping[Digest, Blob], now: float) -> list[RetentionEffect]:
         self._look_at = now + LOOK_S
@@ -198,7 +198,7 @@ class Retention:
                 continue
             since = self._since[digest][1]
             is_named_part = blob.standing is BlobUse.NAMED and not blob.is_whole
-            is_due = collects or now >= since + self._unnamed_s
+            is_due = collects or now >= since + self.unnamed_s
             if self._needs_space and (is_named_part or blob.is_retired):
                 is_due = True
             if is_due and (is_named_part or blob.standing is BlobUse.UNNAMED):

@@ -701,6 +701,8 @@ class JobMachine:
         elif isinstance(delegate, RegionDelegate) and self.is_over:
             delegate.tell_of_end()
         elif isinstance(news, LookAgain):
+            if news.has_new_settings and isinstance(delegate, Participant):
+                delegate.forget_failures()
             self._look(now, LOOK_AGAIN_S)
         elif isinstance(delegate, RegionDelegate):
             delegate.from_region(news, now)

@@ -175,11 +175,12 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
     await control.say_ready(
         http.port, data.port, *(0 if one is None else one.port for one in (grpc, metrics))
     )
+    start = partial(_start_when_settled, state, SETTLED_S_MAX if settings.waits_for_models else 0.0)
     background = [
         control.report(), control.report_models(), control.keep_reporting_history(),
         HealthChecker(state, peers).run(),
-        *([] if settings.http_fd is None else [_start_when_settled(http, state)]),
-        *([] if settings.grpc_fd is None or grpc is None else [_start_when_settled(grpc, state)]),
+        *([] if settings.http_fd is None else [start(http)]),
+        *([] if settings.grpc_fd is None or grpc is None else [start(grpc)]),
     ]  # fmt: skip
     background += [] if certificate is None else [certificate.follow()]
     tasks = [asyncio.create_task(work) for work in background]
@@ -215,10 +216,12 @@ async def _until_stopped(control: ControlChannel, state: SiteState) -> None:
             state.spans.close()
 
 
-async def _start_when_settled(listener: "Listener | GrpcServer", state: SiteState) -> None:
+async def _start_when_settled(
+    state: SiteState, within_s: float, listener: "Listener | GrpcServer"
+) -> None:
     """Accept connections of applications when the models are loaded: clients have waited for them since the restart."""
     with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(SETTLED_S_MAX):
+        async with asyncio.timeout(within_s):
             while not state.is_settled:  # noqa: ASYNC110 - a few times after a start
                 await asyncio.sleep(SETTLED_STEP_S)
     await listener.start()

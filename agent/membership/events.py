@@ -87,6 +87,7 @@ class LocalChanged:
     closed: int | None = None
     addresses: tuple[Address, ...] | None = None
     homes: tuple[SiteId, ...] | None = None
+    sends_alerts: bool | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -69,6 +69,8 @@ class OwnRecord:
             addresses=wanted.addresses if change.addresses is None else change.addresses,
             homes=wanted.homes if change.homes is None else change.homes,
         )
+        if change.sends_alerts is not None:
+            self._wanted = replace(self._wanted, sends_alerts=change.sends_alerts)
         if change.serving is not None:
             self._serving = change.serving
         if change.load is not None:
@@ -172,6 +174,7 @@ class OwnRecord:
             or now.closed != wanted.closed
             or now.addresses != wanted.addresses
             or now.homes != wanted.homes
+            or now.sends_alerts != wanted.sends_alerts
             or _models(self.serving) != _models(self._serving)
             or _stages(now) != _stages(wanted)
         )

@@ -97,10 +97,8 @@ class Admission:
         self._flow_max = flow_requests_max(waiting_max)
         self._work_us = 0
         self._in_flight = 0
-        self._fixed = frozenset(weights)
-        self._shares = {
-            name: _Share(number, weight) for number, (name, weight) in enumerate(weights.items())
-        }
+        self._weights: Mapping[str, int] = {}
+        self._shares: dict[str, _Share] = {}
         self._others = _Share(APPLICATIONS_MAX, DEFAULT_WEIGHT)
         self._service_us: dict[bytes, float] = {}
         self._deviation_us: dict[bytes, float] = {}
@@ -108,6 +106,15 @@ class Admission:
         self._alone_us: dict[bytes, float] = {}
         """Run times of requests that ran alone."""
         self._only_warmed_up: set[bytes] = set()
+        self.set_weights(weights)
+
+    def set_weights(self, weights: Mapping[str, int]) -> None:
+        """Use these weights for further requests; admitted ones keep theirs."""
+        self._weights = weights
+        for name, share in self._shares.items():
+            share.weight = weights.get(name, DEFAULT_WEIGHT)
+        for name in weights:
+            self._share(name)  # so that unnamed applications cannot take all places
 
     @property
     def in_flight(self) -> int:
@@ -244,12 +251,14 @@ class Admission:
             idle = (
                 name
                 for name, one in self._shares.items()
-                if not one.in_flight and name not in self._fixed
+                if not one.in_flight and name not in self._weights
             )
             if (former := next(idle, None)) is None:
                 return OTHERS, self._others
             number = self._shares.pop(former).number
-        share = self._shares[application] = _Share(number, DEFAULT_WEIGHT)
+        share = self._shares[application] = _Share(
+            number, self._weights.get(application, DEFAULT_WEIGHT)
+        )
         return application, share
 
     def _count(self, share: _Share, priority: Priority, requests: int, work_us: int) -> None:

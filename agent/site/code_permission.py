@@ -52,7 +52,7 @@ class CodePermission:
         or signers. ``tags``: those of the wheels that this site's Python can load, the best first.
         """
         self.approved, self._why_never = dict(approved), why_never
-        self._of_models = of_models
+        self.of_models = of_models
         self._version_of, self._tags = version_of, tags
         self._faults: dict[Digest, str] = {}
         """Why each bundle that was read cannot run here; empty: it can."""
@@ -120,7 +120,7 @@ class CodePermission:
     @property
     def why_no_models(self) -> str:
         """Why no model may be code here; empty if one may."""
-        if self._of_models == "none" and not self._why_never:
+        if self.of_models == "none" and not self._why_never:
             return (
                 "this site serves no models that are code; its operator can allow approved ones with "
                 '[serving.code] allowed = "approved"'
@@ -136,7 +136,7 @@ class CodePermission:
         if version.kind.needs_torch and self._version_of("torch") is None:
             return "its code needs PyTorch, which comes with the packages for training; see docs/install.md"
         # Only admins sign models, but a job's code may be a submitter's.
-        is_trusted = self._of_models == "signers" and not version.kind.is_attached
+        is_trusted = self.of_models == "signers" and not version.kind.is_attached
         if not is_trusted and version.manifest not in self.approved:
             short = version.manifest.hex()[:SHOWN_CHARS]
             return (

@@ -79,7 +79,7 @@ class SiteJobContext:
         self.code = code
         self._unix_s = unix_s
         self._me, self._identity = identity.site, identity
-        self._swim, self._identities, self._settings = swim, identities, settings
+        self._swim, self._identities, self.settings = swim, identities, settings
         self._held, self._reachability = held, reachability
         self.is_draining = False
         self.is_double = False
@@ -120,19 +120,9 @@ class SiteJobContext:
 
     def refusal(self, job: Job) -> str:
         """Why this site does not train for ``job``; empty if it does."""
-        if not self._settings.can_train:
-            return self._settings.why_not
-        if not self.may_hold(job, self._me):
-            return f"the job is restricted to {', '.join(job.residency)}"
-        patterns = self._settings.datasets.get(job.dataset)
-        if patterns is None:
-            return (
-                f"no data set '{job.dataset}' here; bind one with [datasets.{job.dataset}] path = "
-                "... in the configuration"
-            )
-        if not any(fnmatchcase(job.id, pattern) for pattern in patterns):
-            return f"the operator allows data set '{job.dataset}' to other jobs only"
-        allowed = self._settings.dataset_code.get(job.dataset, "none")
+        if why := self._access_refusal(job):
+            return why
+        allowed = self.settings.dataset_code.get(job.dataset, "none")
         reason = self.code.refusal(job, allowed) or self._label_refusal(job)
         missing = [] if reason else [one for one in self.needed(job) if not self.is_held(one)]
         if missing:
@@ -144,8 +134,34 @@ class SiteJobContext:
             reason = f"this site still fetches {what}"
         return reason or ("this site is draining" if self.is_draining else self.resting_because)
 
+    def data_refusal(self, job: Job) -> str:
+        """Why the job may not use its data set here, whatever its code; empty if it may."""
+        return self._access_refusal(job) or self._label_refusal(job)
+
+    def permissions(self, job: Job) -> set[str]:
+        """What the operator allows the job here: ``training``, ``data`` and ``code``."""
+        allowed = {
+            "training": self.settings.can_train, "data": not self.data_refusal(job), "code": self.may_run(job),
+        }  # fmt: skip
+        return {name for name, is_allowed in allowed.items() if is_allowed}
+
+    def _access_refusal(self, job: Job) -> str:
+        if not self.settings.can_train:
+            return self.settings.why_not
+        if not self.may_hold(job, self._me):
+            return f"the job is restricted to {', '.join(job.residency)}"
+        patterns = self.settings.datasets.get(job.dataset)
+        if patterns is None:
+            return (
+                f"no data set '{job.dataset}' here; bind one with [datasets.{job.dataset}] path = "
+                "... in the configuration"
+            )
+        if not any(fnmatchcase(job.id, pattern) for pattern in patterns):
+            return f"the operator allows data set '{job.dataset}' to other jobs only"
+        return ""
+
     def _label_refusal(self, job: Job) -> str:
-        label = self._settings.dataset_labels.get(job.dataset, ())
+        label = self.settings.dataset_labels.get(job.dataset, ())
         if label and not self._stays_within(job, label):
             asked = ", ".join(job.residency) or "anywhere"
             return (
@@ -160,12 +176,12 @@ class SiteJobContext:
 
     def can_aggregate(self) -> bool:
         """Whether this site may run rounds."""
-        return self._settings.can_train and not self.why_not_aggregate()
+        return self.settings.can_train and not self.why_not_aggregate()
 
     def why_not_aggregate(self) -> str:
         """See ``JobContext``."""
-        if not self._settings.can_train:
-            return self._settings.why_not
+        if not self.settings.can_train:
+            return self.settings.why_not
         if self.is_draining:
             return "this site is draining"
         if self.is_double:
@@ -176,7 +192,7 @@ class SiteJobContext:
 
     def may_run(self, job: Job) -> bool:
         """Whether the operator allows the job's code here; a site without the data set requires approval."""
-        return not self.code.refusal(job, self._settings.dataset_code.get(job.dataset, "approved"))
+        return not self.code.refusal(job, self.settings.dataset_code.get(job.dataset, "approved"))
 
     def needed(self, job: Job) -> tuple[Digest, ...]:
         """See ``JobContext``."""
@@ -185,7 +201,7 @@ class SiteJobContext:
 
     def awaits_approval(self, job: Job) -> bool:
         """Whether the operator lets code run on the job's data set, and has not approved this one."""
-        is_asked = self._settings.dataset_code.get(job.dataset) == "approved"
+        is_asked = self.settings.dataset_code.get(job.dataset) == "approved"
         return is_asked and bool(job.code) and Digest(job.code) not in self.code.approved
 
     def unix_s(self, now: float) -> float:

@@ -71,6 +71,7 @@ from agent.site.site_events_and_effects import (
     Persist,
     PowerMeasured,
     Recertified,
+    Reconfigured,
     Resolved,
     SendReply,
     SiteEffect,
@@ -318,6 +319,8 @@ class Site:
                 self.site_blobs.override(event, self.wall_s(now), now)
             case CodeDecided():
                 self._code_decided(event, now)
+            case Reconfigured():
+                self._reconfigured(event, now)
             case WorkerUp():
                 self._outbox += self.site_models.worker_up(now)
             case WorkerDown(reason, lost, is_any_up):
@@ -635,6 +638,30 @@ class Site:
             self._job_effects(self.site_jobs.step_all(job.LookAgain(), now), now)
             self.members_changed(now)
 
+    def _reconfigured(self, event: Reconfigured, now: float) -> None:
+        """Let jobs and models begin or stop here as the new settings say."""
+        settings, context = event.settings, self._job_context
+        jobs = [one.job for one in self.site_jobs.machines.values() if not one.is_over]
+        whole = [one for one in jobs if self.site_jobs.is_whole(one.id)]
+        before = [context.permissions(one) for one in whole]
+        self.settings = context.settings = settings
+        self.code_permission.of_models = settings.code_of_models
+        self.blob_retention.keep_unnamed_for(settings.unnamed_s)
+        self._members.step(swim_events.LocalChanged(sends_alerts=settings.sends_alerts), now)
+        self.site_blobs.reconfigured(settings.abilities.upstreams, now)
+        for one, had in zip(whole, before, strict=True):
+            has, region = context.permissions(one), self.site_jobs.region(one.id)
+            if has == had and one.dataset not in event.renewed:
+                continue
+            if not had <= has:
+                self._outbox.append(Noted(f"job {one.id} stops here: {context.refusal(one)}"))
+            for part in (one,) if region is None else (one, region.job):
+                if not had <= has:
+                    self._outbox.append(job.ReleaseTrainer(part, is_paused=True))
+                again = job.LookAgain(has_new_settings=True)
+                self._job_effects(self.site_jobs.step(part.id, again, now), now)
+        self.members_changed(now)
+
     def _code_decided(self, event: CodeDecided, now: float) -> None:
         """Store the operator's decision, and let the models and jobs with that code begin or stop here."""
         write = self.code_permission.decide(
@@ -652,6 +679,14 @@ class Site:
                 self._job_effects(effects, now)
         self._outbox.append(Resolved(event.token, ("",)))
 
+    def _may_do(
+        self, work: job.Train | job.Evaluate | job.Check | job.Initialise | job.Export
+    ) -> bool:
+        # An evaluation may have waited for its files; training begins in the step that checks for a refusal.
+        has_waited = isinstance(work, job.Evaluate | job.Check)
+        context = self._job_context
+        return context.may_run(work.job) and not (has_waited and context.data_refusal(work.job))
+
     def _job_effects(self, effects: Sequence[JobEffect], now: float) -> None:  # noqa: C901, PLR0912 - one case an effect
         """Carry out what needs this site's knowledge, and leave all other effects of jobs to the driver."""
         queue, doubted = deque(effects), list[SiteId]()
@@ -660,8 +695,8 @@ class Site:
             match effect:
                 case (
                     job.Train() | job.Evaluate() | job.Check() | job.Initialise() | job.Export()
-                ) if not self._job_context.may_run(effect.job):
-                    # The operator has revoked the code's approval since the job asked for this work.
+                ) if not self._may_do(effect):
+                    # The operator has taken the approval or the data away since the job asked for this work.
                     refused = not_run(effect)
                     queue.extend(self.site_jobs.step(effect.job.id, refused, now))
                 case job.Ask(call, site, message, timeout_s):

@@ -14,6 +14,7 @@ from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import Woke
 from agent.identity.certificates import Identity
 from agent.membership import events as swim
+from agent.site.restored_state import SiteCapabilities
 from agent.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.catalog_documents import Document, ModelVersion
 from agent.wire.installer_messages import Journal
@@ -199,6 +200,15 @@ class CodeDecided:
 
 
 @dataclass(frozen=True, slots=True)
+class Reconfigured:
+    """Settings that can change while the site runs have changed."""
+
+    settings: SiteCapabilities
+    renewed: frozenset[str] = frozenset()
+    """Data sets whose own settings or limits are new, so that training that has failed may work now."""
+
+
+@dataclass(frozen=True, slots=True)
 class WorkerUp:
     """A new model worker waits for models; there may be others."""
 
@@ -289,7 +299,7 @@ SiteEvent = (
     | BlobLoaded | JobEventReceived | ModelReady | ModelFailed | ModelReleased | ModelOverridden | CodeDecided
     | WorkerUp | WorkerDown | LoadMeasured | GatewayViewInUse | PowerMeasured | Throttled
     | InstallerReported | DrainRequested | Recertified | StopAnnounced | LeaveRequested | swim.Heard | swim.SendFailed | swim.PortRefused
-    | swim.LoopLagged | swim.Doubted | HomesChanged | job.Persisted | Woke
+    | swim.LoopLagged | swim.Doubted | HomesChanged | Reconfigured | job.Persisted | Woke
 )  # fmt: skip
 
 

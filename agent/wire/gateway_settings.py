@@ -17,7 +17,7 @@ class GatewayLimits:
     """Time limit for requests that state none, and the longest that they may state."""
     text_max_s: float = live(default=3600.0)
     """Longest time for the whole answer of a language model."""
-    weights: tuple[tuple[str, int], ...] = ()
+    weights: tuple[tuple[str, int], ...] = live(default=())
     """Shares of the site by application; 1 for others."""
     is_token_required: bool = True
     """Whether requests of applications need a token."""
@@ -45,6 +45,8 @@ class GatewaySettings:
     grpc_port: int | None = None
     grpc_fd: int | None = None
     """An inherited socket that shares ``grpc_port``."""
+    waits_for_models: bool = True
+    """Whether clients of the inherited sockets wait until the models are loaded, as they may since a restart."""
     metrics_port: int | None = None
     data_host: str = ""
     """Empty: no port for other sites."""

@@ -27,9 +27,9 @@ def config_option(args: argparse.Namespace) -> str:
 
 
 def own_config(args: argparse.Namespace) -> Path | None:
-    """The absolute path of the settings file; None for the packaged one."""
+    """The absolute path of the settings file; None for the packaged one. A link stays one: it may be changed."""
     path = config_path(args)
-    return None if path == DEFAULT_CONFIG else path.resolve()
+    return None if path == DEFAULT_CONFIG else path.absolute()
 
 
 def settings(args: argparse.Namespace) -> "SiteSettings":

@@ -93,13 +93,27 @@ class Alerting:
         except Malformed as error:
             _log.warning("the alerts that were sent before cannot be read: %s", error)
             kept = _Stored()
-        self._is_sender = settings.is_on
-        self._channels = channels(settings) or (ANOTHER,)
         self._relayed: dict[str, deque[float]] = {}
         self._latest: Sequence[Cause] = ()
         self._alerts = Alerts(kept.alerts, settings.after_s, monotonic_s())
         self._outbox = AlertOutbox(kept.messages, self._channels)
         self._has_messages = {name: asyncio.Event() for name in self._channels}
+        self._is_reconfigured = asyncio.Event()
+
+    @property
+    def _is_sender(self) -> bool:
+        return self._settings.is_on
+
+    @property
+    def _channels(self) -> tuple[str, ...]:
+        return channels(self._settings) or (ANOTHER,)
+
+    def reconfigure(self, settings: AlertsPart) -> None:
+        """Use these settings, also for the messages that wait."""
+        if settings != self._settings:
+            self._settings, self._alerts.after_s = settings, settings.after_s
+            self._outbox.set_channels(self._channels)
+            self._is_reconfigured.set()
 
     @classmethod
     async def open(
@@ -115,14 +129,17 @@ class Alerting:
         return cls(settings, site, store, questions, causes, stored)
 
     def questions(self) -> dict[str, QuestionHandler]:
-        """What members may ask this site, if it sends alerts."""
-        return {QUESTION: self._answer_exchange, TELL: self._relay} if self._is_sender else {}
+        """What members may ask this site; it declines unless it sends alerts."""
+        return {QUESTION: self._answer_exchange, TELL: self._relay}
+
+    def _require_sender(self) -> None:
+        if not self._is_sender:
+            raise Refused("this site sends no alerts")
 
     async def run(self) -> None:
         """Look, tell and deliver until cancelled."""
         async with asyncio.TaskGroup() as group:
-            for channel in self._channels:
-                group.create_task(self._deliver(channel))
+            group.create_task(self._deliver_all())
             while True:
                 try:
                     await self.look()
@@ -160,8 +177,7 @@ class Alerting:
         if dropped := self._outbox.add(messages):
             _log.warning("%d alerts were dropped: too many wait", dropped)
         await self._save()
-        for event in self._has_messages.values():
-            event.set()
+        self._wake()
         if is_shared and others:
             await self._exchange(others)
 
@@ -186,6 +202,7 @@ class Alerting:
                 )
 
     async def _answer_exchange(self, arguments: Mapping[str, Any], _: str) -> Json:
+        self._require_sender()
         self._learn(arguments)
         await self._save()
         return {"told": self._alerts.shared()}
@@ -207,9 +224,27 @@ class Alerting:
             _log.warning("the state of the alerts cannot be stored: %s", error)
 
     # --- delivery --------------------------------------------------------------------------------
+    async def _deliver_all(self) -> None:
+        """Have one task for each channel of the present settings."""
+        tasks: dict[str, asyncio.Task[None]] = {}
+        async with asyncio.TaskGroup() as group:
+            while True:
+                self._is_reconfigured.clear()
+                tasks = {name: task for name, task in tasks.items() if not task.done()}
+                for name in self._channels:
+                    if name not in tasks:
+                        self._has_messages[name] = asyncio.Event()
+                        tasks[name] = group.create_task(self._deliver(name))
+                self._wake()
+                await self._is_reconfigured.wait()
+
+    def _wake(self) -> None:
+        for event in self._has_messages.values():
+            event.set()
+
     async def _deliver(self, channel: str) -> None:
-        """Send what waits for this channel, one message after the other."""
-        while True:
+        """Send what waits for this channel, one message after the other, for as long as the settings have it."""
+        while channel in self._channels:
             self._has_messages[channel].clear()
             message = self._outbox.next(channel, monotonic_s(), wall_s())
             if message is None:
@@ -223,12 +258,15 @@ class Alerting:
             except Exception:  # noqa: BLE001 - the message is stored, so the site would stop again and again
                 _log.exception("sending an alert")
                 outcome = _failed("a defect in the agent; its log has the details")
+            if channel not in self._channels:
+                break
             if outcome["is_delivered"]:
                 self._outbox.delivered(message, channel)
                 await self._save()
             else:
                 self._outbox.failed(message, channel, outcome["problem"], monotonic_s())
                 _log.warning("an alert waits: %s", outcome["problem"])
+        del self._has_messages[channel]
 
     async def _send(self, channel: str, message: Message) -> Json:
         if channel == ANOTHER:
@@ -248,6 +286,7 @@ class Alerting:
         return {"is_delivered": True}
 
     async def _relay(self, arguments: Mapping[str, Any], by: str) -> Json:
+        self._require_sender()
         now, recent = monotonic_s(), self._relayed.setdefault(by, deque(maxlen=RELAYED_MAX))
         if len(recent) == RELAYED_MAX and now - recent[0] < RELAYED_WITHIN_S:
             raise Busy("too many messages of this site", why=f"at most {RELAYED_MAX} an hour")
@@ -264,8 +303,7 @@ class Alerting:
         at_s = message.at_s if 0 <= wall_s() - message.at_s < KEPT_S else wall_s()
         self._outbox.add([replace(message, site=site, at_s=at_s, to=self._channels)])
         await self._save()
-        for event in self._has_messages.values():
-            event.set()
+        self._wake()
         return {}
 
     async def test(self) -> list[Json]:
@@ -279,8 +317,8 @@ class Alerting:
         if not self._is_sender:
             raise Refused(
                 "this site has no [alerts]",
-                why=f"its settings named no receiver when the agent started (alerts: {self.check()[2]})",
-                mend="set webhook, or mail_server and mail_to, in [alerts] (docs/alerts.md), and restart the agent",
+                why=f"its settings name no receiver (alerts: {self.check()[2]})",
+                mend="set webhook, or mail_server and mail_to, in [alerts] (docs/alerts.md), and run atoll reload",
             )
         name, at_s = self._site.identity.claims.name, wall_s()
         message = {
@@ -288,12 +326,11 @@ class Alerting:
             "title": f"{name}: a test", "text": f"This is a test by the site {name}. Alerts get through.",
             "causes": [],
         }  # fmt: skip
-        outcomes = await asyncio.gather(
-            *(send(self._settings, channel, message) for channel in self._channels)
-        )
+        settings, names = self._settings, self._channels
+        outcomes = await asyncio.gather(*(send(settings, channel, message) for channel in names))
         return [
-            {"channel": channel, "to": receiver(self._settings, channel), **outcome}
-            for channel, outcome in zip(self._channels, outcomes, strict=True)
+            {"channel": channel, "to": receiver(settings, channel), **outcome}
+            for channel, outcome in zip(names, outcomes, strict=True)
         ]
 
     def check(self) -> Check:

@@ -30,9 +30,9 @@ from agent.site.site import Site
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Stage
 
-APART: Final = frozenset({"models", "alerts", "outbound calls", "rollout"})
+APART: Final = frozenset({"models", "alerts", "outbound calls", "restart", "rollout"})
 """Checks that are not causes: each model is one of its own, alerts cannot tell that they fail, a site that cannot be
-called says so itself, and a rollout is told where it failed."""
+called says so itself, a restart is the operator's own plan, and a rollout is told where it failed."""
 NORMAL: Final = frozenset({"inbound calls", "gossip", "homes", "older sites"})
 """Checks whose advice is no cause: a site behind NAT has it for good."""
 OF_ALL: Final = (

@@ -15,5 +15,6 @@ async def wire_alerts(core: Core, parts: AdminContext, doctor: AdminDoctor) -> F
     )
     doctor.more_checks.append(alerting.check)
     return Feature(
-        routes=alerting.routes(), member_questions=alerting.questions(), tasks=[alerting.run]
-    )
+        routes=alerting.routes(), member_questions=alerting.questions(), tasks=[alerting.run],
+        reconfigure=[lambda settings: alerting.reconfigure(settings.alerts)],
+    )  # fmt: skip

@@ -19,6 +19,8 @@ class Addresses:
         """Where to listen for other sites; none if the site accepts no connections."""
         self.kept: dict[str, socket.socket] = {}
         """See ``kept_listener``."""
+        self.may_clients_wait = False
+        """Whether this start may be a restart, during which clients have connected."""
 
     @property
     def mesh_host(self) -> str:
@@ -26,13 +28,15 @@ class Addresses:
         return self.mesh_hosts[-1] if self.mesh_hosts else ""
 
     def claim(self, notifier: Notifier) -> Location:
-        """Check that all ports are free, and open those that systemd keeps; returns what to announce.
+        """Check that all ports are free, and open those that outlast a restart; returns what to announce.
 
         Raises:
-            ConfigError: a port cannot be used.
+            ConfigError: a port, or the certificate for applications, cannot be used.
         """
         settings, own = self.plan.settings, self.plan.own()
         self.kept = kept_listener.taken_over(settings.listen)
+        self.may_clients_wait = notifier.is_active or bool(self.kept)
+        listen_checks.require_certificate(settings.listen)
         self.mesh_hosts = own.binds if settings.network.inbound else ()
         listen_checks.require_free(settings.listen, self.mesh_hosts, kept=self.kept)
         for name in (kept_listener.HTTP, kept_listener.GRPC):

@@ -2,6 +2,7 @@
 
 import importlib.util
 import os
+from dataclasses import replace
 
 from agent.catalog.deployment_site_matching import Abilities
 from agent.config.settings import SiteSettings
@@ -48,3 +49,11 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
             has_llama_server=bool(settings.serving.llama_server.find_program()),
         ),
     )  # fmt: skip
+
+
+def capabilities_after(
+    running: SiteCapabilities, settings: SiteSettings, hardware: Hardware
+) -> SiteCapabilities:
+    """The capabilities after a reload. Programs that were installed since the start count only after the next one."""
+    found = capabilities(settings, hardware, running.program)
+    return replace(found, abilities=replace(running.abilities, upstreams=found.abilities.upstreams))

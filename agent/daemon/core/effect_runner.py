@@ -45,7 +45,12 @@ from agent.site.site_events_and_effects import (
     UnloadModel,
 )
 from agent.site.unreachable_reason_codes import UnreachableReason
-from agent.training.trainer_messages import LocalData, TrainingTooLong, UpdatesRejected
+from agent.training.trainer_messages import (
+    AttemptFailed,
+    LocalData,
+    TrainingTooLong,
+    UpdatesRejected,
+)
 from agent.training.update_ranges import cut, parts_of
 from agent.wire.catalog_documents import Job
 from agent.wire.gateway_control_messages import Traffic
@@ -104,7 +109,7 @@ class EffectRunner:
     ) -> None:
         """``inference`` is set later, because it needs the site's view."""
         self._me, self._gossip, self._mesh = me, gossip, mesh
-        self._blobs, self._trainers, self._datasets = blobs, trainers, datasets
+        self._blobs, self._trainers, self.datasets = blobs, trainers, datasets
         self.inference: Serving | None = None
         self.tell_installer: Callable[[OrderInstaller | ReportHealth], None] = lambda _: None
         """``InstallerLink.tell``, set later."""
@@ -322,9 +327,9 @@ class EffectRunner:
 
     # --- jobs ------------------------------------------------------------------------------------
     async def _initialise(self, effect: job.Initialise) -> _Output:
-        data, code = self._data(effect.job), await self._code(effect.job)
+        code = await self._code(effect.job)
         start = await self._path(Digest(effect.job.start) or None)
-        first = await self._trainers.initialise(effect.job, data, code, start)
+        first = await self._trainers.initialise(effect.job, self._data(effect.job), code, start)
         return _Output(first, is_temporary=False)
 
     async def _aggregate(self, effect: job.Aggregate) -> _Output:
@@ -350,9 +355,9 @@ class EffectRunner:
 
     async def _export(self, effect: job.Export) -> _Output:
         the_job = effect.job
-        parameters = await self._verified(effect.parameters)
+        parameters, code = await self._verified(effect.parameters), await self._code(the_job)
         model = await self._trainers.export(
-            the_job, parameters, self._data(the_job), await self._code(the_job), effect.columns
+            the_job, parameters, self._data(the_job), code, effect.columns
         )
         _log.info("job %s: ONNX model agrees with PyTorch within %.1e", the_job.id, model.error_max)
         return _Output(
@@ -360,24 +365,30 @@ class EffectRunner:
         )  # in the trainer's folder it would count against the code's limit
 
     def _data(self, the_job: Job) -> LocalData | None:
-        bound = self._datasets.get(the_job.dataset)
+        """The job's data here. Look it up after the last ``await``: a reload may take it away."""
+        bound = self.datasets.get(the_job.dataset)
         return None if bound is None else bound.local_data()
+
+    def _required_data(self, the_job: Job) -> LocalData:
+        if (data := self._data(the_job)) is None:
+            raise AttemptFailed(f"the site no longer has the data set {the_job.dataset!r}")
+        return data
 
     async def _train(self, effect: job.Train) -> None:
         """Train one update; ends in ``Trained`` or ``AttemptEnded``."""
         the_job = effect.job
         try:
-            data = self._datasets[the_job.dataset].local_data()
-            base = await self._verified(effect.base)
+            base, carried = await self._verified(effect.base), await self._path(effect.carried)
+            code = await self._code(the_job)
             seed = int.from_bytes(self._me[:4], "big")
             trained = await self._trainers.train(
-                the_job, data, effect.round, base, seed, await self._path(effect.carried),
+                the_job, self._required_data(the_job), effect.round, base, seed, carried,
                 lambda said: self._feed(
                     JobEventReceived(
                         the_job.id, job.Advanced(effect.round, said.done, said.samples, said.is_guess)
                     )
                 ),
-                await self._code(the_job), effect.whole_round,
+                code, effect.whole_round,
             )  # fmt: skip
             report = await self._trainers.report(the_job)
             digest, parts = await self._store_update(the_job, trained.update)
@@ -409,10 +420,9 @@ class EffectRunner:
         """Evaluate parameters on this site's hold-out; ends in ``Evaluated``."""
         event = job.Evaluated(effect.parameters, ())
         try:
-            data = self._datasets[effect.job.dataset].local_data()
-            path = await self._verified(effect.parameters)
+            path, code = await self._verified(effect.parameters), await self._code(effect.job)
             found = await self._trainers.evaluate(
-                effect.regional or effect.job, data, path, await self._code(effect.job)
+                effect.regional or effect.job, self._required_data(effect.job), path, code
             )
             event = job.Evaluated(effect.parameters, found.metrics, found.counts, found.is_personal)
         except (AtollError, OSError) as error:
@@ -422,11 +432,11 @@ class EffectRunner:
     async def _check(self, effect: job.Check) -> None:
         """Evaluate the exported model on this site's hold-out; ends in ``Checked``."""
         try:
+            files = await self._verified(effect.parameters), await self._verified(effect.model)
+            code = await self._code(effect.job)
             difference = await self._trainers.check(
-                effect.regional or effect.job, self._datasets[effect.job.dataset].local_data(),
-                await self._verified(effect.parameters), await self._verified(effect.model),
-                await self._code(effect.job),
-            )  # fmt: skip
+                effect.regional or effect.job, self._required_data(effect.job), *files, code
+            )
             event = job.Checked(effect.model, "differs" if difference else "agrees", difference)
         except (AtollError, OSError) as error:
             _log.warning(

@@ -1,6 +1,7 @@
 """Wires what every site needs: the wall clock, systemd's watchdog, and questions to other sites."""
 
 import asyncio
+import logging
 
 from agent.daemon.api import site_questions
 from agent.daemon.core.feature_interface import Core, Feature
@@ -21,6 +22,7 @@ def wire_core(core: Core) -> Feature:
         routes=site_questions.routes(core.questions),
         tasks=[lambda: _follow_clocks(core.driver), core.lifecycle.watchdog],
         metrics=[core.driver.lag.render],
+        reconfigure=[lambda settings: logging.getLogger().setLevel(settings.log.level.upper())],
     )
 
 

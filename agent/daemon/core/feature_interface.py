@@ -14,9 +14,11 @@ from aiohttp import web
 from agent.config.announced_addresses import Location
 from agent.config.settings import SiteSettings
 from agent.daemon.core.addresses import Addresses
+from agent.daemon.core.capabilities import capabilities_after
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.lifecycle import Lifecycle
 from agent.daemon.core.reachability import obstacles
+from agent.daemon.core.reloading import Reconfigure, Reloading
 from agent.daemon.core.site_questions import QuestionHandler, SiteQuestions
 from agent.daemon.core.state_machine_driver import Driver
 from agent.drivers.blobs.blob_store import BlobStore
@@ -34,6 +36,7 @@ from agent.identity.certificates import Identity
 from agent.identity.known_identities import KnownIdentities, SiteSigner
 from agent.membership.member import Member
 from agent.site.site import Site
+from agent.site.site_events_and_effects import Reconfigured
 from agent.wire.membership_records import Endpoint
 from agent.wire.mesh_calls import Call, Reply
 
@@ -56,6 +59,8 @@ class Feature:
     """They run from when the admin socket is open until the site stops; an exception stops the site."""
     metrics: Sequence[Callable[[], str]] = ()
     """Each returns metrics in the Prometheus text format."""
+    reconfigure: Sequence[Reconfigure] = ()
+    """Each gets the settings whenever keys of ``agent.config.live_settings.LIVE`` have changed."""
 
 
 F = TypeVar("F", bound=Feature)
@@ -66,6 +71,7 @@ class Core:
     """The parts of a site that exist before its features."""
 
     settings: SiteSettings
+    """Those that are in effect; a reload replaces them."""
     config: Path | None
     """File with these settings, named in commands shown to the operator; None: the packaged one."""
     lifecycle: Lifecycle
@@ -89,6 +95,7 @@ class Core:
     def __post_init__(self) -> None:
         """Begin without features."""
         self.features: list[Feature] = []
+        self.reloading = Reloading(self.settings, self.config, self._reconfigure)
         self.away: Callable[[], list[tuple[Identity, Endpoint]]] = list
         """Sites that are no members now because their certificates have expired; set by the feature ``trust``."""
         self.questions = SiteQuestions(
@@ -106,6 +113,20 @@ class Core:
         for wrap in feature.calls:
             self._handle = wrap(self._handle)
         return feature
+
+    def _reconfigure(self, settings: SiteSettings) -> None:
+        before, self.settings = self.settings, settings
+        for feature in self.features:
+            for reconfigure in feature.reconfigure:
+                reconfigure(settings)
+        # Last, because the machine may at once ask for work that needs the new settings.
+        now = capabilities_after(self.site.settings, settings, self.hardware)
+        renewed = frozenset(
+            name
+            for name, part in settings.datasets.items()
+            if part != before.datasets.get(name) or settings.training != before.training
+        )
+        self.driver.feed(Reconfigured(now, renewed))
 
     def routes(self) -> list[web.RouteDef]:
         """The routes of the features added so far."""

@@ -1,7 +1,7 @@
-"""The sockets at which applications are served over HTTP and gRPC. systemd keeps them while the agent restarts.
+"""The sockets at which applications are served over HTTP and gRPC. They stay open while the agent restarts.
 
-Clients that connect meanwhile wait for some seconds instead of being refused. Without systemd, the gateway opens sockets
-of its own.
+Clients that connect meanwhile wait for some seconds instead of being refused. systemd keeps them for the next process,
+and an agent that restarts itself passes them on (``restart``).
 
 The gRPC library always opens its own. So both sockets share the port (SO_REUSEPORT, socket(7)), and the kernel gives
 connections to the kept one only while there is no other. ``agent.gateway.grpc.backlog_proxy`` passes these on.
@@ -39,13 +39,11 @@ def taken_over(listen: ListenPart) -> dict[str, socket.socket]:
 
 
 def opened(listen: ListenPart, notifier: Notifier, name: str) -> socket.socket | None:
-    """Open a socket and have systemd keep it; None if the gateway is to open its own.
+    """Open a socket and have systemd keep it, if there is one; None if the gateway is to open its own.
 
     Raises:
         OSError: the address cannot be bound.
     """
-    if not notifier.is_active:
-        return None
     family, address = _address(listen, name)
     if address is None:
         return None

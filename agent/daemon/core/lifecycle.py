@@ -1,7 +1,8 @@
 """The life of the control process: readiness, signals, defects, and closing what was opened.
 
 On SIGTERM or SIGINT the site answers the requests it has begun and stops; a second signal stops it at once. An
-unexpected exception ends the process with code 1, and systemd restarts it.
+unexpected exception ends the process with code 1, and systemd restarts it. A restart on request stops in the same way, but
+systemd is not told, because the process goes on (``restart``).
 """
 
 import asyncio
@@ -25,6 +26,9 @@ sent when the site stops, because older unit files have a shorter one."""
 STOP_TIMEOUT_S = 4.0
 """After the last answer the whole site stops within 5 s."""
 
+START_S_MAX = 120.0
+"""Time for the start after a restart on request, like ``TimeoutStartSec``; systemd's watchdog waits that long."""
+
 _log = logging.getLogger("atoll")
 
 
@@ -37,6 +41,8 @@ class Lifecycle:
         self.why_not_ready = "it is starting"
         """Empty once the site is ready."""
         self.exit_code = 0
+        self.is_restarting = False
+        """Whether the agent is to start again when it has stopped."""
         self._stopping = asyncio.Event()
         self._is_urgent = asyncio.Event()
         """Stop without waiting for requests in progress."""
@@ -52,7 +58,7 @@ class Lifecycle:
 
     async def __aexit__(self, *_: object) -> None:
         """Close in reverse order of opening; one that fails does not keep the others open."""
-        self.notifier.stopping("stopping")
+        self._report("stopping")
         try:
             async with asyncio.timeout(STOP_TIMEOUT_S):
                 for closer in reversed(self._closers):
@@ -62,6 +68,8 @@ class Lifecycle:
                         _log.exception("while stopping")
         except TimeoutError:
             _log.warning("not everything stopped in %.0f s", STOP_TIMEOUT_S)
+        if self.is_restarting:
+            self.notifier.extend_timeout(START_S_MAX)
         self.notifier.close()
 
     def close_later(self, closer: Callable[[], Awaitable[object]]) -> None:
@@ -83,11 +91,29 @@ class Lifecycle:
             self.notifier.watchdog(slowdown.factor())
             await asyncio.sleep(every_s)
 
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the site was told to stop or to restart."""
+        return self._stopping.is_set()
+
     def stop(self) -> None:
-        """Begin to stop; the second call stops at once."""
-        if self._stopping.is_set():
+        """Begin to stop, also instead of a restart; the second call stops at once."""
+        if self._stopping.is_set() and not self.is_restarting:
             self._is_urgent.set()
+        self.is_restarting = False
         self._stopping.set()
+
+    def restart(self) -> None:
+        """Begin to stop, and then start again; clients wait meanwhile. It does nothing if the site is stopping."""
+        if not self._stopping.is_set():
+            self.is_restarting = True
+            self._stopping.set()
+
+    def _report(self, status: str) -> None:
+        if self.is_restarting:
+            self.notifier.status(f"restarting: {status}")
+        else:
+            self.notifier.stopping(status)
 
     async def wait_for_stop(self) -> bool:
         """Wait until the site is to stop; returns False if that is because of a defect."""
@@ -96,7 +122,7 @@ class Lifecycle:
 
     async def complete(self, requests: Coroutine[Any, Any, None]) -> None:
         """Wait for the requests in progress; a second signal ends that."""
-        self.notifier.stopping("answering what has begun")
+        self._report("answering what has begun")
         self.notifier.extend_timeout(STOP_S_MAX)
         tasks = {asyncio.create_task(requests), asyncio.create_task(self._is_urgent.wait())}
         _, others = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -114,6 +140,6 @@ class Lifecycle:
             _log.critical("%s; the agent ends, because what is on disk is unknown", error)
         else:
             _log.critical("defect: %s", context.get("message"), exc_info=error)
-        self.exit_code = 1
+        self.exit_code, self.is_restarting = 1, False
         self._stopping.set()
         self._is_urgent.set()

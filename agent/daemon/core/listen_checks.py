@@ -4,11 +4,13 @@ The gateway is a process of its own and could only fail and be restarted, so its
 here too.
 """
 
+import errno
 import socket
 from collections.abc import Collection, Sequence
 from contextlib import ExitStack
 
 from agent.config.settings import ListenPart
+from agent.drivers.network.gateway_certificate import ServedCertificate
 from agent.drivers.network.privileged_ports import NEEDED
 from agent.foundation.errors import ConfigError
 
@@ -18,10 +20,25 @@ def host_port(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def require_free(listen: ListenPart, mesh_hosts: Sequence[str], kept: Collection[str] = ()) -> None:
+def require_certificate(listen: ListenPart) -> None:
+    """Check the certificate for applications, if there is one.
+
+    Raises:
+        ConfigError: it cannot be used.
+    """
+    if listen.http_certificate is not None and listen.http_key is not None:
+        ServedCertificate(listen.http_certificate, listen.http_key)
+
+
+def require_free(
+    listen: ListenPart,
+    mesh_hosts: Sequence[str],
+    kept: Collection[str] = (),
+    held: Collection[int] = (),
+) -> None:
     """Check that every port of this site can be bound.
 
-    ``kept``: names of sockets that are open already (``kept_listener``).
+    ``kept``: names of sockets that are open already (``kept_listener``). ``held``: ports that this site is about to give up.
 
     Raises:
         ConfigError: names each that cannot, with its setting.
@@ -44,6 +61,8 @@ def require_free(listen: ListenPart, mesh_hosts: Sequence[str], kept: Collection
         try:
             _bind(host, port, kind)
         except OSError as error:
+            if error.errno == errno.EADDRINUSE and port in held:
+                continue
             what = "UDP" if kind == socket.SOCK_DGRAM else "TCP"
             where = f"{host_port(host, port)} ({what}) for {purpose}"
             hint = f" ({NEEDED})" if isinstance(error, PermissionError) else ""

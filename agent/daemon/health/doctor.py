@@ -10,6 +10,7 @@ from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.core.reachability import NAMED_MAX, Check, outbound_check
 from agent.daemon.core.site_names import name_of
 from agent.daemon.health import limit_usage
+from agent.daemon.health.reload_and_restart import waiting_for_restart
 from agent.drivers.system.clock import monotonic_s
 
 
@@ -126,6 +127,8 @@ class AdminDoctor:
             )
             for text in site.site_blobs.rollouts.rollback_reasons()
         ]
+        if waiting := waiting_for_restart(self._parts.needs_restart()):
+            found.append(("restart", waiting, f"atoll restart {site.identity.claims.name}"))
         return found + [
             ("upgrade", text, "atoll upgrade status; atoll upgrade resume --again tries once more")
             for text in site.upgrade.reasons()

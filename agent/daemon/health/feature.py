@@ -6,6 +6,7 @@ from agent.daemon.admin_context import AdminContext
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.health.commands import AdminCommands
 from agent.daemon.health.doctor import AdminDoctor
+from agent.daemon.health.reload_and_restart import ReloadAndRestart
 from agent.daemon.health.remote_admin_handlers import AdminQuestions
 from agent.daemon.health.site_metrics import render_site
 from agent.daemon.health.site_report import SiteReport
@@ -26,10 +27,13 @@ def wire_health(core: Core, parts: AdminContext) -> HealthFeature:
     commands, doctor = AdminCommands(parts), AdminDoctor(parts)
     status = AdminStatus(parts, commands)
     report = SiteReport(status.status, lambda: site.swim.load, settings.state_dir)
+    asked = AdminQuestions(settings, core.driver, status, doctor)
+    restarting = ReloadAndRestart(site, core.reloading, core.lifecycle)
     return HealthFeature(
         routes=[*status.routes(), *commands.routes(), *doctor.routes()],
-        questions=AdminQuestions(settings, core.driver, status, doctor).questions(),
+        questions={**asked.questions(), **restarting.questions()},
         member_questions={"report": report.answer},
         metrics=[lambda: render_site(site, settings.state_dir)],
+        reconfigure=[asked.reconfigure],
         commands=commands, doctor=doctor,
     )  # fmt: skip

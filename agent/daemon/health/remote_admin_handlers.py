@@ -34,6 +34,10 @@ class AdminQuestions:
     ) -> None:
         self._settings, self._driver, self._status, self._doctor = settings, driver, status, doctor
 
+    def reconfigure(self, settings: SiteSettings) -> None:
+        """Show these settings from now on."""
+        self._settings = settings
+
     def questions(self) -> dict[str, QuestionHandler]:
         """The questions of this module, by name."""
         return {

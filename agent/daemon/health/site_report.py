@@ -18,7 +18,7 @@ FRESH_S = 1.0
 STATUS_KEYS = (
     "site", "name", "region", "tier", "jurisdiction", "version", "state", "uptime_s", "members", "hardware",
     "certificate", "clock_ahead_s", "temperature_c", "power_w", "throttling",
-    "traffic",
+    "traffic", "boot_epoch",
 )  # fmt: skip
 """Taken from ``AdminStatus.status`` as they are."""
 

@@ -9,6 +9,7 @@ from agent.daemon.admin_context import AdminContext
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.core.reachability import own_reasons
 from agent.daemon.health.commands import AdminCommands
+from agent.daemon.health.reload_and_restart import waiting_for_restart
 from agent.daemon.mesh.peer_listing import counters
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.memory_tuning import resident_bytes
@@ -30,7 +31,8 @@ class AdminStatus:
     async def status(self) -> Json:
         """State of this site.
 
-        Keys: site, name, cluster, region, tier, jurisdiction, version, uptime_s,
+        Keys: site, name, cluster, region, tier, jurisdiction, version, uptime_s, boot_epoch,
+        needs_restart [keys of changed settings that are not in effect yet],
         state (``starting`` | ``ready`` | ``isolated`` | ``draining``), reasons [str],
         members {alive, suspect, dead, left}, processes [{name, pid, state, restarts, rss_bytes}],
         of which model workers have worker (its index), is_up, device (accelerators that it sees; empty:
@@ -57,6 +59,7 @@ class AdminStatus:
             "site": site.me.hex(), "name": claims.name, "cluster": claims.cluster.hex(),
             "region": claims.region, "tier": claims.tier, "jurisdiction": folded(claims.jurisdiction),
             "version": agent.__version__, "uptime_s": monotonic_s() - parts.started_at,
+            "boot_epoch": site.swim.record.boot_epoch, "needs_restart": parts.needs_restart(),
             "state": state, "reasons": reasons,
             "members": {
                 **{name: states.count(name) for name in ("suspect", "left")},
@@ -100,6 +103,7 @@ class AdminStatus:
         reasons += unread(parts.site.catalog, parts.site.swim, parts.site.identities)
         reasons += parts.site.blob_retention.damaged()
         reasons += self._recovered()
+        reasons += filter(None, [waiting_for_restart(parts.needs_restart())])
         if parts.site.site_jobs.barred_because not in ("", *reasons):
             reasons.append(parts.site.site_jobs.barred_because)
         if starting := parts.why_not_ready():

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 
+from agent.config.settings import SiteSettings
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.jobs import result_routes
 from agent.daemon.jobs.code_approval import AdminCode
@@ -12,6 +13,7 @@ from agent.daemon.jobs.output import AdminJobLog
 from agent.daemon.jobs.results import AdminJobResults
 from agent.daemon.jobs.statistics_collection import AdminStatistics
 from agent.daemon.jobs.statistics_contribution import StatisticsContribution
+from agent.daemon.jobs.trainer_settings import limit_trainers
 from agent.drivers.database.audit_log import AuditLog
 
 
@@ -28,10 +30,17 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     site, driver, store, blobs = core.site, core.driver, core.store, core.blobs
     machines = site.site_jobs.machines
     await core.trainers.tidy([job for job, one in machines.items() if not one.is_over])
-    results = AdminJobResults(driver, blobs, core.mesh, core.trainers, core.settings.datasets)
+    datasets = core.effect_runner.datasets
+    results = AdminJobResults(driver, blobs, core.mesh, core.trainers, datasets)
     jobs = AdminJobs(site, driver, store, blobs, core.mesh, results, core.obstacles)
     sums = StatisticsContribution(core.settings, driver, audit)
     statistics = AdminStatistics(site, core.mesh, sums, lambda: (one for one, _ in core.away()))
+
+    def reconfigure(settings: SiteSettings) -> None:
+        datasets.clear()
+        datasets.update(settings.datasets)
+        limit_trainers(core.trainers, settings.training)
+
     return JobsFeature(
         routes=[
             *jobs.routes(),
@@ -43,6 +52,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
             *statistics.routes(),
         ],
         calls=[sums.wrap],
+        reconfigure=[reconfigure, sums.reconfigure],
         jobs=jobs,
         results=results,
     )

@@ -177,7 +177,9 @@ class AdminJobResults:
                 for one in (Digest(whole.code), *site_jobs.needed(whole))
             }
             code = JobFiles(files[whole.code], files.get(whole.base), files.get(whole.wheels))
-            data = self._datasets[machine.job.dataset].local_data()
+            if (bound := self._datasets.get(machine.job.dataset)) is None:
+                raise Refused(f"this site no longer has the data set {machine.job.dataset!r}")
+            data = bound.local_data()
         job = replace(machine.job, id=export_id(machine.job.id))
         async with self._exporting:
             try:

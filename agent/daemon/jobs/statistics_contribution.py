@@ -48,6 +48,14 @@ class StatisticsContribution:
         self._sums: dict[str, asyncio.Task[DataSums | SumsFailed]] = {}
         """By the text of their request."""
 
+    def reconfigure(self, settings: SiteSettings) -> None:
+        """Use these settings; sums that were begun under other ones are dropped, and their callers ask again."""
+        if settings.datasets != self._settings.datasets:
+            for reading in self._sums.values():
+                reading.cancel()
+            self._sums.clear()
+        self._settings = settings
+
     def wrap(self, others: Handle) -> Handle:
         """Handle ``StatisticsWanted`` calls; pass all others to ``others``."""
 
@@ -105,7 +113,8 @@ class StatisticsContribution:
             return Declined(self._site.settings.why_not)
         reading = self._started(wanted.request, bound)
         await asyncio.wait({reading}, timeout=WAIT_S)
-        if not reading.done() or reading.cancelled():
+        is_outdated = self._settings.datasets.get(request.dataset) != bound
+        if not reading.done() or reading.cancelled() or is_outdated:
             return NoSumsYet(has_data=True)
         self._sums.pop(wanted.request, None)
         if isinstance(sums := reading.result(), SumsFailed):

@@ -1,6 +1,6 @@
 """Makes the site's trainers with the limits of its settings."""
 
-from agent.config.settings import SiteSettings
+from agent.config.settings import CodePart, SiteSettings, TrainingPart
 from agent.drivers.training.code_resource_monitor import CodeLimits
 from agent.drivers.training.processes import Trainers
 from agent.hardware.runtime_settings import Hardware
@@ -17,13 +17,22 @@ def trainers_of(settings: SiteSettings, hardware: Hardware, secret: bytes) -> Tr
         memory_bytes=part.memory_bytes or None,
         kept_warm_s=part.kept_warm_s,
         gpu=part.gpu,
-        code_limits=CodeLimits(
-            request_s=60.0 * part.code.minutes,
-            memory_bytes=part.code.memory_mib << 20,
-            disk_bytes=part.code.disk_mib << 20,
-            update_bytes=part.code.update_mib << 20,
-            log_bytes=part.code.log_mib << 20,
-            threads=part.code.threads,
-            processes=part.code.processes,
-        ),
+        code_limits=_code_limits(part.code),
+    )
+
+
+def limit_trainers(trainers: Trainers, part: TrainingPart) -> None:
+    """Apply the limits that can change while the site runs."""
+    trainers.limit(part.memory_bytes or None, _code_limits(part.code))
+
+
+def _code_limits(code: CodePart) -> CodeLimits:
+    return CodeLimits(
+        request_s=60.0 * code.minutes,
+        memory_bytes=code.memory_mib << 20,
+        disk_bytes=code.disk_mib << 20,
+        update_bytes=code.update_mib << 20,
+        log_bytes=code.log_mib << 20,
+        threads=code.threads,
+        processes=code.processes,
     )

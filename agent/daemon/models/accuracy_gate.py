@@ -90,6 +90,14 @@ class AccuracyGate:
         else:
             self._running[key] = wanted, self._site.spawn(self._judge(wanted, judged, load))
 
+    def configure(self, plan: WorkerPlan, load: Callable[[LoadModel], None]) -> None:
+        """Use this plan; a measurement whose data set or server has changed begins again, if it still may."""
+        before, self._plan = self._plan, plan
+        for wanted, _ in tuple(self._running.values()):
+            if _used(before, wanted) != _used(plan, wanted):
+                self.forget(wanted.key)
+                self.admit(wanted, load)
+
     def forget(self, key: bytes) -> None:
         """The version is no longer wanted."""
         self._passed.pop(key, None)
@@ -243,6 +251,12 @@ class AccuracyGate:
 def _load_unjudged(wanted: LoadModel, load: Callable[[LoadModel], None], why: str) -> None:
     _log.info("model %s is not judged by accuracy here: %s", _label(wanted.version), why)
     load(replace(wanted, judged=None))
+
+
+def _used(plan: WorkerPlan, wanted: LoadModel) -> tuple[object, object]:
+    """The settings on which the measurement of this version depends."""
+    holdout = wanted.judged.holdout if wanted.judged else ""
+    return plan.holdouts.get(holdout), plan.upstreams.get(wanted.version.upstream_name)
 
 
 def _label(version: ModelVersion) -> str:

@@ -3,8 +3,9 @@
 import asyncio
 import contextlib
 import logging
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
+from agent.config.settings import SiteSettings
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.gateway_connections import GatewayConnections
 from agent.daemon.core.lifecycle import Lifecycle
@@ -16,9 +17,10 @@ from agent.daemon.models.loading import AdminModels
 from agent.daemon.models.publish_preflight import AdminPublishing
 from agent.daemon.models.rollout_status import AdminRollouts
 from agent.daemon.models.serving_supervisor import GatewayProcess
-from agent.daemon.models.worker_plan import worker_plan
+from agent.daemon.models.worker_plan import WorkerPlan, worker_plan
 from agent.drivers.database.audit_log import AuditLog
 from agent.site.gateway_view_changes import ViewChanges
+from agent.wire.gateway_settings import GatewaySettings
 
 GATEWAY_CHECK_S = 20.0
 """How often a starting gateway is checked; one that has failed is reported, and started again and again."""
@@ -42,13 +44,16 @@ async def wire_models(
     """No process starts before ``inference.start``."""
     site = core.site
     tokens = await AdminApplications.open(core.store, core.settings.listen, site)
-    plan, addresses = (
-        worker_plan(core.settings, core.hardware, site.identity.claims.name),
-        core.addresses,
-    )
+
+    def of_processes(settings: SiteSettings) -> tuple[GatewaySettings, WorkerPlan]:
+        addresses = core.addresses
+        plan = worker_plan(settings, core.hardware, site.identity.claims.name)
+        gateway = gateway_settings(settings, addresses.mesh_host, addresses.kept, plan.quiet_runs)
+        return replace(gateway, waits_for_models=addresses.may_clients_wait), plan
+
+    gateway, plan = of_processes(core.settings)
     inference = GatewayProcess(
-        settings=gateway_settings(core.settings, addresses.mesh_host, addresses.kept, plan.quiet_runs),
-        plan=plan,
+        settings=gateway, plan=plan,
         blobs=core.blobs, audit=audit, once_keys=await IdempotencyKeys.open(core.store),
         connections=connections, changes=ViewChanges(site), applications=tokens.valid,
         feed=core.driver.feed, spawn=core.driver.spawn,
@@ -66,6 +71,7 @@ async def wire_models(
         routes=[route for part in with_routes for route in part.routes()],
         member_questions={QUESTION: requests.answer},
         metrics=[inference.workers.render, rollouts.metrics],
+        reconfigure=[lambda settings: inference.configure(*of_processes(settings))],
         inference=inference, admin=admin, applications=tokens, requests=requests,
     )  # fmt: skip
 

@@ -5,7 +5,6 @@ from collections.abc import Mapping
 
 from agent.config.settings import SiteSettings
 from agent.daemon.core.kept_listener import GRPC, HTTP
-from agent.drivers.network.gateway_certificate import ServedCertificate
 from agent.serving.fair_queue import read_share
 from agent.wire.gateway_settings import GatewayLimits, GatewaySettings
 
@@ -16,14 +15,10 @@ def gateway_settings(
     """``data_host``: where other sites call; empty: nowhere. ``kept``: open sockets for applications (``kept_listener``).
 
     ``quiet_runs``: of the ``WorkerPlan``.
-
-    Raises:
-        ConfigError: the certificate for applications cannot be used. The gateway could only fail and be restarted.
     """
     serving, listen = settings.serving, settings.listen
     chain = key = ""
     if listen.http_certificate is not None and listen.http_key is not None:
-        ServedCertificate(listen.http_certificate, listen.http_key)
         chain, key = str(listen.http_certificate), str(listen.http_key)
     limits = GatewayLimits(
         request_bytes_max=serving.request_bytes_max,

@@ -24,7 +24,7 @@ class ModelFiles:
     """The files of all models of this site."""
 
     def __init__(self, blobs: BlobStore, plan: WorkerPlan) -> None:
-        self._blobs, self._site_name, self._holdouts = blobs, plan.site_name, plan.holdouts
+        self._blobs, self._site_name, self.holdouts = blobs, plan.site_name, plan.holdouts
         self._packages = UnpackedWheels(Path(plan.code.packages))
 
     async def open(
@@ -83,7 +83,7 @@ class ModelFiles:
     def _holdout(self, model: ModelVersion, name: str) -> tuple[int, ...]:
         """Descriptors of the images and labels to evaluate the version with; empty if there are none here."""
         version = f"{model.name}:{model.version}"
-        folder = self._holdouts.get(name)
+        folder = self.holdouts.get(name)
         if folder is None or not folder.may_judge(model.name):
             _log.info(
                 "model %s is not judged by accuracy here: no hold-out %r for it", version, name

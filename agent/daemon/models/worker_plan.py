@@ -53,7 +53,7 @@ class WorkerPlan:
     onnx: OnnxSettings
     code: CodeSettings
     language: LanguageSettings
-    upstreams: dict[str, UpstreamSettings] = field(default_factory=dict)
+    upstreams: dict[str, UpstreamSettings] = live(default_factory=dict)  # noqa: RUF009 - a field
     llama_server: LlamaServerSettings = field(default_factory=LlamaServerSettings)
     devices: tuple[str, ...]
     """The accelerators of each shared worker (``CUDA_VISIBLE_DEVICES``), one entry per worker; empty = any."""
@@ -74,7 +74,7 @@ class WorkerPlan:
     logs_dir: Path
     unload_after_s: float = live()
     """How long an unwanted model stays loaded, so that requests already sent for it are still answered."""
-    holdouts: dict[str, Holdout] = field(default_factory=dict)
+    holdouts: dict[str, Holdout] = live(default_factory=dict)  # noqa: RUF009 - a field
     """This site's data sets with which new versions can be evaluated."""
 
     @property

@@ -136,6 +136,10 @@ class WorkerProcess:
         self._fault = fault
         self.child.kill()
 
+    def disown(self) -> None:
+        """Ignore it from now on; it answers requests until ``stop``."""
+        self._is_stopped = True
+
     def stop(self) -> Awaitable[None]:
         """Disconnect it at once, and ignore it from now on; awaiting the result ends the process."""
         self._is_stopped = True

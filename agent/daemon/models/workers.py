@@ -29,6 +29,7 @@ from agent.daemon.models.worker_plan import DEVICE, Launch, WorkerPlan
 from agent.daemon.models.worker_process import Supervision, WorkerProcess
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.processes.model_logs import ModelLogs
+from agent.drivers.system.clock import monotonic_s
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.valid_name_patterns import MODEL
@@ -38,6 +39,9 @@ from agent.wire.live_settings import updated
 from agent.wire.worker_messages import ModelLoaded
 
 LOGS_EVERY_S = 1.0
+RETIRE_LOOK_S = 0.2
+SUCCESSOR_S_MAX = 60.0
+"""How long a worker that is being replaced takes new requests while the next one starts."""
 
 
 class Workers:
@@ -67,6 +71,8 @@ class Workers:
         self._logs = ModelLogs(plan.logs_dir, plan.code.log_bytes)
         self.shared = SharedWorkers(plan, self._site, to_gateway, self._dedicate)
         self._dedicated: dict[bytes, DedicatedWorkers] = {}
+        self._retiring: set[WorkerProcess] = set()
+        """Workers of former settings, which answer their last requests."""
         self._numbers = itertools.count(DEDICATED_INDEX_MIN)
         self._gate = AccuracyGate(plan, self._site, to_gateway, self._numbers, self._log_of)
         self._gpus = itertools.cycle(plan.gpus)
@@ -91,19 +97,58 @@ class Workers:
         """End all workers."""
         self._is_stopping = True
         self.unloads.stop()
-        ends = [self._gate.stop(), *(worker.stop() for worker in self.shared.workers)]
+        ends = [self._gate.stop(), *(one.stop() for one in (*self.shared.workers, *self._retiring))]
         ends += [end for key in tuple(self._dedicated) for end in self._stop_group(key)]
         await _all_of(ends)
 
     def configure(self, wanted: WorkerPlan) -> list[str]:
         """Send the workers the settings that can change while they run; return the names of the others that differ."""
-        plan, refused = updated(self._plan, wanted)
+        before, (plan, refused) = self._plan, updated(self._plan, wanted)
         self._plan, self.unloads.after_s = plan, plan.unload_after_s
+        self._site.files.holdouts = plan.holdouts
         for worker in self.shared.workers:
             worker.configure(plan.onnx)
-        for group, worker in self._dedicated_workers():
-            worker.configure(plan.dedicated(group.source.version).settings)
+        for group in tuple(self._dedicated.values()):
+            version = group.source.version
+            if version.kind.needs_upstream:
+                old, new = (one.upstreams.get(version.upstream_name) for one in (before, plan))
+                if new is None or updated(old, new)[1]:
+                    self._replace(group)
+                    continue
+            for worker in group.workers:
+                worker.configure(plan.dedicated(version).settings)
+        self._gate.configure(plan, self._load)
         return refused
+
+    def _replace(self, group: DedicatedWorkers) -> None:
+        """Start other workers for a model if the plan has any, and end the present ones when they are idle."""
+        key, former = group.source.key, [*group.workers]
+        del self._dedicated[key]
+        group.workers.clear()
+        if key not in self.unloads:
+            self._dedicate(group.source)
+        for worker in former:
+            worker.disown()
+            self._retiring.add(worker)
+            self._site.spawn(self._retire(worker, key))
+
+    async def _retire(self, worker: WorkerProcess, key: bytes) -> None:
+        until = monotonic_s() + SUCCESSOR_S_MAX
+        while self._is_starting(key) and monotonic_s() < until:  # noqa: ASYNC110 - rare and short
+            await asyncio.sleep(RETIRE_LOOK_S)
+        if key not in self._dedicated:  # until the gateway has learned that it is not served here
+            await asyncio.sleep(self.unloads.after_s)
+        worker.links.hold(())
+        await asyncio.sleep(self.unloads.after_s)
+        # The gateway limits the time of each request.
+        while worker.child.pid is not None and worker.links.running():  # noqa: ASYNC110 - shared memory
+            await asyncio.sleep(RETIRE_LOOK_S)
+        await worker.stop()
+        self._retiring.discard(worker)
+
+    def _is_starting(self, key: bytes) -> bool:
+        group = self._dedicated.get(key)
+        return group is not None and not group.loaded and not group.waits_because
 
     def gateway_started(self) -> None:
         """Connect a new gateway to every running worker."""

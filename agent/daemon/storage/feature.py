@@ -2,6 +2,7 @@
 
 from random import SystemRandom
 
+from agent.config.settings import SiteSettings
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.storage.blob_maintenance import AdminBlobs
 from agent.daemon.storage.blob_scrubbing import BlobScrubbing
@@ -16,6 +17,11 @@ def wire_storage(core: Core, audit: AuditLog) -> Feature:
     scrubbing = BlobScrubbing(
         blobs, lambda: site.site_blobs.damaged_here, core.driver.feed, SystemRandom()
     )
+
+    def reconfigure(settings: SiteSettings) -> None:
+        blobs.room.bytes_max = settings.storage.blob_bytes_max
+        blobs.room.reserve_bytes = settings.storage.blob_reserve_bytes
+
     return Feature(
         routes=[
             *AdminCatalog(site.catalog, core.store).routes(),
@@ -24,4 +30,5 @@ def wire_storage(core: Core, audit: AuditLog) -> Feature:
         ],
         tasks=[scrubbing.run],
         metrics=[blobs.room.render],
+        reconfigure=[reconfigure],
     )

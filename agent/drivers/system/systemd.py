@@ -60,6 +60,10 @@ class Notifier:
                 self._watchdog_factor = factor
         return self._send("WATCHDOG=1")
 
+    def status(self, status: str) -> bool:
+        """Set the line that ``systemctl status`` shows."""
+        return self._send(_status(status))
+
     def stopping(self, status: str = "") -> bool:
         """Report that the site is stopping."""
         return self._send("STOPPING=1", _status(status))

@@ -120,6 +120,8 @@ class _Slot:
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     trainer: JobTrainer | None = None
     used: int = 0
+    memory_bytes: int | None = None
+    """The limit with which the trainer was started."""
 
 
 class Trainers:
@@ -166,6 +168,12 @@ class Trainers:
         self._freed = asyncio.Event()
         """Set when a trainer becomes idle or ends."""
         self._is_closed = False
+
+    def limit(self, memory_bytes: int | None, code_limits: CodeLimits) -> None:
+        """Use these limits from each job's next request on, also for jobs that ran out of memory too often."""
+        if (memory_bytes, code_limits) != (self._memory_bytes, self._code_limits):
+            self._memory_bytes, self._code_limits = memory_bytes, code_limits
+            self.memory = TrainerMemoryLimits(memory_bytes)
 
     async def warm(self, job: Job, data: LocalData, code: JobFiles | None = None) -> int:
         """Start the job's trainer, load its data and run its code; return the number of training samples.
@@ -446,11 +454,12 @@ class Trainers:
     ) -> JobTrainer:
         """Return the slot's trainer, or start one if there is none that fits. Requires the slot's lock."""
         if slot.trainer is not None:
-            if slot.trainer.fits(job, data, code):
+            if slot.trainer.fits(job, data, code) and slot.memory_bytes == self._memory_bytes:
                 return slot.trainer
             await slot.trainer.end()
             slot.trainer = None  # free its place while this waits
         await self._make_room()
+        slot.memory_bytes = self._memory_bytes
         slot.trainer = trainer = await self._start(job, data, code)
         if self._is_closed or self._slots.get(job.id) is not slot:
             await trainer.end()

@@ -172,6 +172,10 @@ class Participant:
         if self.update is not None:
             self._close(self.update, "missed")
 
+    def forget_failures(self) -> None:
+        """Try the open round again at the next ``follow``, as after a restart."""
+        self._failures, self._withdrawn = 0, None
+
     def invited(self, round_: int, now: float) -> None:
         """Train for ``round_`` once the register is known to have come so far; for a job that samples its sites."""
         if self._job.sites_per_round and round_ not in self._seats:

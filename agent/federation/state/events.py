@@ -225,6 +225,9 @@ class FromRegion:
 class LookAgain:
     """Makes the whole job's machine read the register: the region has lost its aggregator, and the job may be over."""
 
+    has_new_settings: bool = False
+    """The operator has changed what the job may use here, so training that has failed is tried again."""
+
 
 @dataclass(frozen=True, slots=True)
 class Observed:

@@ -86,8 +86,8 @@ class CodeWorkerPool:
         self._metadata = ""
         self._places: FairPlaces[CodeProcess] = FairPlaces(flow_max=_flow_processes_max)
         self._servers = servers
-        self._server: FairPlaces[None] | None = None
-        """Places at the server that has the model; None if it runs here."""
+        self._upstream = ""
+        """Name of the server that has the model; empty if it runs here."""
         self._processes: set[CodeProcess] = set()
         self._restart: asyncio.TimerHandle | None = None
         """Set while there is no process and the next one is expected."""
@@ -139,11 +139,9 @@ class CodeWorkerPool:
             self._metadata, signature = model.metadata, signature_of_metadata(model.metadata)
             self.is_stream = kinds_of(signature).is_stream
             if signature.platform == LANGUAGE:
-                upstream = dict(signature.notes).get(UPSTREAM, "")
+                self._upstream = upstream = dict(signature.notes).get(UPSTREAM, "")
                 self.meter = TokenMeter(model.service_us, SERVER_SLOWING if upstream else SLOWING)
-                if upstream:
-                    self._server = self._servers.setdefault(upstream, FairPlaces())
-                    self._grow_server()
+                self._server()
                 # Generating a text may take an hour, so one place stays free for other flows even if there are few.
                 self._places.limit_flows(flow_requests_max)
 
@@ -162,14 +160,27 @@ class CodeWorkerPool:
             self._restart.cancel()
             self._restart = None
         self._processes.add(process)
-        self._grow_server()
+        self._server()
         process.link.on_change = lambda: self._changed(process)
         self._places.add(process)
 
-    def _grow_server(self) -> None:
-        """Give the server as many places as this model has connections to it; each model has the same number."""
-        while self._server is not None and len(self._server) < len(self._processes):
-            self._server.add(None)
+    def _server(self) -> FairPlaces[None] | None:
+        """The places at the model's server: as many as this model has connections to it, like each other model."""
+        if not self._upstream:
+            return None
+        if (server := self._servers.get(self._upstream)) is None:
+            server = self._servers[self._upstream] = FairPlaces()
+        while len(server) < self.runners:
+            server.add(None)
+        return server
+
+    def retire(self, process: CodeProcess) -> None:
+        """As ``remove``, but for good, so that the limits follow from the processes that remain."""
+        if process in self._processes:
+            self.remove(process)
+            if self._upstream:
+                self._servers.pop(self._upstream, None)
+                self._places.limit_flows(flow_requests_max)
 
     def remove(self, process: CodeProcess) -> None:
         """Give the process no more requests; the one that it has may go on."""
@@ -265,7 +276,7 @@ class CodeWorkerPool:
             raise _no_process()
         until = request.deadline - (REFUSED_S if request.text_until else 0.0)
         try:
-            if (server := self._server) is not None:
+            if (server := self._server()) is not None:
                 await server.take(turn, until)
             try:
                 process = await self._places.take(turn, until)
@@ -340,7 +351,7 @@ class CodeModels:
         process = self.processes[index]
         for key, pool in self.pools.items():
             if key not in models:
-                pool.remove(process)
+                pool.retire(process)
         for key in models:
             process.calls.end()
             if key not in self.pools:

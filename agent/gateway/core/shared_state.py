@@ -93,6 +93,7 @@ class SiteState:
         self.limits = limits
         for admission in (self.admission, *(one.admission for one in self.code.pools.values())):
             admission.queue_max_s = limits.queue_max_s
+            admission.set_weights(dict(limits.weights))
 
     @property
     def has_view(self) -> bool:

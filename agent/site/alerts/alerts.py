@@ -87,7 +87,7 @@ class Alerts:
     def __init__(self, stored: Iterable[Alert], after_s: float, now: float) -> None:
         """``stored``: ``told`` of the last run."""
         self._last = {one.cause.key: one for one in stored}
-        self._after_s, self._settled_at = after_s, now + SETTLE_S
+        self.after_s, self._settled_at = after_s, now + SETTLE_S
         self._changed: dict[str, tuple[Cause, float]] = {}
         """Causes that are not as told, and since when."""
 
@@ -161,9 +161,9 @@ class Alerts:
 
     def _wait_s(self, key: str) -> float:
         if not self._is_open(key):
-            return self._after_s
+            return self.after_s
         again: int = min(self._last[key].times - 1, 16)
-        return max(self._after_s, min(AWAY_S_MAX, self._after_s * (1 << again)))
+        return max(self.after_s, min(AWAY_S_MAX, self.after_s * (1 << again)))
 
     # --- with the other sites that send alerts ---------------------------------------------------
     def shared(self) -> dict[str, list[object]]:

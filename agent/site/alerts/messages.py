@@ -97,13 +97,24 @@ class AlertOutbox:
 
     def __init__(self, stored: Iterable[Message], channels: Iterable[str]) -> None:
         """``stored``: ``waiting`` of the last run; ``channels``: those that there are now."""
-        self._channels = {name: _Channel() for name in channels}
+        self._channels: dict[str, _Channel] = {}
         self._tries: dict[tuple[str, str], int] = {}
         self.waiting: tuple[Message, ...] = ()
         """What to store."""
-        self.add(
-            replace(one, to=tuple(to for to in one.to if to in self._channels)) for one in stored
-        )
+        self._use(channels, stored, ())
+
+    def set_channels(self, channels: Sequence[str]) -> None:
+        """Try again at once, as the settings have changed. What waits for a channel that is gone goes to the new ones."""
+        added = tuple(name for name in channels if name not in self._channels)
+        self._use(channels, self.waiting, added)
+
+    def _use(
+        self, channels: Iterable[str], waiting: Iterable[Message], added: tuple[str, ...]
+    ) -> None:
+        self._channels, self.waiting = {name: _Channel() for name in channels}, ()
+        for message in waiting:
+            kept = tuple(name for name in message.to if name in self._channels)
+            self.add([message if kept == message.to else replace(message, to=kept + added)])
 
     def add(self, messages: Iterable[Message]) -> int:
         """Deliver these too; returns how many old ones had to be dropped for them."""

@@ -84,6 +84,10 @@ class BlobRetention:
         """Check the blobs if that is due."""
         self._step(Woke(), now)
 
+    def keep_unnamed_for(self, unnamed_s: float) -> None:
+        """Change how long a blob stays that nothing refers to."""
+        self._retention.unnamed_s = unnamed_s
+
     def wake_at(self) -> float:
         """When the next check is due."""
         return self._retention.wake_at()

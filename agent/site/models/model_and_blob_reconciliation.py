@@ -305,6 +305,18 @@ class SiteBlobs:
         self.versions.abilities = replace(self.versions.abilities, power_free_w=free_w)
         self.schedule_update(now)
 
+    def reconfigured(self, upstreams: frozenset[str], now: float) -> None:
+        """The site's upstreams, or the code that it allows as models, may have changed."""
+        added = upstreams - self.versions.abilities.upstreams
+        self.versions.abilities = replace(self.versions.abilities, upstreams=upstreams)
+        for key, item in tuple(self.site_models.items.items()):
+            version = item.version
+            if version.kind.needs_approval:
+                self.code_decided(version.manifest, now)
+            elif version.kind.needs_upstream and version.upstream_name in added:
+                self.site_models.retry(key)  # no placement covers one that the operator has loaded
+        self.update_models(now)
+
     def code_decided(self, digest: Digest, now: float) -> None:
         """See ``SiteModels.code_decided``."""
         for effect in self.site_models.code_decided(digest, now):

@@ -190,7 +190,8 @@ async def test_a_site_without_settings_tells_through_one_that_has_them(tmp_path,
         SETTINGS, mesh.site("berlin"), stores[1], mesh.questions("berlin"), nothing
     )
     mesh.add("berlin", berlin)
-    assert paris.questions() == {}
+    with pytest.raises(Refused, match="sends no alerts"):
+        await paris.questions()[module.TELL]({}, "berlin")
     mesh.sends = ("berlin",)
     running = module.asyncio.create_task(paris.run())
     while not waiting(berlin) or waiting(paris):

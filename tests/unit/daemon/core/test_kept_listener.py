@@ -112,6 +112,7 @@ def test_a_socket_at_another_address_is_closed(
     notifier.close()
 
 
-def test_without_systemd_the_gateway_opens_its_own(listen: ListenPart) -> None:
-    assert kept_listener.opened(listen, Notifier({}), HTTP) is None
+def test_without_systemd_it_is_opened_for_a_restart_on_request(listen: ListenPart) -> None:
     assert kept_listener.taken_over(listen) == {}
+    with kept_listener.opened(listen, Notifier({}), HTTP) as opened:
+        assert opened.getsockname() == ("127.0.0.1", listen.http_port)

@@ -1,13 +1,9 @@
 """The operator's settings reach the gateway."""
 
 import socket
-from pathlib import Path
-
-import pytest
 
 from agent.config.settings import ListenPart, ServingPart, SiteSettings
 from agent.daemon.models.gateway_settings import gateway_settings
-from agent.foundation.errors import ConfigError
 from agent.wire.gateway_control_messages import TO_GATEWAY
 
 
@@ -21,9 +17,3 @@ def test_ports_that_are_switched_off_shares_and_kept_sockets_survive_the_channel
         assert (found, found.http_fd, found.grpc_fd) == (sent, kept.fileno(), None)
     assert (found.grpc_port, found.metrics_port) == (None, 8002)
     assert found.limits.weights == (("camera", 3), ("site paris", 2))
-
-
-def test_a_certificate_that_cannot_be_used_stops_the_start(tmp_path: Path) -> None:
-    listen = ListenPart(http_certificate=tmp_path / "chain", http_key=tmp_path / "key")
-    with pytest.raises(ConfigError):
-        gateway_settings(SiteSettings(listen=listen), "", {})

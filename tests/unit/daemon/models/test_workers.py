@@ -73,16 +73,47 @@ async def test_settings_that_are_sent_again_reach_running_and_later_workers(rig)
     big = replace(plan.upstreams["big"], url="http://127.0.0.1:2")
     wanted = replace(
         plan, onnx=replace(plan.onnx, sessions_bytes=5, threads=9), slots=7, unload_after_s=3.0,
-        upstreams={"big": replace(big, requests=5)}, language=replace(plan.language, cache_bytes=1),
+        upstreams={"big": big}, language=replace(plan.language, cache_bytes=1),
     )  # fmt: skip
     assert rig.workers.configure(wanted) == [
-        "onnx.threads", "language.cache_bytes", "upstreams.big.requests", "slots",
+        "onnx.threads", "language.cache_bytes", "slots",
     ]  # fmt: skip
     assert rig.shared[0].settings == replace(plan.onnx, sessions_bytes=5)
     assert (rig.children[0].settings, rig.workers.unloads.after_s) == (big, 3.0)
     await load(rig, UPSTREAM, b"other", "big/qwen")
     await load(rig, LANGUAGE)
     assert [one.settings for one in rig.children[1:]] == [big, plan.language]
+
+
+async def test_a_worker_whose_upstream_takes_other_requests_is_replaced_once_it_is_idle(rig):
+    await load(rig, UPSTREAM, upstream="big/llama")
+    (old,) = rig.children
+    old.says(UP)
+    await rig.settled()
+    old.says(LOADED)
+    old.pid, rig.to_gateway[:] = 1, []
+    rig.note_running(old, KEY)
+    big = replace(rig.plan.upstreams["big"], requests=5)
+    assert rig.workers.configure(replace(rig.plan, upstreams={"big": big})) == []
+    await asyncio.sleep(0.01)
+    new = rig.children[1]
+    assert (new.settings, rig.to_gateway) == (big, []), (
+        "the old one serves while the new one starts"
+    )
+    new.says(UP, LOADED)
+    while not any(getattr(one, "models", None) == () for one in rig.to_gateway):  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+    await asyncio.sleep(0.01)
+    assert not old.is_stopped
+    (retiring,) = rig.workers._retiring
+    next(iter(retiring.links._memories.values()))[0].note_running(0, None)
+    await rig.settled()
+    assert (old.is_stopped, new.is_stopped) == (True, False)
+
+    rig.workers.configure(replace(rig.plan, upstreams={}))
+    await rig.settled()
+    assert new.is_stopped
+    assert rig.events[-1] == ModelFailed(KEY, "this site has no [upstreams.big]")
 
 
 async def test_a_new_row_of_the_table_is_all_that_the_supervisor_needs(rig, monkeypatch):

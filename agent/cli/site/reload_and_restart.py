@@ -1,0 +1,83 @@
+"""``atoll reload`` and ``atoll restart``: bring changed settings into effect, here or at another site."""
+
+import argparse
+import time
+from typing import Any
+
+from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.output import clean, print_json
+from agent.cli.shared.site_questions import HERE, SiteAsker
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.errors import AtollError, Refused, Unreachable
+
+LOOK_S = 0.5
+LOADING_S_MAX = 20.0
+"""How long after its start a site's models are waited for; one whose server is down never loads."""
+_OLDER = ("it runs an older version", "does not know the question")
+"""What the errors say if the site's release has no questions at all, or not this one."""
+
+
+def reload(args: argparse.Namespace) -> int:
+    """Have a site read its settings again, and print what it has applied and what needs a restart."""
+    answer = _ask(args, "reload")
+    if args.json:
+        print_json(answer)
+        return 0
+    if answer["applied"]:
+        print(f"applied: {clean(', '.join(answer['applied']))}")
+    if answer["needs_restart"]:
+        command = f"atoll restart {args.site or ''}".strip()
+        print(f"needs a restart ({command}): {clean(', '.join(answer['needs_restart']))}")
+    if not answer["applied"] and not answer["needs_restart"]:
+        print("nothing has changed")
+    return 0
+
+
+def restart(args: argparse.Namespace) -> int:
+    """Restart a site, and wait until it is back."""
+    began = monotonic_s()
+    former = _ask(args, "restart", force=args.force)["boot_epoch"]
+    report = _wait_until_back(args, former)
+    took_s = monotonic_s() - began
+    if args.json:
+        print_json({"name": report["name"], "state": report["state"], "took_s": took_s})
+    else:
+        print(f"{clean(report['name'])} is {clean(report['state'])} again after {took_s:.1f} s")
+    return 0
+
+
+def _ask(args: argparse.Namespace, question: str, **arguments: Any) -> dict[str, Any]:
+    try:
+        return SiteAsker(args, args.site).ask(question, **arguments)
+    except AtollError as error:
+        if not any(words in str(error) for words in _OLDER):
+            raise
+        raise Refused(
+            f"{args.site or 'the agent'} cannot {question} on request",
+            why="it runs an older version of Atoll",
+            mend="upgrade it, or run `systemctl restart atoll` there",
+        ) from None
+
+
+def _wait_until_back(args: argparse.Namespace, former: int) -> dict[str, Any]:
+    """The report of the site's next run, once that serves; ``former``: boot epoch of the run that ends."""
+    client, until = admin_client(args), monotonic_s() + args.timeout
+    why = "it still answers the requests that it has begun"
+    while monotonic_s() < until:
+        time.sleep(LOOK_S)
+        try:
+            report = client.post(f"/1/sites/{args.site or HERE}/report")
+        except AtollError as error:
+            why = error.why or error.what
+            continue
+        if report.get("boot_epoch") == former:
+            continue
+        is_loading = any(one["state"] == "loading" for one in report["models"])
+        if report["state"] != "starting" and (not is_loading or report["uptime_s"] > LOADING_S_MAX):
+            return report
+        why = "it is starting"
+    raise Unreachable(
+        f"{args.site or 'the site'} restarts, but is not back after {args.timeout:g} s",
+        why=why,
+        mend="look again with `atoll status`; `journalctl -u atoll` there says why a start fails",
+    )

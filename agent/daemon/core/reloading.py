@@ -1,0 +1,73 @@
+"""Applies new settings to the running site, and remembers which of them wait for a restart."""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from agent.config.live_settings import changed_keys, running_after
+from agent.config.read import DEFAULT_PATH, load
+from agent.config.settings import SiteSettings
+from agent.foundation.errors import AtollError
+
+Reconfigure = Callable[[SiteSettings], object]
+"""Takes settings of which only live keys have changed. It neither waits nor fails, so no change is applied in part."""
+
+_log = logging.getLogger("atoll.settings")
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """What became of new settings, by key (``agent.config.live_settings``)."""
+
+    applied: tuple[str, ...]
+    needs_restart: tuple[str, ...]
+    """Also those of earlier changes that still differ from what runs."""
+
+
+class Reloading:
+    """The settings that run, and those that are wanted."""
+
+    def __init__(
+        self, settings: SiteSettings, config: Path | None, reconfigure: Reconfigure
+    ) -> None:
+        """``settings``: of the start. ``config``: their file; None: the packaged one."""
+        self.running = self.wanted = settings
+        self.needs_restart: tuple[str, ...] = ()
+        self.read: Callable[[], SiteSettings] = lambda: load(config or DEFAULT_PATH)
+        """Returns the settings that a start would use now, or raises ``ConfigError``; it may block."""
+        self._reconfigure = reconfigure
+        self._reading = asyncio.Lock()
+        """So that what was read earlier is never applied later."""
+
+    async def reload(self) -> Outcome:
+        """Read the settings again, and apply them.
+
+        Raises:
+            ConfigError: they are wrong; nothing has changed.
+        """
+        async with self._reading:
+            try:
+                wanted = await asyncio.to_thread(self.read)
+            except AtollError as error:
+                _log.warning("the settings stay as they were: %s", error)
+                raise
+            return self._apply(wanted)
+
+    async def apply(self, wanted: SiteSettings) -> Outcome:
+        """Use the live keys of ``wanted`` from now on; the others keep their values until the site restarts."""
+        async with self._reading:
+            return self._apply(wanted)
+
+    def _apply(self, wanted: SiteSettings) -> Outcome:
+        running = running_after(self.running, wanted)
+        outcome = Outcome(changed_keys(self.running, running), changed_keys(running, wanted))
+        is_news = outcome.needs_restart != self.needs_restart
+        self.running, self.wanted, self.needs_restart = running, wanted, outcome.needs_restart
+        if outcome.applied:
+            self._reconfigure(running)
+            _log.info("settings applied: %s", ", ".join(outcome.applied))
+        if outcome.needs_restart and is_news:
+            _log.warning("settings that need a restart: %s", ", ".join(outcome.needs_restart))
+        return outcome

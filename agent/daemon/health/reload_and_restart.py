@@ -1,0 +1,100 @@
+"""The questions ``reload`` and ``restart``, and what status and doctor say of settings that wait for a restart."""
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from dataclasses import asdict
+from typing import Any
+
+from agent.daemon.api.json_bodies import Json
+from agent.daemon.core.lifecycle import Lifecycle
+from agent.daemon.core.reachability import NAMED_MAX
+from agent.daemon.core.reloading import Reloading
+from agent.daemon.core.restart import require_startable
+from agent.daemon.core.site_questions import QuestionHandler
+from agent.daemon.health.commands import STOP_GRACE_S
+from agent.foundation.errors import Busy, ConfigError, Refused, UsageError
+from agent.site.site import Site
+
+_log = logging.getLogger("atoll.questions")
+
+
+class ReloadAndRestart:
+    """Brings changed settings into effect, for the operator or an admin at another site."""
+
+    def __init__(self, site: Site, reloading: Reloading, lifecycle: Lifecycle) -> None:
+        self._site, self._reloading, self._lifecycle = site, reloading, lifecycle
+
+    def questions(self) -> dict[str, QuestionHandler]:
+        """The questions of this module, by name."""
+        return {"reload": self._reload, "restart": self._restart}
+
+    async def _reload(self, _: Mapping[str, Any], by: str) -> Json:
+        """-> ``applied`` and ``needs_restart``, the keys of ``Outcome``."""
+        _log.info("the settings are read again for %s", by)
+        try:
+            outcome = await self._reloading.reload()
+        except ConfigError as error:
+            raise _refusal("the settings stay as they were", error) from None
+        waiting = waiting_for_restart(outcome.needs_restart)
+        self._lifecycle.notifier.status(waiting or "the settings are in effect")
+        return asdict(outcome)
+
+    async def _restart(self, arguments: Mapping[str, Any], by: str) -> Json:
+        """``force`` -> ``boot_epoch`` of the run that ends; the site stops just after it has answered."""
+        is_forced = arguments.get("force", False)
+        if not isinstance(is_forced, bool):
+            raise UsageError("force: expected true or false")
+        try:
+            wanted = await asyncio.to_thread(self._reloading.read)
+            await asyncio.to_thread(require_startable, self._reloading.running, wanted)
+        except ConfigError as error:
+            raise _refusal("the site would not start again", error) from None
+        if self._lifecycle.is_stopping:
+            raise Busy("the site is stopping already", mend="ask again when it is back")
+        if not is_forced:
+            self._require_dispensable()
+        _log.info("restarted by %s", by)
+        asyncio.get_running_loop().call_later(STOP_GRACE_S, self._lifecycle.restart)
+        return {"boot_epoch": self._site.swim.record.boot_epoch}
+
+    def _require_dispensable(self) -> None:
+        if self._site.upgrade.is_under_way:
+            raise Refused(
+                "the site is being upgraded",
+                mend="wait until `atoll upgrade status` shows it as done, or add --force",
+            )
+        if models := served_only_here(self._site):
+            raise Refused(
+                f"no other site serves {_listed(models)} now",
+                why="requests that other sites pass on would fail for some seconds",
+                mend="have another site serve it first, or add --force",
+            )
+
+
+def served_only_here(site: Site) -> list[str]:
+    """The models that other sites may ask for, and that none of them could serve in this one's place."""
+    others = [one for one in site.swim.members().values() if one.state in ("alive", "suspect")]
+    if not others or site.is_draining:
+        return []
+    able = [one for one in others if one.state == one.record.status == "alive"]
+    return [
+        f"{item.version.name}:{item.version.version}"
+        for key, item in site.site_models.items.items()
+        if item.stage == "ready" and not any(key in one.ready for one in able)
+    ]
+
+
+def waiting_for_restart(keys: tuple[str, ...]) -> str:
+    """A sentence for the operator; empty without keys."""
+    return f"changed settings need a restart: {', '.join(keys)}" if keys else ""
+
+
+def _listed(names: list[str]) -> str:
+    more = len(names) - NAMED_MAX
+    return ", ".join(names[:NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
+
+
+def _refusal(what: str, error: ConfigError) -> Refused:
+    why = ": ".join(part for part in (error.what, error.why) if part)
+    return Refused(what, why=why, mend=error.mend)
