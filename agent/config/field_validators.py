@@ -146,7 +146,7 @@ def proxy_url(value: object) -> str | None:
 def basic_user(value: object) -> str | None:
     """A user name as Basic authentication can carry it (RFC 7617, section 2)."""
     if ":" in str(value) or not str(value).isprintable():
-        return "must be a name without ':'; the password goes into proxy_password_file"
+        return "must be a name without ':'; the password goes into a file of its own"
     return None
 
 
@@ -175,10 +175,13 @@ def webhook_url(value: object) -> str | None:
     if not is_server or not is_host(parts.hostname or "") or not _URL.fullmatch(text):
         return wrong
     if "@" in parts.netloc:
-        return (
-            "has a user or password, which is not supported for webhooks; set webhook_secret_file"
-        )
+        return "has a user or password, which is not supported here; write the secret into a file (docs/alerts.md)"
     return None
+
+
+def receiver_url(value: object) -> str | None:
+    """As ``webhook_url``, or empty."""
+    return webhook_url(value) if value else None
 
 
 def mail_address(value: object) -> str | None:

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from agent.config.field_validators import is_loopback, is_nobodys, split_host_port
-from agent.config.settings import AlertsPart, SiteSettings
+from agent.config.settings import AlertsPart, ReceiverPart, SiteSettings
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text
 from agent.foundation.toml_reading import Problem, read_toml
@@ -131,9 +131,33 @@ def _problems_of_alerts(alerts: AlertsPart) -> Iterator[Problem]:
     ):
         if getattr(alerts, key) and not getattr(alerts, needed):
             yield Problem(("alerts", key), f"alerts.{key} needs alerts.{needed} as well")
+    for name, receiver in alerts.receivers.items():
+        for text in _problems_of_receiver(receiver):
+            yield Problem(("alerts", "receivers", name), f"alerts.receivers.{name} {text}")
     host, _ = split_host_port(alerts.mail_server or "") or ("", 0)
     if alerts.mail_password_file and alerts.mail_security == "none" and not is_loopback(host):
         yield Problem(
             ("alerts", "mail_tls"),
             "alerts.mail_tls is none, so the password would be sent unencrypted: use starttls or tls",
         )
+
+
+def _problems_of_receiver(receiver: ReceiverPart) -> Iterator[str]:
+    form = receiver.format
+    urls = [key for key in ("url", "url_file", "url_variable") if getattr(receiver, key)]
+    keys = [key for key in ("key_file", "key_variable") if getattr(receiver, key)]
+    for given in (urls, keys):
+        if len(given) > 1:
+            yield f"has {' and '.join(given)}; keep one"
+    if form in ("slack", "teams", "discord"):
+        if receiver.url or not urls:
+            yield "needs url_file or url_variable, and no url: the address of such a webhook is a secret"
+        if keys:
+            yield f"has {keys[0]}, but the format {form} takes no key"
+    elif form == "pagerduty":
+        if not keys:
+            yield "needs the integration key, in key_file or key_variable"
+    elif not urls:
+        yield "needs url, url_file or url_variable"
+    if receiver.user and not (form == "alertmanager" and keys):
+        yield "has a user, which only the format alertmanager takes, with its password as the key"

@@ -10,6 +10,7 @@ from dataclasses import is_dataclass
 from typing import Any, get_args, get_origin
 
 from agent.config.initial_config_file import render
+from agent.config.live_settings import is_live
 from agent.config.settings import SiteSettings
 from agent.foundation.toml_reading import Between, keys_of
 
@@ -27,7 +28,7 @@ of the file are told at once, each with its line and, for a mistyped key, the ne
       line 2: unknown key 'site.nme'; did you mean 'name'?
       line 6: listen.mesh_port is 70000; it must be from 1 to 65535
 
-A changed file takes effect at the next start. Sizes are in bytes, times in seconds. The jurisdiction, region, tier and
+Keys marked *Reloadable* change with `atoll reload`, the others at the next start ([how](reload.md)). Sizes are in bytes, times in seconds. The jurisdiction, region, tier and
 roles of a site are not here: they are in its certificate, which an issuer of the cluster signed.
 """
 
@@ -92,7 +93,7 @@ def reference() -> str:
 def _sections(table: type[Any], above: str = "") -> Iterator[tuple[str, type[Any]]]:
     for key, declared in keys_of(table).items():
         if get_origin(declared.kind) is Mapping:
-            yield f"{key}.NAME", get_args(declared.kind)[1]
+            yield f"{above}{key}.NAME", get_args(declared.kind)[1]
         elif is_dataclass(declared.kind):
             assert isinstance(declared.kind, type)
             yield above + key, declared.kind
@@ -108,6 +109,7 @@ def _section(name: str, part: type[Any], text: str) -> str:
         meaning = " ".join(line.removeprefix("# ") for line in explanation.splitlines())
         bounds = next((note for note in declared.notes if isinstance(note, Between)), None)
         limits = f" From {_number(bounds.low)} to {_number(bounds.high)}." if bounds else ""
+        limits += " *Reloadable.*" * is_live(f"{name}.{key}")
         is_unset = declared.is_required or declared.entry.default is None
         lines.append(f"| `{key}` | {'' if is_unset else f'`{shown}`'} | {meaning}{limits} |")
     return "\n".join(lines) + "\n"

@@ -37,6 +37,7 @@ from agent.config.field_validators import (
     proxy_url,
     read_named_keys,
     read_place,
+    receiver_url,
     server_url,
     split_host_port,
     webhook_url,
@@ -45,6 +46,7 @@ from agent.drivers.network.virtual_interfaces import BRIDGES
 from agent.foundation.toml_reading import Between, Each, Keys, LengthLimit
 from agent.serving.fair_queue import APPLICATIONS_MAX
 from agent.serving.model_worker_assignment import WORKERS_MAX
+from agent.site.alerts.messages import RECEIVERS_MAX
 from agent.training.data_statistics.request import Columns
 from agent.training.trainer_messages import LocalData
 from agent.wire.limits import ADDRESSES_MAX, RELAY_PLACE_CHARS_MAX, RELAY_PLACES_MAX
@@ -311,6 +313,19 @@ class TracingPart:
 
 
 @dataclass(frozen=True, slots=True)
+class ReceiverPart:
+    """``[alerts.receivers.<name>]``: a service that gets each alert in its own form."""
+
+    format: Literal["atoll", "slack", "teams", "discord", "pagerduty", "alertmanager"] = "atoll"
+    url: Annotated[str, receiver_url] = ""
+    url_file: Annotated[Path | None, absolute_path] = None
+    url_variable: Annotated[str, IS_VARIABLE] = ""
+    key_file: Annotated[Path | None, absolute_path] = None
+    key_variable: Annotated[str, IS_VARIABLE] = ""
+    user: Annotated[str, LengthLimit(256), basic_user] = ""
+
+
+@dataclass(frozen=True, slots=True)
 class AlertsPart:
     """``[alerts]``: messages when something is wrong here or another site is gone, and when it is over."""
 
@@ -323,11 +338,14 @@ class AlertsPart:
     mail_user: Annotated[str, LengthLimit(256)] = ""
     mail_password_file: Annotated[Path | None, absolute_path] = None
     after_s: Annotated[float, Between(0.0, 86_400.0)] = 60.0
+    receivers: Annotated[Mapping[str, ReceiverPart], LengthLimit(RECEIVERS_MAX), Keys(IS_NAME)] = (
+        field(default_factory=lambda: MappingProxyType({}))
+    )
 
     @property
     def is_on(self) -> bool:
         """Whether anybody gets messages."""
-        return bool(self.webhook or self.mail_to)
+        return bool(self.webhook or self.mail_to or self.receivers)
 
     @property
     def mail_security(self) -> Literal["tls", "starttls", "none"]:

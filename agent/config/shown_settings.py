@@ -5,12 +5,12 @@ from collections.abc import Iterator, Mapping
 from dataclasses import fields, is_dataclass
 from typing import Any
 
-from agent.config.settings import DatasetPart, SiteSettings
+from agent.config.settings import DatasetPart, ReceiverPart, SiteSettings
 from agent.foundation.secret_redaction import HIDDEN, redacted
 
 _SECRET = re.compile(r"(password|passphrase|secret|token|(^|_)key)$|webhook")
 """Names of keys whose texts are secrets; files that hold one are named."""
-_PRIVATE = frozenset({(DatasetPart, "path"), (DatasetPart, "query")})
+_PRIVATE = frozenset({(DatasetPart, "path"), (DatasetPart, "query"), (ReceiverPart, "url")})
 
 
 def shown_settings(settings: SiteSettings) -> dict[str, Any]:

@@ -11,33 +11,46 @@ import base64
 import hashlib
 import hmac
 import json
+import os
+import re
 import smtplib
 import socket
 import ssl
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import closing
 from dataclasses import asdict, dataclass
 from email.message import EmailMessage
 from email.utils import formatdate
-from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
 from pathlib import Path
 from typing import Any, Final
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
 
-from agent.config.field_validators import split_host_port
+from agent.config.field_validators import is_loopback, split_host_port, webhook_url
+from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import UsageError
+from agent.foundation.secret_redaction import redacted
 from agent.foundation.text_file_encoding import decode_text
+from agent.workers import alert_forms
 
 TIMEOUT_S: Final = 10.0
 """For each answer of the server."""
 SECRET_BYTES_MAX: Final = 4096
 REPLY_CHARS_MAX: Final = 200
 """What is shown of a server's answer."""
+REPLY_BYTES_MAX: Final = 4096
 TITLE_CHARS_MAX: Final = 150
 SIGNED_IN: Final = 235
 """SMTP's answer to the right password."""
 READ_AGAIN: Final = "a changed file is read with the next message"
+_MENDS: Final = {
+    400: "check the receiver's format and key",
+    **dict.fromkeys(
+        (401, 403, 404, 410), "correct its address or key, or make a new webhook there"
+    ),
+    429: "nothing: it is sent again later",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,11 +58,12 @@ class Order:
     """What to send, and how."""
 
     channel: str
-    """``webhook`` or ``mail``."""
+    """``mail``, ``webhook`` or ``receiver NAME``."""
     settings: Mapping[str, Any]
-    """Those of ``[alerts]`` that ``agent.daemon.alerts.alerting`` passes on."""
-    message: Mapping[str, Any]
-    """Keys: id, site, state (``begun``, ``over`` or ``test``), at (Unix time), title, text, causes [{text, fix}]."""
+    """Those for mail that ``agent.daemon.alerts.delivery`` passes on, or the fields of a ``ReceiverPart``."""
+    message: alert_forms.Message
+    events: Sequence[Mapping[str, Any]] = ()
+    """The fields of each ``alert_forms.Event``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,24 +73,29 @@ class DeliveryResult:
     is_delivered: bool
     problem: str = ""
     mend: str = ""
+    retry_after_s: float = 0.0
+    """The pause that the server asks for."""
 
 
 def deliver(order: Order) -> DeliveryResult:
     """Send a message; never raises for what a server, the network or a file does."""
     try:
-        return _post(order) if order.channel == "webhook" else _mail(order)
+        return _mail(order) if order.channel == "mail" else _post(order)
     except smtplib.SMTPException as error:
         return _refused_mail(error)
     except (OSError, HTTPException, _Unreadable) as error:
-        name = "webhook" if order.channel == "webhook" else "mail server"
-        return DeliveryResult(False, *_explained(error, name))
+        return DeliveryResult(False, *_explained(error, _name(order)))
+
+
+def _name(order: Order) -> str:
+    return "mail server" if order.channel == "mail" else order.channel
 
 
 def _explained(error: Exception, name: str) -> tuple[str, str]:
     """What went wrong, and what helps."""
     match error:
         case _Unreadable():
-            why, mend = str(error), f"let the agent's user read it; {READ_AGAIN}"
+            why, mend = str(error), error.mend
         case ssl.SSLCertVerificationError():
             why = f"the certificate of the {name} is not trusted: {error.verify_message}"
             mend = (
@@ -100,7 +119,11 @@ def _explained(error: Exception, name: str) -> tuple[str, str]:
 
 
 class _Unreadable(Exception):
-    """A file with a secret cannot be used."""
+    """A file or variable with a secret cannot be used."""
+
+    def __init__(self, why: str, mend: str = f"let the agent's user read it; {READ_AGAIN}") -> None:
+        super().__init__(why)
+        self.mend = mend
 
 
 def _secret(path: str) -> str:
@@ -124,35 +147,88 @@ def _one_line(text: object) -> str:
 
 # --- webhook -------------------------------------------------------------------------------------
 def _post(order: Order) -> DeliveryResult:
-    url = urlsplit(order.settings["webhook"])
-    body = json.dumps(dict(order.message)).encode()
-    headers = {"Content-Type": "application/json", "User-Agent": "atoll"}
-    if secret_file := order.settings["webhook_secret_file"]:
-        digest = hmac.new(_secret(secret_file).encode(), body, hashlib.sha256).hexdigest()
-        headers["Atoll-Signature"] = f"sha256={digest}"
-    host = url.hostname or ""
+    settings, form = order.settings, order.settings["format"]
+    key = _secret_of(settings, "key")
+    default = alert_forms.PAGERDUTY_URL if form == "pagerduty" else ""
+    given = _secret_of(settings, "url") or settings["url"] or default
+    url = alert_forms.address(form, _checked_url(given, settings, has_key=bool(key)))
+    headers = {"Content-Type": "application/json", "User-Agent": alert_forms.user_agent(form)}
+    if form == "alertmanager" and key:
+        headers["Authorization"] = _authorization(settings["user"], key)
+    host, target = url.hostname or "", (url.path or "/") + (f"?{url.query}" if url.query else "")
     connection = (
         HTTPSConnection(host, url.port, timeout=TIMEOUT_S, context=ssl.create_default_context())
         if url.scheme == "https"
         else HTTPConnection(host, url.port, timeout=TIMEOUT_S)
     )
+    events = [alert_forms.Event(**one) for one in order.events]
     with closing(connection):
-        connection.request(
-            "POST", (url.path or "/") + (f"?{url.query}" if url.query else ""), body, headers
+        for content in alert_forms.bodies(form, order.message, events, key, wall_s()):
+            body = json.dumps(content, ensure_ascii=form == "atoll").encode()
+            if form == "atoll" and key:
+                digest = hmac.new(key.encode(), body, hashlib.sha256).hexdigest()
+                headers["Atoll-Signature"] = f"sha256={digest}"
+            connection.request("POST", target, body, headers)
+            response = connection.getresponse()
+            reply = response.read(REPLY_BYTES_MAX).decode(errors="replace")
+            if response.status // 100 != 2:  # noqa: PLR2004 - success
+                # An error page may repeat the address or the key.
+                secrets = (key, url.query, "" if form == "alertmanager" else url.path)
+                return _refused_post(response, redacted(reply, secrets), host, _name(order))
+            if not response.isclosed():
+                connection.close()  # more of the answer is under way; the next request connects again
+    return DeliveryResult(True)
+
+
+def _secret_of(settings: Mapping[str, Any], what: str) -> str:
+    """The receiver's ``url`` or ``key``, from its file or variable; empty if it has neither."""
+    if file := settings[f"{what}_file"]:
+        return _secret(file)
+    variable = settings[f"{what}_variable"]
+    found = os.environ.get(variable, "").strip()
+    if variable and not found:
+        raise _Unreadable(
+            f"the agent has no environment variable {variable}",
+            "set it for the service (systemctl edit atoll), and restart that",
         )
-        response = connection.getresponse()
-        status, reply = response.status, response.read(4 * REPLY_CHARS_MAX).decode(errors="replace")
-    if status // 100 == 2:  # noqa: PLR2004 - success
-        return DeliveryResult(True)
+    return found
+
+
+def _checked_url(given: str, settings: Mapping[str, Any], *, has_key: bool) -> SplitResult:
+    form = settings["format"]
+    where = settings["url_file"] or settings["url_variable"] or "url"
+    mend = f"correct {where}; {READ_AGAIN}"
+    if problem := webhook_url(given):
+        raise _Unreadable(f"the text in {where} {problem}", mend)
+    url = urlsplit(given)
+    sends_secret = form != "atoll" and (has_key or form != "alertmanager")
+    if sends_secret and url.scheme != "https" and not is_loopback(url.hostname or ""):
+        raise _Unreadable(
+            f"the address in {where} lacks https://, so a secret would be sent unencrypted", mend
+        )
+    return url
+
+
+def _authorization(user: str, key: str) -> str:
+    if user:
+        return f"Basic {base64.b64encode(f'{user}:{key}'.encode()).decode()}"
+    if not (key.isascii() and key.isprintable()):
+        raise _Unreadable("the token is not one line of ASCII", f"correct it; {READ_AGAIN}")
+    return f"Bearer {key}"
+
+
+def _refused_post(response: HTTPResponse, reply: str, host: str, name: str) -> DeliveryResult:
+    status = response.status
     if status // 100 == 3:  # noqa: PLR2004 - redirects
         where = urlsplit(response.headers.get("Location", "")).netloc or host
         return DeliveryResult(
-            False, f"the webhook redirects to {_one_line(where)}, which is not followed ({status})",
-            "if that is right, write the address there into [alerts] webhook",
+            False, f"the {name} redirects to {_one_line(where)}, which is not followed ({status})",
+            "if that is right, write the address there into [alerts]",
         )  # fmt: skip
+    wait = re.fullmatch(r"[0-9]{1,9}(\.[0-9]+)?", response.headers.get("Retry-After", ""))
     return DeliveryResult(
-        False, f"the webhook answers {status} {_one_line(response.reason)}: {_one_line(reply) or 'nothing more'}",
-        "make a new webhook there, or correct its address" if status in (401, 403, 404, 410) else "look at its log",
+        False, f"the {name} answers {status} {_one_line(response.reason)}: {_one_line(reply) or 'nothing more'}",
+        _MENDS.get(status, "look at its log"), float(wait[0]) if wait else 0.0,
     )  # fmt: skip
 
 

@@ -1,4 +1,4 @@
-"""Tells the operator by webhook and e-mail what is wrong, and when it is over.
+"""Tells the operator by webhooks and e-mail what is wrong, and when it is over.
 
 What to tell is decided by ``agent.site.alerts.alerts``. Each message is sent by a process of its own, so that no server can hold up
 this one. What was told and what still waits is stored before anything is sent.
@@ -15,11 +15,11 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from random import SystemRandom
 from typing import Annotated, Any, Final, Self
-from urllib.parse import urlsplit
 
 from aiohttp import web
 
 from agent.config.settings import AlertsPart
+from agent.daemon.alerts.delivery import as_event, as_json, channels, failed, receiver, send
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.core.reachability import Check
 from agent.daemon.core.site_names import name_of
@@ -27,7 +27,6 @@ from agent.daemon.core.site_questions import QuestionHandler, SiteQuestions
 from agent.daemon.core.store_queries import read_meta
 from agent.drivers.database.store import Store
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.drivers.system.python_command import module_command, without_python_settings
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError, Busy, Malformed, Refused
 from agent.foundation.ids import SiteId, short
@@ -41,20 +40,28 @@ from agent.site.alerts.alerts import (
     gone,
     senders,
 )
-from agent.site.alerts.messages import KEPT_S, MESSAGES_MAX, AlertOutbox, Message, compose
+from agent.site.alerts.lasting import CONFIRM_S, REPEAT_S, LastingAlerts, is_repeated
+from agent.site.alerts.messages import (
+    CAUSES_SHOWN,
+    KEPT_S,
+    MESSAGES_MAX,
+    AlertOutbox,
+    Message,
+    compose,
+)
 from agent.site.site import Site
+from agent.wire.limits import QUESTION_BYTES_MAX
 from agent.wire.messagepack_codec import AtMost, pack, unpack
 
 EVERY_S: Final = 10.0
 """Between two looks at what is wrong."""
-DELIVERY_S_MAX: Final = 60.0
-"""A mail takes a dozen answers, which come within a second or so."""
-ANSWER_BYTES_MAX: Final = 64 << 10
 STORED_BYTES_MAX: Final = 64 << 20
 """All that ``_Stored`` may hold; usually it has some hundred bytes."""
 QUESTION: Final = "alerts"
 TELL: Final = "tell-operator"
 """Question with a message of a site without ``[alerts]``."""
+CONFIRM: Final = "still-wrong"
+"""Question with the open alerts of such a site."""
 ANOTHER: Final = "site"
 """Channel through another site."""
 RELAYED_MAX, RELAYED_WITHIN_S = 30, 3600.0
@@ -71,6 +78,11 @@ _log = logging.getLogger("atoll.alerts")
 class _Stored:
     alerts: Annotated[tuple[Alert, ...], AtMost(2 * ALERTS_MAX)] = ()
     messages: Annotated[tuple[Message, ...], AtMost(MESSAGES_MAX)] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class _StillWrong:
+    alerts: Annotated[tuple[Alert, ...], AtMost(CAUSES_SHOWN)]
 
 
 class Alerting:
@@ -99,6 +111,14 @@ class Alerting:
         self._outbox = AlertOutbox(kept.messages, self._channels)
         self._has_messages = {name: asyncio.Event() for name in self._channels}
         self._is_reconfigured = asyncio.Event()
+        self._is_first = False
+        """Whether this site tells what all see."""
+        self._lasting = LastingAlerts()
+        self._repeat_at: dict[str, float] = {}
+        """When each Alertmanager is next told what lasts."""
+        self._repeat_problems: dict[str, str] = {}
+        self._confirmed: tuple[SiteId | None, float] = None, 0.0
+        """To which site this one has last confirmed its open alerts, and when."""
 
     @property
     def _is_sender(self) -> bool:
@@ -113,6 +133,7 @@ class Alerting:
         if settings != self._settings:
             self._settings, self._alerts.after_s = settings, settings.after_s
             self._outbox.set_channels(self._channels)
+            self._repeat_at, self._repeat_problems = {}, {}
             self._is_reconfigured.set()
 
     @classmethod
@@ -130,7 +151,11 @@ class Alerting:
 
     def questions(self) -> dict[str, QuestionHandler]:
         """What members may ask this site; it declines unless it sends alerts."""
-        return {QUESTION: self._answer_exchange, TELL: self._relay}
+        return {
+            QUESTION: self._answer_exchange,
+            TELL: self._relay,
+            CONFIRM: self._answer_confirmation,
+        }
 
     def _require_sender(self) -> None:
         if not self._is_sender:
@@ -158,7 +183,7 @@ class Alerting:
             causes = [one for one in causes if one.key != MEMBERS]
         self._latest = causes
         self._alerts.observe(causes, monotonic_s())
-        is_first = (
+        self._is_first = is_first = (
             self._is_sender
             and (not others or self._site.me < others[0])
             and not self._site.is_isolated  # then this site is gone, and not the others
@@ -171,7 +196,8 @@ class Alerting:
         if not due:
             return
         changed = self._alerts.tell(due, wall_s())
-        messages = compose(changed, self._site.identity.claims.name, self._channels)
+        per_cause = channels(self._settings, "pagerduty", "alertmanager")
+        messages = compose(changed, self._site.identity.claims.name, self._channels, per_cause)
         for message in messages:
             _log.warning("alert: %s", message.title)
         if dropped := self._outbox.add(messages):
@@ -248,6 +274,7 @@ class Alerting:
             self._has_messages[channel].clear()
             message = self._outbox.next(channel, monotonic_s(), wall_s())
             if message is None:
+                await self._repeat(channel)
                 with contextlib.suppress(TimeoutError):
                     # Random, because many sites may retry at the same server or site.
                     async with asyncio.timeout(EVERY_S * SystemRandom().uniform(0.5, 1.0)):
@@ -257,32 +284,102 @@ class Alerting:
                 outcome = await self._send(channel, message)
             except Exception:  # noqa: BLE001 - the message is stored, so the site would stop again and again
                 _log.exception("sending an alert")
-                outcome = _failed("a defect in the agent; its log has the details")
+                outcome = failed("a defect in the agent; its log has the details")
             if channel not in self._channels:
                 break
             if outcome["is_delivered"]:
                 self._outbox.delivered(message, channel)
                 await self._save()
             else:
-                self._outbox.failed(message, channel, outcome["problem"], monotonic_s())
+                self._outbox.failed(
+                    message,
+                    channel,
+                    outcome["problem"],
+                    monotonic_s(),
+                    outcome.get("retry_after_s", 0.0),
+                )
                 _log.warning("an alert waits: %s", outcome["problem"])
         del self._has_messages[channel]
 
     async def _send(self, channel: str, message: Message) -> Json:
         if channel == ANOTHER:
             return await self._hand_over(message)
-        return await send(self._settings, channel, as_json(message))
+        events = [as_event(self._cluster, message.site, one) for one in message.alerts]
+        return await send(self._settings, channel, as_json(message), events)
+
+    @property
+    def _cluster(self) -> str:
+        return short(self._site.identity.claims.cluster)
+
+    async def _repeat(self, channel: str) -> None:
+        """Say again what lasts, where that is needed and due; never ahead of a message that waits."""
+        if any(channel in one.to for one in self._outbox.waiting):
+            return
+        if channel == ANOTHER:
+            await self._confirm()
+            return
+        now = monotonic_s()
+        is_due = now >= self._repeat_at.get(channel, now)
+        if not is_due or channel not in channels(self._settings, "alertmanager"):
+            return
+        name = self._site.identity.claims.name
+        own = [
+            (name, one)
+            for one in self._alerts.told
+            if is_repeated(one, wall_s()) and (self._is_first or one.cause.group not in SHARED)
+        ]
+        events = [as_event(self._cluster, *one) for one in (*own, *self._lasting.current(now))]
+        self._repeat_problems.pop(channel, None)
+        if events:
+            self._repeat_at[channel] = now + REPEAT_S
+            outcome = await send(self._settings, channel, {}, events)
+            if not outcome["is_delivered"] and channel in self._channels:
+                self._repeat_problems[channel] = outcome["problem"]
+
+    async def _confirm(self) -> None:
+        """Tell the site that passes this one's messages on what is still wrong here."""
+        lasting = [
+            one for one in self._alerts.told if one.is_open and one.cause.group not in SHARED
+        ]
+        others = senders(self._site.swim.members().values()) if lasting else ()
+        last_to, last_at = self._confirmed
+        if not others or (others[0] == last_to and monotonic_s() < last_at + CONFIRM_S):
+            return
+        self._confirmed = others[0], monotonic_s()
+        for count in range(min(len(lasting), CAUSES_SHOWN), 0, -1):  # as many as fit
+            body = json.dumps({"alerts": pack(_StillWrong(tuple(lasting[:count]))).hex()})
+            if len(body) <= QUESTION_BYTES_MAX:
+                break
+        with contextlib.suppress(AtollError):  # sites of earlier releases do not know the question
+            await self._questions.ask(name_of(self._site, others[0]), CONFIRM, body.encode())
+
+    async def _answer_confirmation(self, arguments: Mapping[str, Any], by: str) -> Json:
+        self._require_sender()
+        given, now_s = unpack(_StillWrong, _from_hex(arguments.get("alerts"))).alerts, wall_s()
+        alerts = [
+            Alert(
+                _of_its_own(one.cause),
+                is_open=True,
+                at_s=one.at_s if 0 < one.at_s < now_s else now_s,
+            )
+            for one in given
+        ]
+        self._lasting.confirmed(self._name_of_asker(by), alerts, monotonic_s())
+        return {}
+
+    def _name_of_asker(self, by: str) -> str:
+        return next((name for site, name in self._names().items() if short(site) == by), by)
 
     async def _hand_over(self, message: Message) -> Json:
         """Let the first site that sends alerts tell the operator."""
         others = senders(self._site.swim.members().values())
         if not others:
-            return _failed("no site that sends alerts is heard")
+            return failed("no site that sends alerts is heard")
         body = json.dumps({"message": pack(message).hex()}).encode()
         try:
             await self._questions.ask(name_of(self._site, others[0]), TELL, body)
         except AtollError as error:
-            return _failed(str(error))
+            return failed(str(error))
         return {"is_delivered": True}
 
     async def _relay(self, arguments: Mapping[str, Any], by: str) -> Json:
@@ -290,18 +387,16 @@ class Alerting:
         now, recent = monotonic_s(), self._relayed.setdefault(by, deque(maxlen=RELAYED_MAX))
         if len(recent) == RELAYED_MAX and now - recent[0] < RELAYED_WITHIN_S:
             raise Busy("too many messages of this site", why=f"at most {RELAYED_MAX} an hour")
-        given = arguments.get("message")
-        try:
-            message = unpack(Message, bytes.fromhex(given if isinstance(given, str) else ""))
-        except ValueError:
-            raise Malformed("a message is not in hexadecimal") from None
+        message = unpack(Message, _from_hex(arguments.get("message")))
         if not message.causes:
             raise Malformed("a message without a cause")
         recent.append(now)
-        site = next((name for site, name in self._names().items() if short(site) == by), by)
+        site, causes = self._name_of_asker(by), tuple(map(_of_its_own, message.causes))
         # A site drops messages that are too old. So such a time is that of a wrong clock.
         at_s = message.at_s if 0 <= wall_s() - message.at_s < KEPT_S else wall_s()
-        self._outbox.add([replace(message, site=site, at_s=at_s, to=self._channels)])
+        message = replace(message, site=site, at_s=at_s, causes=causes, to=self._channels)
+        self._outbox.add([message])
+        self._lasting.told(site, message.alerts, now)
         await self._save()
         self._wake()
         return {}
@@ -309,7 +404,7 @@ class Alerting:
     async def test(self) -> list[Json]:
         """Send a test message through each channel.
 
-        Keys of each: channel (``webhook`` or ``mail``), to, is_delivered, problem, mend.
+        Keys of each: channel (``webhook``, ``mail`` or ``receiver NAME``), to, is_delivered, problem, mend.
 
         Raises:
             Refused: nobody gets alerts from here.
@@ -318,7 +413,7 @@ class Alerting:
             raise Refused(
                 "this site has no [alerts]",
                 why=f"its settings name no receiver (alerts: {self.check()[2]})",
-                mend="set webhook, or mail_server and mail_to, in [alerts] (docs/alerts.md), and run atoll reload",
+                mend="name a webhook, a mail server or another receiver in [alerts] (docs/alerts.md), and run atoll reload",
             )
         name, at_s = self._site.identity.claims.name, wall_s()
         message = {
@@ -326,8 +421,12 @@ class Alerting:
             "title": f"{name}: a test", "text": f"This is a test by the site {name}. Alerts get through.",
             "causes": [],
         }  # fmt: skip
+        cause = Cause(f"test-{at_s:.3f}", "a test; alerts get through", "")
+        event = as_event(self._cluster, name, Alert(cause, is_open=True, at_s=at_s)) | {
+            "state": "test"
+        }
         settings, names = self._settings, self._channels
-        outcomes = await asyncio.gather(*(send(settings, channel, message) for channel in names))
+        outcomes = await asyncio.gather(*(send(settings, one, message, [event]) for one in names))
         return [
             {"channel": channel, "to": receiver(settings, channel), **outcome}
             for channel, outcome in zip(names, outcomes, strict=True)
@@ -336,7 +435,7 @@ class Alerting:
     def check(self) -> Check:
         """For ``atoll doctor``."""
         problems = self._outbox.problems()
-        to = ", ".join(receiver(self._settings, one) for one in self._channels)
+        to = ", ".join(receiver(self._settings, one) for one in channels(self._settings))
         if not self._is_sender:
             others = senders(self._site.swim.members().values())
             to = (
@@ -347,6 +446,8 @@ class Alerting:
         evidence = f"sent to {to}"
         if problems:
             evidence = f"{len(self._outbox.waiting)} wait: {'; '.join(problems.values())}"
+        elif problems := self._repeat_problems:
+            evidence = f"open alerts cannot be repeated: {'; '.join(problems.values())}"
         return "alerts", not problems, evidence, "atoll alert test says what helps"
 
     def routes(self) -> list[web.RouteDef]:
@@ -358,65 +459,13 @@ class Alerting:
         return [web.post("/1/alerts/test", test)]
 
 
-def channels(settings: AlertsPart) -> tuple[str, ...]:
-    """How messages go out."""
-    return ("webhook",) * bool(settings.webhook) + ("mail",) * bool(settings.mail_to)
-
-
-def receiver(settings: AlertsPart, channel: str) -> str:
-    """Who gets the messages, for people; a webhook's whole address is a secret."""
-    if channel == "webhook":
-        return f"the webhook at {urlsplit(settings.webhook or '').hostname}"
-    return ", ".join(settings.mail_to)
-
-
-def as_json(message: Message) -> Json:
-    """The message as a webhook gets it."""
-    return {
-        "id": message.id, "site": message.site, "state": "over" if message.is_over else "begun",
-        "at": message.at_s, "title": message.title, "text": message.text,
-        "causes": [{"text": one.text, "fix": one.fix} for one in message.causes],
-    }  # fmt: skip
-
-
-async def send(settings: AlertsPart, channel: str, message: Json) -> Json:
-    """Send a message in a process of its own; the keys of ``agent.workers.alert_delivery.DeliveryResult``."""
-    user = settings.mail_user if "@" in settings.mail_user else ""
-    order = {
-        "channel": channel,
-        "settings": {
-            "webhook": settings.webhook, "mail_server": settings.mail_server, "mail_to": settings.mail_to,
-            "mail_from": settings.mail_from or user or "".join(settings.mail_to[:1]),
-            "mail_security": settings.mail_security, "mail_user": settings.mail_user,
-            **{
-                key: str(path) if (path := getattr(settings, key)) else ""
-                for key in ("webhook_secret_file", "mail_password_file")
-            },
-        },
-        "message": message,
-    }  # fmt: skip
-    pipe = asyncio.subprocess.PIPE
+def _from_hex(given: object) -> bytes:
     try:
-        process = await asyncio.create_subprocess_exec(
-            *module_command("agent.workers.alert_delivery"), env=without_python_settings(),
-            stdin=pipe, stdout=pipe, stderr=asyncio.subprocess.DEVNULL, limit=ANSWER_BYTES_MAX,
-        )  # fmt: skip
-    except OSError as error:
-        return _failed(f"no process can be started: {error.strerror}")
-    try:
-        async with asyncio.timeout(DELIVERY_S_MAX):
-            answer, _ = await process.communicate(json.dumps(order).encode())
-        return dict(json.loads(answer))
-    except TimeoutError:
-        return _failed(f"the server is too slow: nothing was sent within {DELIVERY_S_MAX:.0f} s")
+        return bytes.fromhex(given if isinstance(given, str) else "")
     except ValueError:
-        return _failed(f"the process that sends alerts ended with {process.returncode}")
-    finally:
-        if process.returncode is None:
-            with contextlib.suppress(ProcessLookupError):
-                process.kill()
-            await process.wait()
+        raise Malformed("a message is not in hexadecimal") from None
 
 
-def _failed(problem: str) -> Json:
-    return {"is_delivered": False, "problem": problem, "mend": "atoll doctor looks at this machine"}
+def _of_its_own(cause: Cause) -> Cause:
+    """A cause that another site tells counts for that site alone, so none can resolve an alert about others."""
+    return replace(cause, group="") if cause.group in SHARED else cause

@@ -64,7 +64,8 @@ def start_again(config: Path | None, kept: Mapping[str, socket.socket]) -> NoRet
     }  # fmt: skip
     privileged_ports.pass_on()
     words = ("run", *(() if config is None else ("--config", str(config))))
-    is_script = Path(sys.argv[0]).name == "atoll"  # then the process keeps its name
+    script = Path(sys.argv[0])  # through it, the process keeps its name
+    is_script = script.name == "atoll" and script.is_file() and os.access(script, os.X_OK)
     command = (sys.argv[0], *words) if is_script else module_command("agent", *words)
     sys.stderr.flush()
     os.execve(command[0], command, {**os.environ, **code_path(), **passed})  # noqa: S606 - no shell is wanted

@@ -19,6 +19,10 @@ KEPT_S: Final = 3 * 86_400.0
 """A receiver that is away for a long weekend gets everything afterwards."""
 RETRY_S, RETRY_S_MAX = 10.0, 900.0
 CAUSES_SHOWN: Final = 50
+RECEIVERS_MAX: Final = 8
+"""Each message starts a process for each."""
+CHANNELS_MAX: Final = RECEIVERS_MAX + 2
+"""With the webhook and e-mail."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,8 +38,13 @@ class Message:
     causes: Annotated[tuple[Cause, ...], AtMost(CAUSES_SHOWN)]
     more: int
     """Further causes that are not listed."""
-    to: Annotated[tuple[str, ...], AtMost(4)]
-    """Channels that it has not gone through yet: ``webhook`` and ``mail``."""
+    to: Annotated[tuple[str, ...], AtMost(CHANNELS_MAX)]
+    """Channels that it has not gone through yet."""
+
+    @property
+    def alerts(self) -> list[Alert]:
+        """What it says of each cause that it lists."""
+        return [Alert(one, not self.is_over, self.at_s) for one in self.causes]
 
     @property
     def subjects(self) -> set[tuple[str, str]]:
@@ -69,8 +78,13 @@ class Message:
         return "\n".join(lines)
 
 
-def compose(changed: Iterable[Alert], site: str, to: Sequence[str]) -> list[Message]:
-    """One message for each cause, or group of causes, that has begun or ended."""
+def compose(
+    changed: Iterable[Alert], site: str, to: Sequence[str], per_cause: Sequence[str] = ()
+) -> list[Message]:
+    """One message for each cause, or group of causes, that has begun or ended.
+
+    ``per_cause``: those of ``to`` that follow each cause by itself; they also get the causes that a message only counts.
+    """
     parts: dict[tuple[str, bool], list[Alert]] = {}
     for alert in changed:
         name = alert.cause.group or f"one {alert.cause.key}"
@@ -82,6 +96,9 @@ def compose(changed: Iterable[Alert], site: str, to: Sequence[str]) -> list[Mess
         causes = tuple(one.cause for one in alerts)
         shown, more = causes[:CAUSES_SHOWN], max(0, len(causes) - CAUSES_SHOWN)
         found.append(Message(identifier, site, not is_open, at_s, shown, more, tuple(to)))
+        for at in range(CAUSES_SHOWN, len(causes) if per_cause else 0, CAUSES_SHOWN):
+            rest, part_id = causes[at : at + CAUSES_SHOWN], f"{identifier[:24]}{at:08x}"
+            found.append(Message(part_id, site, not is_open, at_s, rest, 0, tuple(per_cause)))
     return found
 
 
@@ -151,13 +168,15 @@ class AlertOutbox:
         ]
         self.waiting = tuple(one for one in kept if one.to)
 
-    def failed(self, message: Message, channel: str, problem: str, now: float) -> None:
-        """Try again later, after longer and longer pauses."""
+    def failed(
+        self, message: Message, channel: str, problem: str, now: float, wait_s: float = 0.0
+    ) -> None:
+        """Try again later, after longer and longer pauses, and at least ``wait_s`` if the receiver asks for that."""
         known = {one.id for one in self.waiting}
         self._tries = {key: count for key, count in self._tries.items() if key[0] in known}
         self._tries[message.id, channel] = self._tries.get((message.id, channel), 0) + 1
         state = self._channels[channel]
-        state.problem, state.next_at = problem, now + state.delay_s
+        state.problem, state.next_at = problem, now + max(state.delay_s, min(wait_s, RETRY_S_MAX))
         state.delay_s = min(RETRY_S_MAX, 2 * state.delay_s)
 
     def problems(self) -> dict[str, str]:

@@ -206,6 +206,7 @@ def test_only_the_control_process_may_listen_at_port_443(systems):
     berlin.run("systemctl", "stop", "atoll")
     assert "PROBLEM  ports" not in berlin.attempt("atoll", "doctor").stdout
     berlin.run("systemctl", "start", "atoll")
+    berlin.run("atoll", "restart", "--force")  # the next program must inherit the capability
     listening = berlin.run("ss", "-Hlntu", "sport = 443")
     assert {line.split()[0] for line in listening.splitlines()} == {"tcp", "udp"}
     wait_for(lambda: serves(shop, "at-berlin"), 60, "the other site follows")
@@ -217,6 +218,41 @@ def test_only_the_control_process_may_listen_at_port_443(systems):
         assert re.findall(r"Cap(?:Prm|Eff|Amb):\s+(\w+)", status) == ["0" * 16] * 3
     config.write_text(before)
     berlin.run("systemctl", "restart", "atoll")
+    wait_for(lambda: serves(shop, "at-berlin") and serves(berlin, "at-shop-7"), 60, "both answer")
+
+
+def test_settings_are_reloaded_and_a_site_is_restarted_from_another_one(systems):
+    berlin, shop = systems
+    config, reload = shop.root / "etc/atoll/atoll.toml", MANUAL.step("systemctl reload atoll")
+    before = config.read_text()
+
+    def unit(*names):
+        shown = ("--value", f"--property={','.join(names)}")
+        return shop.run("systemctl", "show", *shown, "atoll").splitlines()
+
+    running = unit("MainPID", "NRestarts", "ActiveState")
+    config.write_text(before.replace("#slots = 16", "slot = 8"))
+    assert shop.attempt(*reload.split()).returncode
+    wait_for(lambda: "did you mean 'slots'?" in shop.run("journalctl", "-u", "atoll"), 20)
+    changed = before.replace("#slots = 16", "slots = 8").replace("#shares = []", 'shares = ["a=2"]')
+    config.write_text(changed)
+    shop.type(reload)
+    wait_for(lambda: unit("StatusText") == ["changed settings need a restart: serving.slots"], 20)
+    command = MANUAL.step("atoll restart shop-7")
+    assert "no other site serves" in berlin.attempt(*command.split()).stderr
+    with ThreadPoolExecutor() as pool:
+        asking = pool.submit(shop.run, "/opt/atoll/bin/python", "-c", ASKING, timeout_s=300)
+        try:
+            assert "shop-7 is ready again" in berlin.type(f"{command} --force")
+        finally:
+            (shop.root / "root/enough").touch()
+        assert int(asking.result()) > 0
+    (shop.root / "root/enough").unlink()
+    assert shop.admin.get("/1/status")["needs_restart"] == []
+    assert unit("MainPID", "NRestarts", "ActiveState") == running
+    assert "not: landlock" not in shop.run("atoll", "status")
+    config.write_text(before)
+    berlin.run("atoll", "restart", "shop-7", "--force")
     wait_for(lambda: serves(shop, "at-berlin") and serves(berlin, "at-shop-7"), 60, "both answer")
 
 

@@ -167,6 +167,13 @@ def test_what_a_word_processor_makes_of_quotes_is_named() -> None:
         ('mail_to = ["ops@example.com"]', "alerts.mail_to needs alerts.mail_server"),
         ('mail_to = ["Ops <ops@example.com>"]', "must be an e-mail address"),
         ('webhook = "https://u:p@chat.example.com/x"', "has a user or password"),
+        ('receivers.a = {format = "slack", url = "https://a.example/x"}', "is a secret"),
+        ('receivers.a = {format = "teams"}', "alerts.receivers.a needs url_file or url_variable"),
+        ('receivers.a = {format = "discord", url_file = "/a", key_file = "/b"}', "takes no key"),
+        ('receivers.a = {format = "pagerduty"}', "needs the integration key"),
+        ('receivers.a = {format = "alertmanager"}', "needs url, url_file or url_variable"),
+        ('receivers.a = {url_file = "/a", url_variable = "A"}', "keep one"),
+        ('receivers.a = {url_file = "/a", user = "me"}', "only the format alertmanager"),
         ('webhook = "ftp://chat.example.com/x"', "must be an address such as"),
         (
             (

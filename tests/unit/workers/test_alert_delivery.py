@@ -8,7 +8,8 @@ import json
 import socket
 import ssl
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict
 from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from ipaddress import ip_address
@@ -22,7 +23,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from agent.config.settings import ReceiverPart
 from agent.workers.alert_delivery import DeliveryResult, Order, deliver
+from agent.workers.alert_forms import Event
 
 EVIL = "a\nBcc: x@y.z\r\n\x1b[2Jß"
 MESSAGE = {
@@ -41,8 +44,10 @@ class Hook(BaseHTTPRequestHandler):
         self.got.append((self.path, self.headers, body))
         self.send_response(int(self.path.split("/")[1][:3]))
         self.send_header("Location", "http://127.0.0.9:1/elsewhere")
+        if is_limited := self.path.startswith("/429"):
+            self.send_header("Retry-After", "30")
         self.end_headers()
-        self.wfile.write(b"no such \x1b hook")
+        self.wfile.write(b"no such \x1b hook " + self.path.encode() * is_limited)
 
     def log_message(self, *_: object) -> None:
         pass
@@ -60,7 +65,46 @@ def hook() -> Iterator[str]:
 
 
 def posted(url: str, secret: str = "") -> DeliveryResult:
-    return deliver(Order("webhook", {"webhook": url, "webhook_secret_file": secret}, MESSAGE))
+    return deliver(Order("webhook", asdict(ReceiverPart(url=url, key_file=secret)), MESSAGE))
+
+
+def received(events: Sequence[Any] = (), **settings: Any) -> DeliveryResult:
+    return deliver(Order("receiver chat", asdict(ReceiverPart(**settings)), MESSAGE, events))
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_an_address_comes_from_a_file_as_editors_save_it(hook, tmp_path, encoding) -> None:
+    (file := tmp_path / "url").write_text(f" {hook}/204/abc?thread_id=7 \r\n", encoding)
+    assert received(format="discord", url_file=file).is_delivered
+    [(path, headers, _)] = Hook.got
+    assert path == "/204/abc?thread_id=7&wait=true"
+    assert headers["User-Agent"].startswith("DiscordBot (")
+
+
+def test_secrets_come_from_the_environment_and_stay_out_of_errors(hook, monkeypatch) -> None:
+    assert "no environment variable URL" in received(format="slack", url_variable="URL").problem
+    for url, expected in (
+        (f"{hook}/429/private-part", "answers 429 Too Many Requests: no such hook [hidden]"),
+        (f"{hook}/200/private-part x", "the text in URL must be an address"),
+    ):
+        monkeypatch.setenv("URL", url)
+        result = received(format="slack", url_variable="URL")
+        assert expected in result.problem
+        assert "private-part" not in repr(result)
+        assert result.retry_after_s == (30 if "429/" in url else 0)
+    monkeypatch.setenv("URL", f"{hook}/200")
+    monkeypatch.setattr("agent.workers.alert_delivery.is_loopback", lambda _: False)
+    assert "would be sent unencrypted" in received(format="slack", url_variable="URL").problem
+    assert len(Hook.got) == 1
+
+
+def test_pagerduty_gets_a_request_for_each_cause(hook, monkeypatch) -> None:
+    monkeypatch.setenv("KEY", "k" * 32)
+    events = [asdict(Event("c1", "berlin", key, "text", "", "begun", 1e9)) for key in "ab"]
+    assert received(events, format="pagerduty", url=f"{hook}/202", key_variable="KEY").is_delivered
+    bodies = [json.loads(body) for _, _, body in Hook.got]
+    assert [one["routing_key"] for one in bodies] == ["k" * 32] * 2
+    assert len({one["dedup_key"] for one in bodies}) == 2
 
 
 def test_a_webhook_gets_json_with_a_signature(hook: str, tmp_path: Path) -> None:

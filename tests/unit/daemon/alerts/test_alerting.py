@@ -6,9 +6,10 @@ from typing import Any
 
 import pytest
 
-from agent.config.settings import AlertsPart
+from agent.config.settings import AlertsPart, ReceiverPart
 from agent.daemon.alerts import alerting as module
-from agent.daemon.alerts.alerting import Alerting, receiver
+from agent.daemon.alerts.alerting import Alerting
+from agent.daemon.alerts.delivery import receiver
 from agent.drivers.database.store import Store
 from agent.foundation.errors import Busy, Malformed, Refused, Unreachable
 from agent.foundation.ids import SiteId, short
@@ -33,7 +34,7 @@ class Mesh:
     def site(self, name: str) -> Any:
         def named(key: SiteId) -> Any:
             found = next(one for one, site in IDS.items() if site == key)
-            return SimpleNamespace(claims=SimpleNamespace(name=found))
+            return SimpleNamespace(claims=SimpleNamespace(name=found, cluster=bytes(32)))
 
         def members() -> dict[SiteId, Any]:
             return {
@@ -137,7 +138,7 @@ async def test_a_site_that_is_cut_off_says_so_and_not_that_all_others_are_gone(s
 async def test_messages_are_sent_until_the_server_takes_them(store, monkeypatch):
     sent = []
 
-    async def send(_settings, channel, message):
+    async def send(_settings, channel, message, _events):
         sent.append((channel, message["state"], message["causes"]))
         return {"is_delivered": channel == "webhook", "problem": "it is full", "mend": ""}
 
@@ -248,6 +249,93 @@ async def test_a_defect_does_not_stop_the_site(store, monkeypatch):
     running.cancel()
     await module.asyncio.gather(running, return_exceptions=True)
     assert "a defect in the agent" in site.check()[2]
+
+
+async def until(is_done) -> None:
+    while not is_done():
+        await module.asyncio.sleep(0.01)
+
+
+async def test_a_message_that_waits_goes_to_the_receiver_of_new_settings(store, monkeypatch):
+    sent = []
+
+    async def send(_settings, channel, message, _events):
+        sent.append((channel, message["title"]))
+        return {"is_delivered": channel != "webhook", "problem": "it is gone", "mend": ""}
+
+    async def causes():
+        return [DISK]
+
+    monkeypatch.setattr(module, "send", send)
+    mesh, before = Mesh("berlin"), AlertsPart(webhook="https://chat.example.com", after_s=0.0)
+    site = await Alerting.open(before, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
+    running = module.asyncio.create_task(site.run())
+    await until(lambda: not site.check()[1])
+    site.reconfigure(AlertsPart(receivers={"chat": ReceiverPart("slack")}))
+    await until(lambda: not waiting(site))
+    assert sent == [(one, "berlin: the disk fills up") for one in ("webhook", "receiver chat")]
+    assert site.check()[:3] == ("alerts", True, "sent to chat (slack)")
+    running.cancel()
+    await module.asyncio.gather(running, return_exceptions=True)
+
+
+async def test_alertmanager_hears_again_of_what_lasts_also_from_a_site_that_took_over(
+    tmp_path, monkeypatch
+):
+    mesh, sites, stores, repeats = Mesh("berlin", "oslo"), {}, [], []
+    to_alertmanager = AlertsPart(after_s=0.0, receivers={"am": ReceiverPart("alertmanager")})
+
+    async def send(_settings, _channel, _message, events):
+        repeats.append([(one["site"], one["key"], one["state"]) for one in events])
+        return {"is_delivered": len(repeats) == 1, "problem": "it is down", "mend": ""}
+
+    async def causes():
+        return [DISK]
+
+    monkeypatch.setattr(module, "send", send)
+    for name in IDS:
+        stores.append(await Store.open(tmp_path / f"{name}.db"))
+        settings = AlertsPart(after_s=0.0) if name == "paris" else to_alertmanager
+        sites[name] = await Alerting.open(
+            settings, mesh.site(name), stores[-1], mesh.questions(name), causes
+        )
+        mesh.add(name, sites[name])
+    paris, oslo = sites["paris"], sites["oslo"]
+    await paris.look()
+    (message,) = paris._outbox.waiting
+    assert (await paris._send("site", message))["is_delivered"]
+    paris._outbox.delivered(message, "site")
+    await paris._repeat("site")
+    await oslo._repeat("receiver am")
+    assert repeats == []
+    mesh.away = {"berlin"}
+    await paris._repeat("site")
+    for _ in range(2):
+        await oslo._repeat("receiver am")
+    assert repeats == [[("paris", "disk", "begun")]], "the next one is not due"
+    oslo._repeat_at.clear()
+    await oslo._repeat("receiver am")
+    assert oslo.check()[1:3] == (False, "open alerts cannot be repeated: it is down")
+    for one in stores:
+        await one.close()
+
+
+async def test_a_site_cannot_resolve_an_alert_about_another(store, monkeypatch):
+    sent = []
+
+    async def send(_settings, _channel, _message, events):
+        sent.extend(one["site"] for one in events)
+
+    monkeypatch.setattr(module, "send", send)
+    mesh = Mesh("berlin")
+    site = await Alerting.open(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), list)
+    (over,) = compose(
+        [Alert(gone(IDS["oslo"], "oslo"), is_open=False, at_s=1.0)], "berlin", ["site"]
+    )
+    await site._relay({"message": pack(over).hex()}, short(IDS["paris"]))
+    for message in (over, *site._outbox.waiting):
+        await site._send("webhook", message)
+    assert sent == ["", "paris"]
 
 
 def test_a_webhooks_address_is_a_secret():

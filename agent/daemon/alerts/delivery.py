@@ -1,0 +1,109 @@
+"""The channels of a site's alerts, and the process that sends one message (``agent.workers.alert_delivery``)."""
+
+import asyncio
+import contextlib
+import json
+from collections.abc import Sequence
+from dataclasses import asdict
+from typing import Final
+from urllib.parse import urlsplit
+
+from agent.config.settings import AlertsPart, ReceiverPart
+from agent.daemon.api.json_bodies import Json
+from agent.drivers.system.python_command import module_command, without_python_settings
+from agent.site.alerts.alerts import SHARED, Alert
+from agent.site.alerts.messages import Message
+
+DELIVERY_S_MAX: Final = 60.0
+"""A mail takes a dozen answers, which come within a second or so; PagerDuty takes up to 50."""
+ANSWER_BYTES_MAX: Final = 64 << 10
+_RECEIVER: Final = "receiver "
+"""How the channel of ``[alerts.receivers.NAME]`` begins."""
+
+
+def channels(settings: AlertsPart, *formats: str) -> tuple[str, ...]:
+    """How messages go out; with ``formats``, only the receivers of these."""
+    named = tuple(
+        _RECEIVER + name
+        for name, one in settings.receivers.items()
+        if not formats or one.format in formats
+    )
+    plain = ("webhook",) * bool(settings.webhook) + ("mail",) * bool(settings.mail_to)
+    return named if formats else plain + named
+
+
+def receiver(settings: AlertsPart, channel: str) -> str:
+    """Who gets the messages, for people; a webhook's whole address is a secret."""
+    if channel == "webhook":
+        return f"the webhook at {urlsplit(settings.webhook or '').hostname}"
+    if channel == "mail":
+        return ", ".join(settings.mail_to)
+    name = channel.removeprefix(_RECEIVER)
+    return f"{name} ({settings.receivers[name].format})"
+
+
+def as_json(message: Message) -> Json:
+    """The message as a webhook gets it."""
+    return {
+        "id": message.id, "site": message.site, "state": "over" if message.is_over else "begun",
+        "at": message.at_s, "title": message.title, "text": message.text,
+        "causes": [{"text": one.text, "fix": one.fix} for one in message.causes],
+    }  # fmt: skip
+
+
+def as_event(cluster: str, site: str, alert: Alert) -> Json:
+    """The fields of ``agent.workers.alert_forms.Event``; ``site``: the one that tells it."""
+    cause = alert.cause
+    return {
+        "cluster": cluster, "site": "" if cause.group in SHARED else site, "key": cause.key,
+        "text": cause.text, "fix": cause.fix, "state": "begun" if alert.is_open else "over", "at_s": alert.at_s,
+    }  # fmt: skip
+
+
+async def send(settings: AlertsPart, channel: str, message: Json, events: Sequence[Json]) -> Json:
+    """Send a message in a process of its own; the keys of ``agent.workers.alert_delivery.DeliveryResult``."""
+    order = {
+        "channel": channel, "settings": _settings_of(settings, channel), "message": message, "events": events,
+    }  # fmt: skip
+    pipe = asyncio.subprocess.PIPE
+    try:
+        process = await asyncio.create_subprocess_exec(
+            *module_command("agent.workers.alert_delivery"), env=without_python_settings(),
+            stdin=pipe, stdout=pipe, stderr=asyncio.subprocess.DEVNULL, limit=ANSWER_BYTES_MAX,
+        )  # fmt: skip
+    except OSError as error:
+        return failed(f"no process can be started: {error.strerror}")
+    try:
+        async with asyncio.timeout(DELIVERY_S_MAX):
+            answer, _ = await process.communicate(json.dumps(order, default=str).encode())
+        return dict(json.loads(answer))
+    except TimeoutError:
+        return failed(f"the server is too slow: nothing was sent within {DELIVERY_S_MAX:.0f} s")
+    except ValueError:
+        return failed(f"the process that sends alerts ended with {process.returncode}")
+    finally:
+        if process.returncode is None:
+            with contextlib.suppress(ProcessLookupError):
+                process.kill()
+            await process.wait()
+
+
+def _settings_of(settings: AlertsPart, channel: str) -> Json:
+    if channel == "webhook":
+        return asdict(
+            ReceiverPart(url=settings.webhook or "", key_file=settings.webhook_secret_file)
+        )
+    if channel != "mail":
+        return asdict(settings.receivers[channel.removeprefix(_RECEIVER)])
+    user = settings.mail_user if "@" in settings.mail_user else ""
+    return {
+        "mail_server": settings.mail_server, "mail_to": settings.mail_to,
+        "mail_from": settings.mail_from or user or "".join(settings.mail_to[:1]),
+        "mail_security": settings.mail_security, "mail_user": settings.mail_user,
+        "mail_password_file": settings.mail_password_file,
+    }  # fmt: skip
+
+
+def failed(problem: str) -> Json:
+    """The result of a delivery that no server has refused."""
+    return {"is_delivered": False, "problem": problem, "mend": "atoll doctor looks at this machine"}
