@@ -24,6 +24,7 @@ from agent.wire.catalog_documents import (
     Body,
     Deployment,
     Document,
+    EnrolmentKey,
     Job,
     Key,
     ModelVersion,
@@ -410,7 +411,7 @@ def _require_names(body: Body) -> None:
             names = [body.model, body.version]
         case Job():
             names = [body.id, body.recipe, body.dataset, *([body.publish] if body.publish else [])]
-        case Policy() | Scope() | Submitter() | Release() | UnknownDocument():
+        case Policy() | Scope() | Submitter() | Release() | EnrolmentKey() | UnknownDocument():
             names = [body.kind, body.name]
         case _:
             assert_never(body)

@@ -12,6 +12,7 @@ from agent.wire.catalog_documents import (
     Body,
     Deployment,
     Document,
+    EnrolmentKey,
     Job,
     ModelVersion,
     Policy,
@@ -28,7 +29,7 @@ def is_in_use(body: Body) -> bool:
     match body:
         case ModelVersion():
             return not body.is_retired
-        case Deployment() | Policy() | Scope() | Submitter():
+        case Deployment() | Policy() | Scope() | Submitter() | EnrolmentKey():
             return body.is_active
         case Job():
             return False  # jobs end by themselves

@@ -39,7 +39,7 @@ TABLE = "commands.txt"
 """Text, so that no command imports the packages of the others."""
 FOLDERS = ("shared", "bundles", "cluster", "doctor", "jobs", "models", "site", "trust", "upgrades")
 ORDER = """
-init token join run renew drain undrain leave stop status members peers doctor hw logs ui version model infer chat
+init token enrol join run renew drain undrain leave stop status members peers doctor hw logs ui version model infer chat
 route policy dataset job apply diff get history rollback rollout code blobs alert app audit backup restore support-bundle
 site issuer admin submitter trust upgrade demo
 """

@@ -413,6 +413,16 @@ class SiteSettings:
         return self.state_dir / "identity"
 
     @property
+    def machine_file(self) -> Path:
+        """Says on which machine the state folder was last used."""
+        return self.state_dir / "machine"
+
+    @property
+    def enrolling_dir(self) -> Path:
+        """Exists while the state folder is a copy that waits to be enrolled."""
+        return self.state_dir / "enrolling"
+
+    @property
     def store_path(self) -> Path:
         """The durable database."""
         return self.state_dir / "atoll.db"

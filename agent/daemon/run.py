@@ -16,6 +16,7 @@ from agent.daemon.core.feature import wire_core
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.lifecycle import REQUESTS_S_MAX, Lifecycle
 from agent.daemon.core.restart import start_again
+from agent.daemon.enrolment.feature import wire_enrolment
 from agent.daemon.hardware.feature import wire_hardware
 from agent.daemon.health.feature import wire_health
 from agent.daemon.history.feature import wire_history
@@ -85,12 +86,13 @@ async def _start(
     settings: SiteSettings, config: Path | None, addresses: Addresses, lifecycle: Lifecycle
 ) -> tuple[Core, GatewayProcess]:
     """Wire the features in order; what they open is closed in the reverse order."""
-    core, network, book = await open_core(settings, config, addresses, lifecycle)
+    core, network, book, state = await open_core(settings, config, addresses, lifecycle)
     core.add(wire_core(core))
     core.add(wire_upgrades(core))
     trust = core.add(wire_trust(core, book))
     audit = core.add(await wire_audit(core, lambda: trust.renewing.keys))
-    mesh = core.add(await wire_mesh(core, network, trust.joining, trust.renewing.answer))
+    enrol = core.add(await wire_enrolment(core, trust.joining, state)).issuer.answer
+    mesh = core.add(await wire_mesh(core, network, trust.joining, trust.renewing.answer, enrol))
     jobs = core.add(await wire_jobs(core, audit.log))
     models = core.add(await wire_models(core, audit.log, network.gateway))
     hardware = core.add(wire_hardware(core))

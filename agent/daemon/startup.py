@@ -19,6 +19,7 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.lifecycle import Lifecycle
 from agent.daemon.core.startup_state_loading import raise_boot_epoch, restore
 from agent.daemon.core.state_machine_driver import Driver
+from agent.daemon.enrolment.copied_state import CopiedState, take_new_identity
 from agent.daemon.hardware.feature import detected_hardware
 from agent.daemon.jobs.trainer_settings import trainers_of
 from agent.daemon.mesh.gossip import gossip_socket
@@ -34,7 +35,7 @@ from agent.drivers.system.clock import monotonic_s, wall, wall_s
 from agent.foundation.errors import ConfigError
 from agent.identity.known_identities import KnownIdentities, SiteSigner
 from agent.membership.settings import Settings as SwimSettings
-from agent.site.mesh.duplicate_identities import MARK_BYTES
+from agent.site.mesh.duplicate_identities import make_mark
 from agent.site.site import Site
 from agent.site.site_events_and_effects import SiteEvent
 from agent.wire.mesh_calls import Introduction
@@ -46,8 +47,9 @@ _log = logging.getLogger("atoll")
 
 async def open_core(
     settings: SiteSettings, config: Path | None, addresses: Addresses, lifecycle: Lifecycle
-) -> tuple[Core, MeshNetwork, Sequence[Introduction]]:
-    """The core, and what only one feature needs of its start: the network, and the stored peer book."""
+) -> tuple[Core, MeshNetwork, Sequence[Introduction], CopiedState]:
+    """The core, and what only one feature needs of its start: the network, the peer book, and whether it is a copy."""
+    take_new_identity(settings)
     keys = keystore.load(settings.identity_dir)
     location = addresses.claim(lifecycle.notifier)
     _make_folders(settings)
@@ -65,6 +67,8 @@ async def open_core(
     stored = await restore(store, blobs, keys.site)
     if stored.barred_because:
         _log.warning("%s", stored.barred_because)
+    state = CopiedState(settings, keys, trust, stored.peers)
+    await state.examine(store)
 
     identities = KnownIdentities(keys.root, trust)
     signer = SiteSigner(keys.site_private, identities)
@@ -73,7 +77,8 @@ async def open_core(
         boot_epoch=boot_epoch, settings=capabilities(settings, hardware, installed_program()),
         swim_settings=_SWIM_SETTINGS[settings.membership.link](), signer=signer, identities=identities, trust=trust,
         stored=stored, rng=SystemRandom(), now=monotonic_s(),
-        wall_offset_s=wall_s() - monotonic_s(), mark=os.urandom(MARK_BYTES), addresses=location.addresses,
+        wall_offset_s=wall_s() - monotonic_s(), mark=make_mark(state.moves, wall_s(), os.urandom),
+        addresses=location.addresses,
     )  # fmt: skip
     verify = tls.verifier(keys, trust.reasons, wall, identities.require_current)
     trainers = trainers_of(settings, hardware, keys.training_secret)
@@ -102,7 +107,7 @@ async def open_core(
         store=store, blobs=blobs, gossip=gossip, mesh=network.client, trainers=trainers,
         site=site, effect_runner=effect_runner, driver=driver,
     )  # fmt: skip
-    return core, network, stored.peers
+    return core, network, stored.peers, state
 
 
 def _make_folders(settings: SiteSettings) -> None:

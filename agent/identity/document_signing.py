@@ -15,11 +15,13 @@ from agent.identity.claims import is_job_id, is_jurisdiction, is_model_name, is_
 from agent.identity.submitters import is_own, key_of_submitter
 from agent.wire.catalog_documents import (
     BODIES,
+    ENROLMENT,
     KINDS,
     RELEASE,
     Body,
     Deployment,
     Document,
+    EnrolmentKey,
     Job,
     ModelVersion,
     Policy,
@@ -122,7 +124,7 @@ def labels_of(body: Body) -> tuple[str, ...]:
     return _names_of(body)[2]
 
 
-def _names_of(  # noqa: PLR0911 - one case for each kind
+def _names_of(  # noqa: C901, PLR0911 - one case for each kind
     body: Body,
 ) -> tuple[tuple[str, ...], tuple[str, ...], tuple[str, ...]]:
     """Names, names of models and versions, and jurisdictions."""
@@ -142,10 +144,13 @@ def _names_of(  # noqa: PLR0911 - one case for each kind
             return (body.name,), patterns, (*body.answer_in, *body.origins)
         case Scope():
             return (body.name,), (), body.jurisdictions
+        case EnrolmentKey():
+            example = body.names.replace("*", "x")
+            return (body.name, example, body.region, *body.roles), (), (body.jurisdiction,)
         case Release():
             return (body.kind, body.name, *body.sites), (body.version,), ()
         case Submitter() | UnknownDocument():
-            if isinstance(body, UnknownDocument) and body.kind in (*KINDS, RELEASE):
+            if isinstance(body, UnknownDocument) and body.kind in (*KINDS, RELEASE, ENROLMENT):
                 raise Malformed(f"a document of an unknown kind calls itself a {body.kind}")
             return (body.kind, body.name), (), ()
         case _:

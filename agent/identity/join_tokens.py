@@ -23,7 +23,7 @@ from base64 import b64decode, urlsafe_b64encode
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
-from typing import Annotated, Literal
+from typing import Annotated, Literal, Protocol, TypeVar
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
@@ -72,6 +72,7 @@ _CHECKSUM_BYTES = 4
 _PROOF_DOMAIN = b"atoll-join"
 _REQUEST_DOMAIN = b"atoll join request 1\0"
 
+T = TypeVar("T")
 TokenId = Annotated[bytes, Length(8)]
 Host = Annotated[str, AtMost(64)]
 Seeds = Annotated[tuple[tuple[Host, Port], ...], AtMost(SEEDS_MAX)]
@@ -193,21 +194,10 @@ def create_token(
         Refused: issuers may not use this jurisdiction.
     """
     known_tier = check_place(name, region, tier, jurisdiction, roles)
-    if vocabulary and jurisdiction not in vocabulary:
-        raise Refused(
-            f"jurisdiction {jurisdiction} is not in this cluster's vocabulary",
-            why=f"issuers may use {', '.join(vocabulary)}",
-            mend="use one of them, or extend the vocabulary with the root key"
-            " (atoll trust jurisdictions)",
-        )
+    check_terms(jurisdiction, vocabulary, life_s)
     if not 0 < ttl_s <= TTL_S_MAX:
         raise UsageError(
             f"a lifetime of {ttl_s:g} s", why=f"it must be above 0 and at most {TTL_S_MAX:g}"
-        )
-    if life_s and not LIFE_S_MIN <= life_s <= LIFE_S_MAX:
-        raise UsageError(
-            f"certificates that live {life_s} s",
-            why=f"their lifetime must be {LIFE_S_MIN} s to {LIFE_S_MAX // 86_400} days",
         )
     if len(seeds) > SEEDS_MAX:
         raise UsageError(f"{len(seeds)} seed addresses", why=f"a token holds at most {SEEDS_MAX}")
@@ -226,6 +216,22 @@ def create_token(
         life_s=life_s,
     )
     return encode_token(token), row
+
+
+def check_terms(jurisdiction: str, vocabulary: Collection[str], life_s: int) -> None:
+    """Check what a token or an enrolment key is to grant; raises as ``create_token``."""
+    if vocabulary and jurisdiction not in vocabulary:
+        raise Refused(
+            f"jurisdiction {jurisdiction} is not in this cluster's vocabulary",
+            why=f"issuers may use {', '.join(vocabulary)}",
+            mend="use one of them, or extend the vocabulary with the root key"
+            " (atoll trust jurisdictions)",
+        )
+    if life_s and not LIFE_S_MIN <= life_s <= LIFE_S_MAX:
+        raise UsageError(
+            f"certificates that live {life_s} s",
+            why=f"their lifetime must be {LIFE_S_MIN} s to {LIFE_S_MAX // 86_400} days",
+        )
 
 
 def redeem(
@@ -306,13 +312,21 @@ def _grant(
     return replace(row, state="spent", spent_by=bytes(site)), claims
 
 
-def joiner_of(request: JoinRequest) -> SiteId:
+class KeyToCertify(Protocol):
+    """A ``JoinRequest``, or a request to be enrolled."""
+
+    @property
+    def site_public_key(self) -> bytes:
+        """Raw Ed25519."""
+
+
+def joiner_of(request: KeyToCertify) -> SiteId:
     """The site that sent a request; call it after ``redeem``."""
     return site_id(Ed25519PublicKey.from_public_bytes(request.site_public_key))
 
 
 def certify(
-    issuer: IssuerKey, request: JoinRequest, claims: Claims, now: datetime
+    issuer: IssuerKey, request: KeyToCertify, claims: Claims, now: datetime
 ) -> tuple[bytes, ...]:
     """The certificates (site, issuer; DER) for a request that ``redeem`` has granted.
 
@@ -326,8 +340,7 @@ def certify(
 # --- the joiner ----------------------------------------------------------------------------------
 def encode_token(token: Token) -> str:
     """The text that an operator copies; ``decode_token`` is its inverse."""
-    body = pack(token)
-    return _PREFIX + urlsafe_b64encode(_checksum(body) + body).decode().rstrip("=")
+    return encode_checked(_PREFIX, token)
 
 
 def decode_token(text: str) -> Token:
@@ -336,27 +349,52 @@ def decode_token(text: str) -> Token:
     Raises:
         UsageError: not a token, cut off or mistyped, or from a newer version.
     """
-    compact = "".join(one for one in text if one.isprintable() and not one.isspace())
+    compact = compacted(text)
     if not compact.startswith(_PREFIX) or len(compact) > TOKEN_CHARS_MAX:
         raise UsageError(
             "this is not a join token",
             why=f"a token of this version starts with {_PREFIX}",
             mend="copy the whole token that atoll token create printed",
         )
-    encoded = compact[len(_PREFIX) :]
+    return decode_checked(_PREFIX, Token, compact, "join token", "atoll token create")
+
+
+def compacted(text: str) -> str:
+    """Without what mail programs and terminals add."""
+    return "".join(one for one in text if one.isprintable() and not one.isspace())
+
+
+def encode_checked(prefix: str, value: object) -> str:
+    """The text form of a token or an enrolment key."""
+    body = pack(value)
+    return prefix + urlsafe_b64encode(_checksum(prefix, body) + body).decode().rstrip("=")
+
+
+def decode_checked(prefix: str, kind: type[T], compact: str, what: str, command: str) -> T:
+    """The inverse of ``encode_checked``; ``what`` it is, and the ``command`` that prints it, are for the error.
+
+    Raises:
+        UsageError: it is cut off or mistyped.
+    """
+
+    def mistyped(why: str) -> UsageError:
+        mend = f"copy the whole {what.rpartition(' ')[2]} that {command} printed"
+        return UsageError(f"the {what} is cut off or mistyped", why=why, mend=mend)
+
+    encoded = compact[len(prefix) :]
     if "+" in encoded or "/" in encoded:  # which the decoder takes for "-" and "_"
-        raise _mistyped("a character is missing or does not belong there")
+        raise mistyped("a character is missing or does not belong there")
     try:
         data = b64decode(encoded + "=" * (-len(encoded) % 4), altchars=b"-_", validate=True)
     except ValueError:
-        raise _mistyped("a character is missing or does not belong there") from None
+        raise mistyped("a character is missing or does not belong there") from None
     body = data[_CHECKSUM_BYTES:]
-    if not hmac.compare_digest(_checksum(body), data[:_CHECKSUM_BYTES]):
-        raise _mistyped("its checksum differs")
+    if not hmac.compare_digest(_checksum(prefix, body), data[:_CHECKSUM_BYTES]):
+        raise mistyped("its checksum differs")
     try:
-        return unpack(Token, body, TOKEN_CHARS_MAX)
+        return unpack(kind, body, TOKEN_CHARS_MAX)
     except Malformed as error:
-        raise _mistyped(str(error)) from None
+        raise mistyped(str(error)) from None
 
 
 def check_issuer(token: Token, shown: IssuerProof, peer_leaf: bytes, now: datetime) -> Identity:
@@ -373,7 +411,19 @@ def check_issuer(token: Token, shown: IssuerProof, peer_leaf: bytes, now: dateti
         Refused: another cluster, another site, or not the holder of the connection's key.
         Malformed: not certificates of this protocol.
     """
-    if cluster_id(shown.root) != token.root:
+    identity = check_member(token.root, shown, peer_leaf, now)
+    if identity.site != token.issuer:
+        raise Refused(
+            f"the seed is {identity.claims.name}, not the issuer of the token",
+            why=f"only {short(token.issuer)} accepts the token",
+            mend="use the issuer's address, or have this site make a token",
+        )
+    return identity
+
+
+def check_member(cluster: bytes, shown: IssuerProof, peer_leaf: bytes, now: datetime) -> Identity:
+    """As ``check_issuer``, for any site of the cluster."""
+    if cluster_id(shown.root) != cluster:
         raise Refused(
             "the seed belongs to another cluster than the token",
             why="its root key has another hash",
@@ -385,12 +435,6 @@ def check_issuer(token: Token, shown: IssuerProof, peer_leaf: bytes, now: dateti
             "the seed shows a certificate that is not its own",
             why="the TLS connection uses another key",
             mend="somebody may be intercepting it; do not join from this network",
-        )
-    if identity.site != token.issuer:
-        raise Refused(
-            f"the seed is {identity.claims.name}, not the issuer of the token",
-            why=f"only {short(token.issuer)} accepts the token",
-            mend="use the issuer's address, or have this site make a token",
         )
     return identity
 
@@ -421,20 +465,31 @@ def accept_reply(
             inconsistent.
         Malformed: not certificates or entries of this protocol.
     """
-    if cluster_id(reply.root) != token.root:
+    identity, log = check_credentials(
+        token.root, request.site_public_key, request.gossip_public_key, reply, now
+    )
+    if identity.claims.name != token.name:
+        raise Refused("the issuer certified another site than asked for", mend="ask it again")
+    return identity, log
+
+
+def check_credentials(
+    cluster: bytes, site_key: bytes, gossip_key: bytes, reply: JoinReply, now: datetime
+) -> tuple[Identity, TrustLog]:
+    """As ``accept_reply``, for these raw public keys and any name."""
+    if cluster_id(reply.root) != cluster:
         raise Refused(
             "the issuer answered for another cluster",
             mend="do not use this answer; try to join again",
         )
-    log = TrustLog(token.root)
+    log = TrustLog(cluster)
     log.learn(reply.trust)
     if log.height == 0:
         raise Refused("the issuer sent no trust log", mend="ask it again")
     identity = verify_passport(Passport(reply.chain), reply.root, now, log.revoked())
-    if (
-        identity.public_key.public_bytes_raw() != request.site_public_key
-        or identity.claims.gossip_key != request.gossip_public_key
-        or identity.claims.name != token.name
+    if (identity.public_key.public_bytes_raw(), identity.claims.gossip_key) != (
+        site_key,
+        gossip_key,
     ):
         raise Refused("the issuer certified another site than asked for", mend="ask it again")
     return identity, log
@@ -461,13 +516,5 @@ def _proof_key(secret: bytes) -> bytes:
     return HKDF(SHA256(), length=32, salt=None, info=_PROOF_DOMAIN).derive(secret)
 
 
-def _mistyped(why: str) -> UsageError:
-    return UsageError(
-        "the join token is cut off or mistyped",
-        why=why,
-        mend="copy the whole token that atoll token create printed",
-    )
-
-
-def _checksum(body: bytes) -> bytes:
-    return hashlib.sha256(_PREFIX.encode() + body).digest()[:_CHECKSUM_BYTES]
+def _checksum(prefix: str, body: bytes) -> bytes:
+    return hashlib.sha256(prefix.encode() + body).digest()[:_CHECKSUM_BYTES]

@@ -93,6 +93,7 @@ from agent.wire.catalog_documents import (
     Body,
     Deployment,
     Document,
+    EnrolmentKey,
     Job,
     ModelVersion,
     Policy,
@@ -151,7 +152,7 @@ class Site:
         """Continue from ``stored``.
 
         ``boot_epoch`` is durable and was never used before; ``mark`` is random
-        (``duplicate_identities.MARK_BYTES``); ``read``: see ``Swim``.
+        (``duplicate_identities.make_mark``); ``read``: see ``Swim``.
         """
         self.me = me = identity.site
         self.identity, self.settings = identity, settings
@@ -589,6 +590,8 @@ class Site:
                 ModelVersion() | Deployment() | Policy() | Scope() | Submitter() | UnknownDocument()
             ):
                 pass  # ``take_documents`` updates the models once, after all changes
+            case EnrolmentKey():
+                pass  # issuers look it up when a machine asks
             case Release():
                 self.upgrade.schedule_check(now)
             case _:

@@ -396,6 +396,32 @@ class Release:
 
 
 @dataclass(frozen=True, slots=True)
+class EnrolmentKey:
+    """The terms on which machines that hold one key become sites (``identity/enrolment``)."""
+
+    kind: Literal["enrolment"]
+    name: Name
+    public_key: Identifier
+    """Raw Ed25519; the machines hold the private half."""
+    names: Pattern
+    """The form of their names."""
+    region: Name
+    tier: Literal["edge", "regional", "core"]
+    jurisdiction: Name
+    roles: Annotated[tuple[Name, ...], AtMost(8)]
+    limit: Annotated[int, Range(1, MEMBERS_MAX)]
+    """Machines that may be admitted with it, those that have left since included."""
+    expires_at_s: Annotated[int, Range(0, 2**37)]
+    """Unix time."""
+    accepts_all: bool = False
+    """No machine waits for an admin."""
+    life_s: Annotated[int, Range(0, 14 * 86_400)] = 0
+    """Lifetime of their certificates; 0: the longest."""
+    is_active: bool = True
+    """False revokes it; documents are never deleted."""
+
+
+@dataclass(frozen=True, slots=True)
 class UnknownDocument:
     """A document of a kind that only newer versions know; it is kept and passed on."""
 
@@ -403,9 +429,28 @@ class UnknownDocument:
     name: Name
 
 
-Body = ModelVersion | Deployment | Job | Policy | Scope | Submitter | Release | UnknownDocument
+Body = (
+    ModelVersion
+    | Deployment
+    | Job
+    | Policy
+    | Scope
+    | Submitter
+    | Release
+    | EnrolmentKey
+    | UnknownDocument
+)
 BODIES = Tagged(
-    {1: ModelVersion, 2: Deployment, 3: Job, 4: Policy, 5: Scope, 6: Submitter, 7: Release},
+    {
+        1: ModelVersion,
+        2: Deployment,
+        3: Job,
+        4: Policy,
+        5: Scope,
+        6: Submitter,
+        7: Release,
+        11: EnrolmentKey,
+    },
     others=UnknownDocument,
 )
 
@@ -443,6 +488,8 @@ KINDS = ("model", "deployment", "job", "policy", "scope", "submitter")
 """The kinds that catalog files can hold."""
 RELEASE: Literal["release"] = "release"
 """The kind that only ``atoll upgrade`` writes."""
+ENROLMENT: Literal["enrolment"] = "enrolment"
+"""The kind that only ``atoll enrol key`` writes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -472,5 +519,5 @@ def key_of(body: Body) -> Key:
             return Key("deployment", body.model)
         case Job():
             return Key("job", body.id)
-        case Policy() | Scope() | Submitter() | Release() | UnknownDocument():
+        case Policy() | Scope() | Submitter() | Release() | EnrolmentKey() | UnknownDocument():
             return Key(body.kind, body.name)

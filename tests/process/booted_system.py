@@ -179,12 +179,15 @@ def fresh_debian() -> Iterator[Path]:
 
 
 @contextlib.contextmanager
-def booted(machine: Machine, *below: Path) -> Iterator[System]:
-    """A running system that starts with these files, the uppermost first; its own are deleted at the end."""
+def booted(machine: Machine, *below: Path, options: Sequence[str] = ()) -> Iterator[System]:
+    """A running system that starts with these files, the uppermost first; its own are deleted at the end.
+
+    ``options``: of systemd-nspawn.
+    """
     with _in_memory() as folder:
         system = System(machine, below, folder)
         try:
-            system.boot()
+            system.boot(*options)
             yield system
         finally:
             system.cut_power()

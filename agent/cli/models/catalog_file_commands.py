@@ -27,6 +27,7 @@ from agent.foundation.errors import NotFound, Refused, UsageError
 from agent.wire.catalog_documents import (
     Body,
     Deployment,
+    EnrolmentKey,
     Job,
     Key,
     ModelVersion,
@@ -99,11 +100,13 @@ def get(args: argparse.Namespace) -> int:
         return 0
     texts = []
     for _, body in rows:
-        text = "" if isinstance(body, Release | UnknownDocument) else write(body)
+        text = "" if isinstance(body, Release | EnrolmentKey | UnknownDocument) else write(body)
         if isinstance(body, Job):  # jobs are submitted, not applied
             text = "".join(f"# {line}\n" for line in text.splitlines())
         elif isinstance(body, Release):
             text = f"# {body.name} {body.version}: atoll upgrade status\n"
+        elif isinstance(body, EnrolmentKey):
+            text = f"# enrolment key {body.name}: atoll enrol key list\n"
         elif isinstance(body, UnknownDocument):
             text = f"# {body.kind} {body.name}: made by a newer version of Atoll\n"
         texts.append(text)

@@ -18,6 +18,8 @@ from agent.foundation.text_file_encoding import (
 
 _WIDTHS = {"utf-16": 2, "utf-16-le": 2, "utf-16-be": 2, "utf-32": 4}
 """Bytes of a line's end; in all other encodings it is one."""
+_WORKBOOKS = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0", b"\x1f\x8b")
+"""How XLSX and ODS, XLS, and gzip begin."""
 
 
 def unreadable(what: object, error: OSError) -> UsageError:
@@ -51,6 +53,27 @@ def read_text(path: Path, bytes_max: int) -> str:
     Raises:
         UsageError: it cannot be read, is too long, or holds a character that cannot be read.
     """
+    return decode_text(_read_bytes(path, bytes_max), "the input" if str(path) == "-" else path)
+
+
+def read_spreadsheet_text(path: Path, bytes_max: int) -> str:
+    """As ``read_text``, but what is not Unicode is read in code page 1252, in which Excel saves CSV files.
+
+    Raises:
+        UsageError: it cannot be read, is too long, or is a workbook.
+    """
+    data = _read_bytes(path, bytes_max)
+    if data.startswith(_WORKBOOKS):
+        raise UsageError(f"{path} is a workbook or an archive", mend="save the sheet as CSV")
+    try:
+        return decode_text(data, path)
+    except UsageError:
+        if encoding_of(data[:HEAD_BYTES]) != "utf-8":
+            raise
+        return decode_text(data.decode("cp1252", "replace").encode(), path)
+
+
+def _read_bytes(path: Path, bytes_max: int) -> bytes:
     try:
         if str(path) == "-":
             data = sys.stdin.buffer.read(bytes_max + 1)
@@ -61,7 +84,7 @@ def read_text(path: Path, bytes_max: int) -> str:
         raise unreadable(path, error) from None
     if len(data) > bytes_max:
         raise UsageError(f"{path} is too long", why=f"the limit is {bytes_max:,} bytes")
-    return decode_text(data, "the input" if str(path) == "-" else path)
+    return data
 
 
 def read_line(path: Path, bytes_max: int) -> str:

@@ -1,4 +1,4 @@
-"""``atoll join``: a machine with a token becomes a site.
+"""``atoll join``: a machine with a token or an enrolment key becomes a site.
 
 The issuer is looked for at the token's addresses, at the seeds of the settings, by multicast DNS on this
 network, and at last through the proxy of the environment. Nobody else is asked anything.
@@ -10,6 +10,7 @@ import argparse
 import asyncio
 import os
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -18,6 +19,7 @@ from agent.cli.shared.output import print_json
 from agent.cli.shared.service_user import adopt
 from agent.cli.shared.standard_streams import report
 from agent.cli.shared.text_files import read_line
+from agent.cli.site.enrolment import enrol
 from agent.cli.site.environment_proxy import keep_proxy
 from agent.cli.site.join_conversation import REFUSED, IssuedCredentials, Ways, admit
 from agent.cli.site.new_site_files import (
@@ -45,11 +47,14 @@ from agent.foundation.errors import (
     Unreachable,
     UsageError,
 )
+from agent.identity.certificates import read_passport
+from agent.identity.enrolment.requests import PrivateEnrolmentKey, decode_key, is_enrolment_key
 from agent.identity.join_tokens import (
     TOKEN_CHARS_MAX,
     Token,
     decode_token,
 )
+from agent.wire.membership_records import Passport
 
 SEEDS_KEY = "token_seeds"
 """Row of the store's ``meta`` table: ``host:port`` of each seed, blanks between; the agent tries
@@ -67,10 +72,10 @@ CANDIDATES_MAX = 64
 def join(args: argparse.Namespace) -> int:
     """Join with the token that was given, or with the one that was left for this machine."""
     if args.token is not None:
-        return _join(args, decode_token(_token_text(args.token)))
+        return _join(args, _decoded(_token_text(args.token)), lambda: True)
     while True:
         tried = _state_of_token_file()
-        code = _join_with_prepared_token(args)
+        code = _join_with_prepared_token(args, tried)
         # systemd does not notice a token that is written while another one is tried.
         if code == 0 or _state_of_token_file() == tried:
             return code
@@ -85,7 +90,7 @@ def _state_of_token_file() -> tuple[int, int]:
     return status.st_mtime_ns, status.st_size
 
 
-def _join_with_prepared_token(args: argparse.Namespace) -> int:
+def _join_with_prepared_token(args: argparse.Namespace, state: tuple[int, int]) -> int:
     """Join with the token that was left for this machine, and delete it.
 
     Returns:
@@ -102,29 +107,44 @@ def _join_with_prepared_token(args: argparse.Namespace) -> int:
                 as_json=args.json,
             )
             return WRONG_USAGE
-        code = _join(args, decode_token(text))
+        code = _join(args, _decoded(text), lambda: _state_of_token_file() == state)
     except (UsageError, ConfigError) as error:
         if isinstance(error, Refused) and error.what != REFUSED:
             raise  # not the issuer's decision: the clock may be wrong, or this may be another network
         report(error, as_json=args.json)
         return NOT_ADMITTED
-    with suppress(OSError):  # it may be mounted into a container, and is used up anyway
+    with suppress(OSError):  # it may be mounted into a container
         TOKEN_FILE.unlink(missing_ok=True)
     return code
 
 
-def _join(args: argparse.Namespace, token: Token) -> int:
-    """Join the token's cluster, write what this site needs to run, and start it if it is installed as a package."""
+def _decoded(text: str) -> Token | PrivateEnrolmentKey:
+    return decode_key(text) if is_enrolment_key(text) else decode_token(text)
+
+
+def _join(
+    args: argparse.Namespace, token: Token | PrivateEnrolmentKey, is_wanted: Callable[[], bool]
+) -> int:
+    """Join the token's cluster, write what this site needs to run, and start it if it is installed as a package.
+
+    A machine with an enrolment key waits for an admin as long as ``is_wanted`` says so.
+    """
     settings = planned_settings(args)
     config = config_path(args)
     notes = check_machine(args, settings)
-    admission = _admission(args, token, settings)
+    ways = Ways(
+        settings.seeds, proxy_of(settings.network), os.environ, lambda: announced(token, settings)
+    )
+    if isinstance(token, Token):
+        admission = _admission(args, token, settings, ways)
+    else:
+        admission = enrol(token, settings, args.timeout, ways, is_wanted)
     reply = admission.reply
     # The certificate comes last: until it is there the same command with the same token goes on from here.
     is_written = write_settings(
         args,
         {
-            "site.name": token.name,
+            "site.name": read_passport(Passport(reply.chain), reply.root).claims.name,
             "site.state_dir": settings.state_dir,
             "discovery.seeds": list(admission.seeds),
         },
@@ -173,14 +193,14 @@ def _join(args: argparse.Namespace, token: Token) -> int:
     return 0
 
 
-def _admission(args: argparse.Namespace, token: Token, settings: SiteSettings) -> IssuedCredentials:
+def _admission(
+    args: argparse.Namespace, token: Token, settings: SiteSettings, ways: Ways
+) -> IssuedCredentials:
     """Make this site's keys and have them certified; delete them again if no issuer has seen them.
 
     Raises:
         AtollError: as ``admit``.
     """
-    proxy = proxy_of(settings.network)
-    ways = Ways(settings.seeds, proxy, os.environ, lambda: announced(token, settings))
     made = missing(settings.identity_dir)
     try:
         make_state_dir(settings)
@@ -191,8 +211,10 @@ def _admission(args: argparse.Namespace, token: Token, settings: SiteSettings) -
         raise
 
 
-def announced(token: Token, settings: SiteSettings) -> tuple[tuple[str, int], ...]:
-    """Where this network says that the token's issuer is; at most ``CANDIDATES_MAX`` addresses."""
+def announced(
+    token: Token | PrivateEnrolmentKey, settings: SiteSettings
+) -> tuple[tuple[str, int], ...]:
+    """Where this network says that the token's issuer is, or for a key any site; at most ``CANDIDATES_MAX`` addresses."""
     if not settings.discovery.mdns:
         return ()
     from agent.drivers.mesh.mdns import browse_once  # noqa: PLC0415 - most joins need no multicast
@@ -205,7 +227,11 @@ def announced(token: Token, settings: SiteSettings) -> tuple[tuple[str, int], ..
         found = asyncio.run(browse_once(token.root, interfaces, BROWSE_S, part.deny_interfaces))
     except OSError:
         return ()
-    addresses = ((one.host, one.mesh_port) for one, site in found if site == token.issuer)
+    addresses = (
+        (one.host, one.mesh_port)
+        for one, site in found
+        if not isinstance(token, Token) or site == token.issuer
+    )
     return tuple(dict.fromkeys(addresses))[:CANDIDATES_MAX]
 
 

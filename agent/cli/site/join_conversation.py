@@ -14,6 +14,7 @@ import ssl
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import TypeVar
 
 from agent.cli.shared.client import read_body
 from agent.cli.shared.output import clean
@@ -51,6 +52,7 @@ from agent.wire.messagepack_codec import pack, unpack
 
 CHAIN_PATH = "/join/1/chain"
 JOIN_PATH = "/join/1"
+ENROL_PATH = "/enrol/1"
 REFUSAL_BYTES_MAX = 4096
 SEEDS_KEPT_MAX = 16
 REFUSED = "the issuer refuses the join"
@@ -60,6 +62,7 @@ HINT_TIMEOUT_S = 5.0
 """For an address from multicast DNS: it is on this network, or false."""
 NO_CONNECTION = "no connection in time"
 
+T = TypeVar("T")
 Place = tuple[str, int]
 
 
@@ -114,34 +117,46 @@ def admit(token: Token, keys: JoinKeys, timeout_s: float, ways: Ways) -> IssuedC
         Malformed: the issuer's answer is wrong.
     """
     request = make_request(token, keys.site_private, keys.gossip_private)
+    reply, route = first_answer(
+        token.seeds, timeout_s, ways, lambda *way: ask_seed(token, request, *way)
+    )
+    try:
+        accept_reply(token, request, reply, wall())
+    except Refused as error:  # the token is spent: the keys must be kept
+        raise Malformed(error.what, why=error.why, mend=error.mend) from error
+    return IssuedCredentials(reply, kept_seeds(route, (*token.seeds, *reply.seeds)), route.proxy)
+
+
+def first_answer(
+    seeds: Sequence[Place], timeout_s: float, ways: Ways, ask: Callable[[Route, float, float], T]
+) -> tuple[T, Route]:
+    """What ``ask`` gets at the first route that works; it is given the times for connecting and for an answer.
+
+    Raises:
+        AtollError: as ``admit``.
+    """
     failures: dict[Route, AtollError] = {}
     notes: list[str] = []
-    for route, connect_s in _attempts(token, ways, timeout_s, failures, notes):
+    for route, connect_s in _attempts(seeds, ways, timeout_s, failures, notes):
+        answer_s = min(timeout_s, HINT_TIMEOUT_S) if route.is_hint else timeout_s
         try:
-            answer_s = min(timeout_s, HINT_TIMEOUT_S) if route.is_hint else timeout_s
-            reply = ask_seed(token, request, route, connect_s, answer_s)
+            return ask(route, connect_s, answer_s), route
         except (Unreachable, OutcomeUnknown, Refused, Malformed) as error:
             if error.what == REFUSED:
                 raise
             failures[route] = error
-            continue
-        try:
-            accept_reply(token, request, reply, wall())
-        except Refused as error:  # the token is spent: the keys must be kept
-            raise Malformed(error.what, why=error.why, mend=error.mend) from error
-        return IssuedCredentials(reply, _seeds(route, (*token.seeds, *reply.seeds)), route.proxy)
-    raise _failure(token, failures, notes)
+    raise _failure(seeds, failures, notes)
 
 
 def _attempts(
-    token: Token,
+    seeds: Sequence[Place],
     ways: Ways,
     timeout_s: float,
     failures: Mapping[Route, AtollError],
     notes: list[str],
 ) -> Iterator[tuple[Route, float]]:
     """Each route with its time for connecting. ``failures`` grows meanwhile."""
-    places = tuple(dict.fromkeys((*token.seeds, *ways.seeds)))
+    places = tuple(dict.fromkeys((*seeds, *ways.seeds)))
     first_s = min(timeout_s, FIRST_TRY_S)
     for host, port in places:
         is_proxied = ways.proxy is not None and ways.proxy.is_for(host)
@@ -162,14 +177,16 @@ def _attempts(
             yield route, timeout_s - first_s
 
 
-def _seeds(worked: Route, others: Iterable[Place]) -> tuple[str, ...]:
+def kept_seeds(worked: Route, others: Iterable[Place]) -> tuple[str, ...]:
     """The addresses to keep. Seen from another network, a private one is some other machine."""
     kept = (one for one in others if is_private(worked.host) or not is_private(one[0]))
     places = dict.fromkeys(((worked.host, worked.port), *kept))
     return tuple(authority(*one) for one in places)[:SEEDS_KEPT_MAX]
 
 
-def _failure(token: Token, failures: Mapping[Route, AtollError], notes: list[str]) -> AtollError:
+def _failure(
+    seeds: Sequence[Place], failures: Mapping[Route, AtollError], notes: list[str]
+) -> AtollError:
     """One error for all attempts, with the remedy of the one that came closest."""
     why = "\n".join([*(f"{route}: {_told(error)}" for route, error in failures.items()), *notes])
     is_asked = any(isinstance(one, OutcomeUnknown) for one in failures.values())
@@ -186,7 +203,7 @@ def _failure(token: Token, failures: Mapping[Route, AtollError], notes: list[str
     mends = [
         "check that the issuer runs (`atoll status` there) and that its mesh port is open to this machine"
     ]
-    if token.seeds and all(is_private(host) for host, _ in token.seeds):
+    if seeds and all(is_private(host) for host, _ in seeds):
         mends.append(
             "the token has only private addresses: if the issuer is in another network or a cloud, set"
             " [listen] announce there to its public name or address, restart it, and create a new token"
@@ -217,26 +234,41 @@ def ask_seed(
         Refused: it is not the issuer, or the issuer refuses.
         Malformed: it does not speak this protocol.
     """
+
+    def body(shown: IssuerProof, leaf: bytes) -> bytes:
+        check_issuer(token, shown, leaf, wall())
+        return pack(request)
+
+    return converse(token.seeds, route, connect_s, answer_s, JOIN_PATH, body, JoinReply)
+
+
+def converse(
+    seeds: Sequence[Place], route: Route, connect_s: float, answer_s: float, path: str,
+    body: Callable[[IssuerProof, bytes], bytes], reply: type[T],
+) -> T:  # fmt: skip
+    """As ``ask_seed``; ``body`` checks the other end's proof and TLS certificate, and returns the request."""
     connection = http.client.HTTPConnection(route.host, route.port)
     connection.auto_open = 0  # the proof holds for this connection only
     try:
         try:
-            connection.sock = _secured(token, route, connect_s, answer_s)
+            connection.sock = _secured(seeds, route, connect_s, answer_s)
             shown = unpack(IssuerProof, _exchange(connection, "GET", CHAIN_PATH, None))
         except (OSError, http.client.HTTPException) as error:
             raise Unreachable(f"{route} does not answer", why=_reason(error)) from error
         if not isinstance(connection.sock, ssl.SSLSocket):
             raise Unreachable(f"{route} hung up", why="it closed the connection")
-        check_issuer(token, shown, peer_leaf(connection.sock), wall())
+        request = body(shown, peer_leaf(connection.sock))
         try:
-            return unpack(JoinReply, _exchange(connection, "POST", JOIN_PATH, pack(request)))
+            return unpack(reply, _exchange(connection, "POST", path, request))
         except (OSError, http.client.HTTPException, Malformed) as error:
             raise OutcomeUnknown("the join request got no answer", why=_reason(error)) from error
     finally:
         connection.close()
 
 
-def _secured(token: Token, route: Route, connect_s: float, answer_s: float) -> ssl.SSLSocket:
+def _secured(
+    seeds: Sequence[Place], route: Route, connect_s: float, answer_s: float
+) -> ssl.SSLSocket:
     """A TLS connection to something that may be a site.
 
     Raises:
@@ -255,7 +287,7 @@ def _secured(token: Token, route: Route, connect_s: float, answer_s: float) -> s
             if not (issuer := foreign_issuer(secured.getpeercert(binary_form=True) or b"")):
                 return secured
             secured.close()
-    hosts = (host for host, _ in token.seeds if not is_private(host))
+    hosts = (host for host, _ in seeds if not is_private(host))
     raise interception(issuer, (route.host, *hosts))
 
 
@@ -286,6 +318,10 @@ def _exchange(
     # Before its proof, anybody may have sent this.
     if response.status == http.client.FORBIDDEN and path == JOIN_PATH:
         raise Refused(REFUSED, why=reason)
+    if response.status == http.client.FORBIDDEN and path == ENROL_PATH:
+        raise Refused(
+            "this machine cannot be enrolled", why=reason
+        )  # another issuer may know better
     raise Malformed(
         f"{connection.host}:{connection.port} answers {response.status} to {method} {path}",
         why=reason,

@@ -148,7 +148,14 @@ def _move(staged: Path, found: SiteSettings) -> Path | None:
     state = found.state_dir
     store = found.store_path
     log = store.with_name(f"{store.name}-wal")
-    places = (found.identity_dir, store, log, found.audit_journal)
+    places = (
+        found.identity_dir,
+        store,
+        log,
+        found.audit_journal,
+        found.machine_file,
+        found.enrolling_dir,
+    )
     former = None
     if there := [place for place in places if place.exists()]:
         names = (state / f"replaced-{number}" for number in range(1, REPLACED_MAX))

@@ -1,32 +1,33 @@
-"""``atoll token create``: a token with which one site may join."""
+"""``atoll token create``: tokens, with each of which one site may join."""
 
 import argparse
 import sys
+from typing import Any
 
+from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
-from agent.cli.shared.output import clean, print_json, span
+from agent.cli.shared.csv_tables import csv_text
+from agent.cli.shared.output import abridged, clean, print_json, span
+from agent.cli.shared.standard_streams import report
+from agent.foundation.errors import UsageError
+
+PLACE = ("region", "tier", "jurisdiction")
+WRONG_USAGE = 2
+NAMED_MAX = 5
 
 
 def create_token(args: argparse.Namespace) -> int:
     """Print a token that admits one site, once."""
+    if vars(args)["from"] is not None:
+        return _create_many(args)
+    if missing := [f"--{one}" for one in ("name", *PLACE) if vars(args)[one] is None]:
+        what = f"the following arguments are required: {', '.join(missing)}"
+        report(UsageError(what, mend="give them, or a table with --from FILE"), as_json=args.json)
+        return WRONG_USAGE
     client = admin_client(args)
-    living = [
-        row["site"][:8]
-        for row in client.get("/1/members")["members"]
-        if row["name"] == args.name and row["status"] in ("alive", "draining", "suspect")
-    ]
-    answer = client.post(
-        "/1/tokens",
-        {
-            "name": args.name,
-            "region": args.region,
-            "tier": args.tier,
-            "jurisdiction": args.jurisdiction,
-            "roles": args.roles,
-            "ttl_s": args.ttl,
-            "life_s": int(args.life),
-        },
-    )
+    living = [row["site"][:8] for row in _living(client) if row["name"] == args.name]
+    site = {one: vars(args)[one] for one in ("name", *PLACE, "roles")}
+    answer = client.post("/1/tokens", site | _times(args))
     if warning := answer.get("warning"):
         print(f"warning: {clean(warning)}", file=sys.stderr)
     if args.json:
@@ -47,3 +48,38 @@ def create_token(args: argparse.Namespace) -> int:
             file=sys.stderr,
         )
     return 0
+
+
+def _create_many(args: argparse.Namespace) -> int:
+    """Print a table with a token for each site of a table; if one row is wrong, none is created."""
+    from agent.cli.trust.site_table import read_sites  # noqa: PLC0415 - the list of countries
+
+    client = admin_client(args)
+    defaults = {one: vars(args)[one] or "" for one in PLACE} | {"roles": " ".join(args.roles)}
+    sites = read_sites(vars(args)["from"], defaults, client.get("/1/enrolment")["zones"])
+    answer = client.post("/1/tokens/many", {"sites": [one | _times(args) for one in sites]})
+    rows = [one | {"token": token} for one, token in zip(sites, answer["tokens"], strict=True)]
+    if warning := answer.get("warning"):
+        print(f"warning: {clean(warning)}", file=sys.stderr)
+    if living := sorted({row["name"] for row in _living(client)} & {one["name"] for one in sites}):
+        print(
+            f"note: a site that joins with the token for {abridged(living, NAMED_MAX)} permanently"
+            " replaces the one that is alive now",
+            file=sys.stderr,
+        )
+    if args.json:
+        print_json({"tokens": rows})
+        return 0
+    columns = ("name", *PLACE, "roles", "token")
+    cells = ([(row | {"roles": " ".join(row["roles"])})[one] for one in columns] for row in rows)
+    print(csv_text(columns, cells), end="")
+    return 0
+
+
+def _living(client: AdminClient) -> list[dict[str, Any]]:
+    rows = client.get("/1/members")["members"]
+    return [row for row in rows if row["status"] in ("alive", "draining", "suspect")]
+
+
+def _times(args: argparse.Namespace) -> dict[str, Any]:
+    return {"ttl_s": args.ttl, "life_s": int(args.life)}

@@ -124,6 +124,8 @@ class EffectRunner:
         self._resolutions: dict[int, asyncio.Future[tuple[str, ...]]] = {}
         self._last = 0
         self._left_because = ""
+        self.has_left = asyncio.Event()
+        """Set once this process is a copy of a site that must stay out of the mesh."""
 
     def connect(self, feed: Feed, spawn: Spawn, held: Container[Digest]) -> None:
         """``feed`` takes the resulting events; ``spawn`` starts a task; ``held``: the site's blobs."""
@@ -189,6 +191,7 @@ class EffectRunner:
             case MeshLeft(reason):
                 # Until the next start nothing is sent, and members' calls are declined with the reason.
                 self._left_because = reason[:400]
+                self.has_left.set()
             case OrderInstaller() | ReportHealth():
                 self.tell_installer(effect)
             case TrustChanged():

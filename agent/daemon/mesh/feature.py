@@ -15,7 +15,7 @@ from agent.daemon.mesh.network import MeshNetwork
 from agent.daemon.mesh.network_changes import NetworkChanges
 from agent.daemon.mesh.network_status import AdminNetwork
 from agent.drivers.mesh.mdns import Mdns
-from agent.drivers.mesh.server import Join, MeshServer
+from agent.drivers.mesh.server import Enrol, Join, MeshServer
 from agent.drivers.mesh.traffic import MeshTraffic, TrafficBytes
 from agent.site.site_events_and_effects import Discovered
 from agent.wire.membership_records import Endpoint
@@ -48,13 +48,13 @@ class MeshFeature(Feature):
 
 
 async def wire_mesh(
-    core: Core, network: MeshNetwork, joining: Admission, renew: Join
+    core: Core, network: MeshNetwork, joining: Admission, renew: Join, enrol: Enrol
 ) -> MeshFeature:
-    """Open the mesh port; ``renew`` answers sites that ask for a new certificate."""
+    """Open the mesh port; ``renew`` answers sites that ask for a new certificate, ``enrol`` machines with an enrolment key."""
     site, driver, settings = core.site, core.driver, core.settings
     server = MeshServer(
         core.first_keys, core.verify, DialBackServer(site, core.mesh).wrap(core.handle),
-        joining.issuer_proof, joining.join, network.member_hosts, renew, network.handlers(),
+        joining.issuer_proof, joining.join, network.member_hosts, renew, network.handlers(), enrol,
     )  # fmt: skip
     core.effect_runner.on_trust += [server.close_refused, core.mesh.close_refused]
     core.lifecycle.close_later(server.stop)

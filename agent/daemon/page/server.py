@@ -58,12 +58,13 @@ ADMIN_ROUTES = frozenset(
         "GET /1/rollouts",
         "GET /1/route/explain",
         "GET /1/upgrade",
+        "GET /1/enrolment",
         "POST /1/sites/{name}/{question}",
         "POST /1/questions/{question}",
         "POST /1/statistics",
     }
 )
-"""Routes of the admin API that the page may use. None of them gives out keys, tokens or data of applications."""
+"""Routes of the admin API that the page may use. None gives out keys or data of applications; the question ``token`` makes a join token."""
 CONNECTIONS_MAX = 256
 """A browser opens up to six."""
 BODY_BYTES_MAX = 960 << 10

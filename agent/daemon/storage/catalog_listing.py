@@ -10,7 +10,7 @@ from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.core.store_queries import read_rows
 from agent.drivers.database.store import Store
 from agent.foundation.errors import NotFound, UsageError
-from agent.wire.catalog_documents import KINDS, RELEASE, Document, Key, key_of
+from agent.wire.catalog_documents import ENROLMENT, KINDS, RELEASE, Document, Key, key_of
 from agent.wire.messagepack_codec import unpack
 
 
@@ -49,7 +49,7 @@ class AdminCatalog:
 
         async def show(request: web.Request) -> web.Response:
             kind = request.query.get("kind", "")
-            _check_kind(kind, "", *KINDS, RELEASE)
+            _check_kind(kind, "", *KINDS, RELEASE, ENROLMENT)
             return answer({"documents": self.documents(kind, request.query.get("name", ""))})
 
         async def history(request: web.Request) -> web.Response:

@@ -112,7 +112,7 @@ class CertificateRenewal:
         self._join_commands = join_commands
         self.keys = keys
         self._trust, self._identities, self._rng, self._spawn = trust, identities, rng, spawn
-        self._book = _book(book, keys.root)
+        self._book = read_book(book, keys.root)
         self._calls = RenewalCalls(lambda: self.keys, lambda: trust.head, proxy)
         self._site: Site | None = None
         self._users: CertificateUsers | None = None
@@ -245,7 +245,9 @@ class CertificateRenewal:
         records = {one.site: record for one, record in self._book}
         records |= {site: one.record for site, one in members.items()}
         known: list[tuple[Endpoint, SiteId | None]] = [
-            (endpoint, site) for site, record in records.items() for endpoint in _endpoints(record)
+            (endpoint, site)
+            for site, record in records.items()
+            for endpoint in callable_endpoints(record)
         ]
         # The peer book's addresses are among those above, unless they are of no use.
         hints = self._site.discovery.hints
@@ -415,7 +417,7 @@ class CertificateRenewal:
         return [web.post("/1/renew", renew_now)]
 
 
-def _endpoints(record: SiteRecord) -> list[Endpoint]:
+def callable_endpoints(record: SiteRecord) -> list[Endpoint]:
     """Where a site may be called. A hidden site's private address is some other machine here.
 
     A site in the same network has that address from its token, its seeds or multicast DNS.
@@ -427,7 +429,7 @@ def _endpoints(record: SiteRecord) -> list[Endpoint]:
     return [one for one in every if not (is_hidden(record) and is_private(one.host))]
 
 
-def _book(book: Sequence[Introduction], root: bytes) -> tuple[tuple[Identity, SiteRecord], ...]:
+def read_book(book: Sequence[Introduction], root: bytes) -> tuple[tuple[Identity, SiteRecord], ...]:
     """Identities and records of former members; their passports may have expired."""
     found: list[tuple[Identity, SiteRecord]] = []
     for introduction in book:

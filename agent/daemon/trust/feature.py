@@ -51,6 +51,7 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
 
     return TrustFeature(
         routes=[*joining.routes(), *renewing.routes(), *admin.routes()],
+        questions={"token": joining.token_for_admin},
         calls=[issuing.wrap],
         renewing=renewing, joining=joining, admin=admin, start=start,
     )  # fmt: skip

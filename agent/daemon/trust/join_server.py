@@ -16,20 +16,21 @@ from typing import Any
 
 from aiohttp import web
 
-from agent.daemon.api.json_bodies import answer, read_object
+from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.core.store_queries import read_rows
 from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall
 from agent.drivers.system.keystore import SiteKeys
-from agent.foundation.database_write_requests import Delete, Put, Scalar
+from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.errors import AtollError, Refused, UsageError
 from agent.foundation.ids import SiteId, short
 from agent.identity.certificates import Identity, IssuerKey, key_id, read_passport
-from agent.identity.claims import LIFE_S_MAX, check_place
+from agent.identity.claims import LIFE_S_MAX, REPLACES_MAX, Claims, check_place
 from agent.identity.join_tokens import (
     IssuerProof,
     JoinReply,
     JoinRequest,
+    KeyToCertify,
     TokenRow,
     certify,
     create_token,
@@ -116,6 +117,10 @@ class JoinServer:
                 or has that name itself.
             UsageError: the claims are invalid, or there is no such jurisdiction.
         """
+        return (await self.create_tokens([request]))[0]
+
+    async def create_tokens(self, requests: Sequence[TokenRequest]) -> list[str]:
+        """As ``create_token``, for several: all or none."""
         self._require_issuer()
         if not self.seeds:
             raise Refused(
@@ -123,6 +128,13 @@ class JoinServer:
                 why="a new site must call the token's issuer, and this one has [network] inbound = false",
                 mend=self._other_issuers(),
             )
+        made = [self._token(one) for one in requests]
+        async with self._lock:
+            await self._forget_expired(len(made))
+            await self._save(*(row for _, row in made))
+        return [text for text, _ in made]
+
+    def _token(self, request: TokenRequest) -> tuple[str, TokenRow]:
         if request.name == self._keys.identity.claims.name:
             raise Refused(
                 f"the name {request.name} is this site's own",
@@ -130,16 +142,12 @@ class JoinServer:
                 mend="choose another name; or make the token at another issuer",
             )
         zones = zones_of(self._trust.jurisdictions, self._trust.groups)
-        text, row = create_token(
+        return create_token(
             cluster=self._keys.cluster, issuer=self._keys.site, name=request.name,
             region=request.region, tier=request.tier, jurisdiction=parse_jurisdiction(request.jurisdiction, zones),
             roles=request.roles, seeds=self.seeds, entropy=os.urandom, now=wall(),
             ttl_s=request.ttl_s, vocabulary=self._trust.jurisdictions, life_s=request.life_s,
         )  # fmt: skip
-        async with self._lock:
-            await self._forget_expired()
-            await self._save(row)
-        return text
 
     async def join(self, body: bytes) -> bytes:
         """The packed reply to a packed request.
@@ -149,7 +157,7 @@ class JoinServer:
             Refused: this site is not an issuer, or the token does not allow it; says why.
         """
         request = unpack(JoinRequest, body, REQUEST_BYTES_MAX)
-        issuer = self._require_issuer()
+        self._require_issuer()
         async with self._lock:
             row = await self._load(request.token_id)
             refused = self._trust.revoked() | self._identities.retired()
@@ -158,14 +166,30 @@ class JoinServer:
                 await self._save(changed)
         if isinstance(outcome, Refused):
             raise outcome
-        known = (*self._identities.identities(), *self._book)
-        replaces = predecessors(outcome.name, known, joiner_of(request))
-        chain = certify(issuer, request, replace(outcome, replaces=replaces), wall())
-        _log.info(
-            "%s (%s) joins%s", outcome.name, short(joiner_of(request)), _replacing_text(replaces)
-        )
-        reply = JoinReply(chain, self._keys.root, self.seeds, self._trust.entries())
-        return pack(reply)
+        return pack(self.credentials(request, outcome))
+
+    def credentials(
+        self, request: KeyToCertify, claims: Claims, unseen: Sequence[SiteId] = ()
+    ) -> JoinReply:
+        """Certify a new site's key. It replaces all known sites of its name, and those in ``unseen``.
+
+        Raises:
+            Refused: this site is not an issuer, or its own certificate has expired.
+        """
+        issuer, site = self._require_issuer(), joiner_of(request)
+        former = (*predecessors(claims.name, self._known(), site), *unseen)
+        replaces = tuple(one for one in dict.fromkeys(former) if one != site)[:REPLACES_MAX]
+        chain = certify(issuer, request, replace(claims, replaces=replaces), wall())
+        _log.info("%s (%s) joins%s", claims.name, short(site), _replacing_text(replaces))
+        return JoinReply(chain, self._keys.root, self.seeds, self._trust.entries())
+
+    def sites_named(self, name: str) -> set[SiteId]:
+        """The sites that have this name, also those whose certificates have expired."""
+        named = (one for one in self._known() if one.claims.name == name)
+        return {one.site for one in named if not self._identities.is_gone(one.site)}
+
+    def _known(self) -> tuple[Identity, ...]:
+        return (*self._identities.identities(), *self._book)
 
     def warning(self) -> str:
         """Why a token of this site may be of no use; empty if nothing is known against it."""
@@ -192,6 +216,14 @@ class JoinServer:
             return f"make a site that can be called an issuer (atoll issuer add {min(names.values())}), and create the token there"
         return "let this site be called: [network] inbound = true, an open or forwarded mesh port, and [listen] announce"
 
+    @property
+    def is_issuer(self) -> bool:
+        """Whether this site may admit others."""
+        issuer = self._keys.issuer
+        return (
+            issuer is not None and key_id(issuer.private_key.public_key()) in self._trust.issuers()
+        )
+
     def _require_issuer(self) -> IssuerKey:
         if self._keys.issuer is None:
             raise Refused(
@@ -199,7 +231,7 @@ class JoinServer:
                 why="it holds no issuer key",
                 mend="run the command on an issuer: the site where atoll init was run",
             )
-        if key_id(self._keys.issuer.private_key.public_key()) not in self._trust.issuers():
+        if not self.is_issuer:
             raise Refused(
                 "this site does not admit others any more",
                 why="the root has removed its issuer key",
@@ -212,34 +244,55 @@ class JoinServer:
         rows = await read_rows(self._store, "SELECT row FROM tokens WHERE id = ?", token_id)
         return unpack(TokenRow, rows[0]["row"]) if rows else None
 
-    async def _save(self, row: TokenRow) -> None:
-        columns: dict[str, Scalar] = {
-            "id": row.token_id,
-            "row": pack(row),
-            "expires_at": row.expires_at,
-        }
-        await self._store.commit((Put("tokens", columns),))
+    async def _save(self, *rows: TokenRow) -> None:
+        await self._store.commit(
+            [
+                Put("tokens", {"id": row.token_id, "row": pack(row), "expires_at": row.expires_at})
+                for row in rows
+            ]
+        )
 
-    async def _forget_expired(self) -> None:
+    async def _forget_expired(self, wanted: int) -> None:
         """Delete tokens a day after they expire; until then their use is refused with the true reason."""
         before = wall().timestamp() - 86_400
         rows = await read_rows(self._store, "SELECT id, expires_at FROM tokens")
         old = [Delete("tokens", (row["id"],)) for row in rows if row["expires_at"] < before]
-        if len(rows) - len(old) >= TOKENS_MAX:
+        if (kept := len(rows) - len(old)) + wanted > TOKENS_MAX:
             raise Refused(
-                f"{TOKENS_MAX} tokens are open", mend="wait until some have expired (atoll doctor)"
+                f"{kept} tokens are open",
+                why=f"an issuer keeps at most {TOKENS_MAX}, each until a day after it has expired",
+                mend="wait until some have expired, or use an enrolment key (atoll enrol key create)",
             )
         await self._store.commit(old)
+
+    async def token_for_admin(self, arguments: Mapping[str, Any], by: str) -> Json:
+        """Answer the question ``token``, as ``POST /1/tokens`` does."""
+        wanted = _token_request(arguments)
+        token = await self.create_token(wanted)
+        _log.info("a join token for %s was created by %s", wanted.name, by)
+        return _with_warning({"token": token}, self.warning())
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""
 
         async def create(request: web.Request) -> web.Response:
-            wanted = _token_request(await read_object(request))
-            token, warning = await self.create_token(wanted), self.warning()
-            return answer({"token": token} | ({"warning": warning} if warning else {}))
+            token = await self.create_token(_token_request(await read_object(request)))
+            return answer(_with_warning({"token": token}, self.warning()))
 
-        return [web.post("/1/tokens", create)]
+        async def create_many(request: web.Request) -> web.Response:
+            sites = (await read_object(request, ("sites",))).get("sites")
+            if not isinstance(sites, list) or not all(isinstance(one, dict) for one in sites):
+                raise UsageError("sites: expected a list of objects")
+            if len(sites) > TOKENS_MAX:
+                raise UsageError(f"{len(sites)} sites", why=f"an issuer keeps {TOKENS_MAX} tokens")
+            tokens = await self.create_tokens([_token_request(one) for one in sites])
+            return answer(_with_warning({"tokens": tokens}, self.warning()))
+
+        return [web.post("/1/tokens", create), web.post("/1/tokens/many", create_many)]
+
+
+def _with_warning(found: Json, warning: str) -> Json:
+    return found | ({"warning": warning} if warning else {})
 
 
 def living_records(site: Site) -> dict[SiteId, SiteRecord]:

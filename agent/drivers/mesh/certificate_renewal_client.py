@@ -18,6 +18,7 @@ from agent.drivers.system.clock import wall
 from agent.drivers.system.cpu_starvation import patient_timeout
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.errors import Malformed, Refused, Unreachable
+from agent.foundation.ids import SiteId
 from agent.identity.certificates import read_passport
 from agent.identity.join_tokens import IssuerProof
 from agent.identity.renewal_protocol import REPLY_ENTRIES_BYTES_MAX, RenewalReply, make_renewal
@@ -51,12 +52,37 @@ class RenewalCalls:
             Malformed: the answer does not decode.
         """
         keys = self._keys()
-        proxy = self._proxy if self._proxy and self._proxy.is_for(endpoint.host) else None
+
+        def request(there: SiteId) -> bytes:
+            if there == keys.site:
+                raise Unreachable("this site itself answers", why="it is its own address")
+            made = make_renewal(
+                there, keys.passport, keys.site_private, keys.gossip_private, wall(), self._trust_head()
+            )  # fmt: skip
+            return pack(made)
+
+        answer = await self.post(
+            endpoint.host, endpoint.mesh_port, RENEWAL_PATH, request, TIMEOUT_S, ANSWER_BYTES_MAX
+        )
+        return unpack(RenewalReply, answer, ANSWER_BYTES_MAX)
+
+    async def post(
+        self,
+        host: str,
+        port: int,
+        path: str,
+        request: Callable[[SiteId], bytes],
+        timeout_s: float,
+        bytes_max: int,
+    ) -> bytes:
+        """Send what ``request`` makes for the site that answers there; returns its answer, and raises as ``ask``."""
+        keys = self._keys()
+        proxy = self._proxy if self._proxy and self._proxy.is_for(host) else None
         connector = aiohttp.TCPConnector(ssl=tls.renew_context(keys), limit=1)
-        base = f"https://{url_host(endpoint.host)}:{endpoint.mesh_port}"
+        base = f"https://{url_host(host)}:{port}"
         try:
             async with (
-                patient_timeout(TIMEOUT_S),
+                patient_timeout(timeout_s),
                 aiohttp.ClientSession(
                     base, connector=connector, auto_decompress=False,
                     cookie_jar=aiohttp.DummyCookieJar(),
@@ -64,20 +90,18 @@ class RenewalCalls:
             ):  # fmt: skip
                 shown = unpack(IssuerProof, await _request(session, proxy, "GET", CHAIN_PATH, None))
                 there = read_passport(Passport(shown.chain), keys.root)
-                if there.site == keys.site:
-                    raise Unreachable("this site itself answers", why="it is its own address")
-                request = make_renewal(
-                    there.site, keys.passport, keys.site_private, keys.gossip_private, wall(),
-                    self._trust_head(),
-                )  # fmt: skip
-                answer = await _request(session, proxy, "POST", RENEWAL_PATH, pack(request))
+                return await _request(session, proxy, "POST", path, request(there.site), bytes_max)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise Unreachable("it does not answer", why=_reason(error, endpoint, proxy)) from None
-        return unpack(RenewalReply, answer, ANSWER_BYTES_MAX)
+            raise Unreachable("it does not answer", why=_reason(error, host, port, proxy)) from None
 
 
 async def _request(
-    session: aiohttp.ClientSession, proxy: Proxy | None, method: str, path: str, body: bytes | None
+    session: aiohttp.ClientSession,
+    proxy: Proxy | None,
+    method: str,
+    path: str,
+    body: bytes | None,
+    bytes_max: int = ANSWER_BYTES_MAX,
 ) -> bytes:
     async with session.request(
         method,
@@ -87,7 +111,7 @@ async def _request(
         proxy=str(proxy) if proxy else None,
         proxy_headers=proxy.headers if proxy else None,
     ) as response:
-        data = await read_body(response, ANSWER_BYTES_MAX)
+        data = await read_body(response, bytes_max)
         if response.status == HTTPStatus.OK:
             return data
         text = data[:REFUSAL_CHARS_MAX].decode("utf-8", "replace")
@@ -96,9 +120,9 @@ async def _request(
         raise Malformed(f"{path} is answered with {response.status}", why=text)
 
 
-def _reason(error: BaseException, endpoint: Endpoint, proxy: Proxy | None) -> str:
+def _reason(error: BaseException, host: str, port: int, proxy: Proxy | None) -> str:
     if proxy and isinstance(error, aiohttp.ClientHttpProxyError):
-        return str(proxy.refusal(error.status, endpoint.host, endpoint.mesh_port))
+        return str(proxy.refusal(error.status, host, port))
     if proxy and isinstance(error, aiohttp.ClientProxyConnectionError):
         return str(proxy.unreachable(error.os_error))
     if isinstance(error, TimeoutError):

@@ -1,7 +1,7 @@
 """Routes of the calls between sites: HTTP/1.1 over mutual TLS 1.3 on the mesh port, MessagePack bodies.
 
-``/mesh/1/call`` requires a member's certificate, which identifies the caller. The two join routes are for sites
-with a token and no certificate yet, the renewal route for those whose certificate may have expired.
+``/mesh/1/call`` requires a member's certificate, which identifies the caller. The routes for joining and enrolling are
+for machines without a certificate, the renewal route for those whose certificate may have expired.
 """
 
 from agent.wire.limits import PROTOCOL_VERSION
@@ -9,6 +9,7 @@ from agent.wire.limits import PROTOCOL_VERSION
 CALL_PATH = f"/mesh/{PROTOCOL_VERSION}/call"
 JOIN_PATH = "/join/1"
 CHAIN_PATH = "/join/1/chain"
+ENROL_PATH = "/enrol/1"
 RENEWAL_PATH = "/renew/1"
 REFUSAL_HEADER = "Atoll-Refusal"
 """Repeats why a request under ``/relay`` is refused, because a WebSocket client does not read the body."""

@@ -12,6 +12,7 @@ from aiohttp.typedefs import Handler, Middleware
 from agent.drivers.mesh.routes import (
     CALL_PATH,
     CHAIN_PATH,
+    ENROL_PATH,
     IDLE_S,
     JOIN_BODY_BYTES_MAX,
     JOIN_PATH,
@@ -43,6 +44,8 @@ limited."""
 
 Handle = Callable[[SiteId, Call], Awaitable[Reply]]
 Join = Callable[[bytes], Awaitable[bytes]]
+Enrol = Callable[[bytes, str], Awaitable[bytes]]
+"""Also gets the address that the request comes from."""
 MemberHandler = Callable[[web.Request, SiteId], Awaitable[web.StreamResponse]]
 """Answers a member's request; raises an error of ``_STATUSES``."""
 _STATUSES = {Malformed: 400, Refused: 403, NotFound: 404, OSError: 502, Busy: 503}
@@ -68,14 +71,15 @@ class MeshServer:
         member_addresses: MemberAddresses = tuple,
         renew: Join | None = None,
         relay: Mapping[str, MemberHandler] = MappingProxyType({}),
+        enrol: Enrol | None = None,
     ) -> None:
         """``chain``: this site's certificate chain for joining sites, packed; ``join`` answers a packed request.
 
         ``member_addresses`` lists the addresses of known members (see ``HandshakeGate``). ``renew`` answers a
         packed ``RenewalRequest``; None: this site renews no certificates. ``relay``: the handlers under
-        ``/relay``, by path.
+        ``/relay``, by path. ``enrol`` answers a packed ``EnrolRequest``.
         """
-        self._relay = relay
+        self._relay, self._enrol = relay, enrol
         self._verify, self._handle, self._member_addresses = verify, handle, member_addresses
         self._context = tls.server_context(keys)
         self._chain, self._join, self._renew = chain, join, renew
@@ -98,6 +102,8 @@ class MeshServer:
         app.router.add_get(CHAIN_PATH, self._show_chain)
         app.router.add_post(JOIN_PATH, self._joined)
         app.router.add_post(RENEWAL_PATH, self._renewed)
+        if self._enrol is not None:
+            app.router.add_post(ENROL_PATH, partial(self._enrolled, self._enrol))
         for path, handler in self._relay.items():
             app.router.add_get(path, partial(self._for_member, handler), allow_head=False)
         runner = self._runner = web.AppRunner(
@@ -188,6 +194,10 @@ class MeshServer:
 
     async def _joined(self, request: web.Request) -> web.Response:
         return await self._answer_anonymous(request, self._join)
+
+    async def _enrolled(self, enrol: Enrol, request: web.Request) -> web.Response:
+        address = (request.remote or "").removeprefix("::ffff:")
+        return await self._answer_anonymous(request, lambda body: enrol(body, address))
 
     async def _renewed(self, request: web.Request) -> web.Response:
         if self._renew is None:

@@ -1,26 +1,33 @@
 """Detects that two processes use one key, because a state folder was copied.
 
 A site that finds a record of its own key that it did not make never votes or aggregates again. The
-other process may have made promises that this one does not know. Once the two copies have met, the
-one started earlier (on equal start counts, the one with the smaller mark) leaves the mesh and only
-serves local applications. The other stays a member. Hidden copies in different networks never meet,
-because a relay tells sites apart by their keys; both stay, and report it.
+other process may have made promises that this one does not know. One of the two leaves the mesh, only
+serves local applications, and asks to be enrolled (``agent.daemon.enrolment.copied_state``):
 
-Each start puts a new random *mark* into the site's records, so other sites can tell too: one start
+1. the one whose folder has moved to another machine more often. It leaves as soon as it sees a record of the other,
+   so this also works between hidden sites, which cannot call each other;
+2. else, once they have met, the one that was not restored from a backup;
+3. else the one that started later.
+
+Each start puts a new *mark* into the site's records, so other sites can tell too: one start
 count (boot epoch) with two marks, or a caller whose start count is lower than one seen before.
 
-A folder restored from an old backup looks the same at first, and the site stops voting too. But no
-second process answers, so it stays a member.
+A folder that was put back from an old copy looks the same at first, and the site stops voting too. But no
+second process answers, so on its own machine it stays a member.
 """
 
 from dataclasses import dataclass
 from typing import Literal
 
 from agent.foundation.ids import SiteId, short
+from agent.foundation.randomness import Entropy
 from agent.wire.limits import MEMBERS_MAX
 from agent.wire.membership_records import Endpoint, SiteRecord
 
-MARK_BYTES = 8
+MARK_BYTES = 7
+"""Moves, time of the start, and two random bytes. Marks of earlier releases are eight random bytes."""
+RESTORED_STARTS = 1 << 15
+"""A start count that is so much higher comes from ``atoll restore``, which adds twice as much."""
 COPIED = "copied"
 """Reason for barring an identity from voting, as stored in the row ``VOTING_BARRED_KEY``."""
 DUPLICATE = "duplicate identity"
@@ -30,10 +37,16 @@ FORGET_S = 600.0
 REPORTED_MAX = 16
 CALL_AGAIN_S = 10.0
 """Least time between two calls to the other copy, which must learn of this one once."""
+_THIS_LEAVES = "this one has left the mesh, serves local applications only and asks to be enrolled"
 MEND = (
-    "stop one of the two copies and empty its state folder, then join it again with a new"
-    " token; join the other again too, or it never votes in training jobs again"
+    "accept the copy as a site of its own (atoll enrol list), or stop it; if both were in the mesh, empty the"
+    " other's state folder and join it again with a new token, or it never votes in training jobs again"
 )
+
+
+def make_mark(moves: int, started_s: float, entropy: Entropy) -> bytes:
+    """``moves``: how often the state folder has turned up on another machine, at most 255; ``started_s``: Unix time."""
+    return bytes([moves]) + (int(started_s) % 2**32).to_bytes(4) + entropy(2)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +78,7 @@ class DuplicateIdentities:
     """Duplicates of this site's key and of others'."""
 
     def __init__(self, me: SiteId, boot_epoch: int, mark: bytes) -> None:
-        """``mark``: random, new at each start; empty in simulations without duplicates."""
+        """``mark``: from ``make_mark``; empty in simulations without duplicates."""
         self._me, self._boot_epoch, self._mark = me, boot_epoch, mark
         self._seen: dict[SiteId, _Seen] = {}
         self._reports: dict[SiteId, _Report] = {}
@@ -91,13 +104,27 @@ class DuplicateIdentities:
         if record.mark == self._mark and record.boot_epoch == self._boot_epoch:
             return None
         where, former = _address(record.endpoint), self.text
-        if is_live:
-            must_leave = (record.boot_epoch, record.mark) > (self._boot_epoch, self._mark)
-            this_leaves = "this one has left the mesh and serves local applications only"
+        is_comparable = len(record.mark) == len(self._mark) == MARK_BYTES
+        has_moved = is_comparable and self._mark[0] > record.mark[0]
+        if is_live or has_moved:
+            must_leave = (
+                self._must_leave(record)
+                if is_comparable
+                else (
+                    (record.boot_epoch, record.mark)
+                    > (self._boot_epoch, self._mark)  # as the other decides
+                )
+            )
             that_leaves = "that one has to leave the mesh"
             self.text = (
                 f"{DUPLICATE}: a copy of this site's state folder runs at {where};"
-                f" {this_leaves if must_leave else that_leaves}, and neither votes any more"
+                f" {_THIS_LEAVES if must_leave else that_leaves}, and neither votes any more"
+            )
+        elif is_comparable and self._mark[0] < record.mark[0]:
+            must_leave = False
+            self.text = self.text or (
+                f"{DUPLICATE}: a copy of this site's state folder has run on another machine, at {where};"
+                " that one has to leave the mesh, and neither votes any more"
             )
         else:
             must_leave = False
@@ -113,6 +140,20 @@ class DuplicateIdentities:
         if is_elsewhere and now - self._called_at >= CALL_AGAIN_S:
             self._called_at, call = now, record.endpoint
         return DuplicateFinding(self.text, self.text != former, must_leave, call)
+
+    def _must_leave(self, other: SiteRecord) -> bool:
+        ahead = other.boot_epoch - self._boot_epoch
+        if other.mark[0] == self._mark[0] and abs(ahead) >= RESTORED_STARTS:
+            return ahead > 0
+        return (self._mark, self._boot_epoch) > (other.mark, other.boot_epoch)
+
+    def stay_out(self) -> str:
+        """This process is known to be a copy before it has sent anything; returns the finding."""
+        self.state = "left"
+        self.text = (
+            f"{DUPLICATE}: this machine has a copy of another's state folder; {_THIS_LEAVES}"
+        )
+        return self.text
 
     # --- others' keys ----------------------------------------------------------------------------
     def check_other(self, record: SiteRecord, now: float) -> str:

@@ -6,7 +6,9 @@ from functools import partial
 import pytest
 from daemon_cluster import Daemon, running, that_met, wait_for
 
-pytestmark = [pytest.mark.process, pytest.mark.timeout(180)]
+from agent.drivers.system.machine_file import LastMachine, write_last_machine
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
 
 
 def told(site: Daemon) -> str:
@@ -19,43 +21,78 @@ def told(site: Daemon) -> str:
     return ""
 
 
-def copied(original: Daemon) -> Daemon:
+def copied(original: Daemon, name: str = "copy") -> Daemon:
     """Another machine with the same state folder: the database as it is on disk just now."""
-    copy = Daemon(original.folder.parent, f"{original.name}-copy")
+    copy = Daemon(original.folder.parent, f"{original.name}-{name}")
     shutil.copytree(original.state_dir, copy.state_dir)
     return copy
 
 
-def test_a_copy_of_a_running_site_is_named_by_all_three_and_one_leaves() -> None:
+def on_other_machine(site: Daemon) -> Daemon:
+    """All sites of this test share one machine, so the folder is told that it comes from another."""
+    write_last_machine(site.state_dir / "machine", LastMachine(("02:00:00:00:00:01",)))
+    return site
+
+
+def votes(site: Daemon) -> bool:
+    return all(row["ok"] for row in site.get("/1/doctor")["checks"] if row["check"] == "voting")
+
+
+def waiting_copy(hub: Daemon, copy: Daemon) -> str:
+    (row,) = wait_for(
+        lambda: hub.admin.post("/1/sites/-/waiting")["machines"], 60, "it asks", [copy]
+    )
+    assert row["key"] == "copy of paris"
+    assert "has left the mesh" in told(copy)
+    return str(row["machine"])
+
+
+def is_at(hub: Daemon, name: str, site: Daemon) -> bool:
+    rows = [row for row in hub.get("/1/members")["members"] if row["name"] == name]
+    return [(row["status"], row["endpoint"]) for row in rows] == [("alive", f"{site.host}:7411")]
+
+
+def test_a_copy_on_the_same_machine_leaves_and_neither_votes() -> None:
     with that_met({"berlin": "DE", "paris": "FR", "rome": "IT"}) as (hub, paris, _):
         copy = copied(paris)
+        three = [hub, paris, copy]
         with running(copy):
-            check_named(hub, paris, copy.start().wait_ready())
+            copy.start().wait_ready()
+            for site in (paris, copy):
+                wait_for(partial(told, site), 90, f"{site.name} names it", three)
+                site.wait_for_log("duplicate identity")
+            waiting_copy(hub, copy)
+            assert "has left the mesh" not in told(paris)
+            assert copy.get("/1/status")["state"] in ("ready", "isolated")
+            wait_for(lambda: is_at(hub, "paris", paris), 60, "the original is the member", three)
+            for site in (paris, copy):
+                site.stop()
+                assert "Traceback" not in site.log(), site.log()
+            assert "has left the mesh" in told(copy.start().wait_ready())
+            checks = {row["check"]: row for row in copy.get("/1/doctor")["checks"]}
+        assert not votes(paris.start().wait_ready())
+        assert not checks["voting"]["ok"]
+        assert "duplicate identity" in checks["voting"]["evidence"]
+        assert "join it again with a new token" in checks["voting"]["evidence"]
 
 
-def check_named(hub: Daemon, paris: Daemon, copy: Daemon) -> None:
-    three = [hub, paris, copy]
-    for site in (paris, copy):
-        wait_for(partial(told, site), 90, f"{site.name} names it", three)
-        site.wait_for_log("duplicate identity")
-    # Others see two only while both are in the mesh, which may be less than a second.
-    wait_for(lambda: told(hub) or "has left" in told(paris), 90, "berlin names it", three)
-    # The later start stays; the earlier one serves its own applications only.
-    wait_for(lambda: "has left the mesh" in told(paris), 60, "the original leaves", three)
-    assert "has left the mesh" not in told(copy)
-    assert paris.get("/1/status")["state"] in ("ready", "isolated")
-    wait_for(lambda: hub.alive() >= {"berlin", "paris"}, 30, "the copy is the member", three)
-    rows = {row["name"]: row for row in hub.get("/1/members")["members"]}
-    wait_for(
-        lambda: {r["name"]: r for r in hub.get("/1/members")["members"]}["paris"]["endpoint"]
-        == f"{copy.host}:7411",
-        30, f"at its address {rows['paris']}", three,
-    )  # fmt: skip
-    for site in (paris, copy):  # neither votes, also after a restart
-        site.stop()
-        assert "Traceback" not in site.log(), site.log()
-    copy.start().wait_ready()
-    checks = {row["check"]: row for row in copy.get("/1/doctor")["checks"]}
-    assert not checks["voting"]["ok"]
-    assert "duplicate identity" in checks["voting"]["evidence"]
-    assert "join it again with a new token" in checks["voting"]["evidence"]
+def test_a_cloned_disk_becomes_a_new_site_and_a_moved_one_stays_the_old() -> None:
+    with that_met({"berlin": "DE", "paris": "FR"}) as (hub, paris):
+        paris.stop()
+        copy, moved = on_other_machine(copied(paris)), on_other_machine(copied(paris, "moved"))
+        with running(copy, moved):
+            moved.start().wait_ready()
+            wait_for(lambda: is_at(hub, "paris", moved), 60, "the moved disk is the site", [moved])
+            machine = waiting_copy(hub, copy.start().wait_ready())
+            assert (
+                "is taken"
+                in hub.cli("enrol", "accept", machine, "--name", "paris", ok=False).stderr
+            )
+            hub.cli("enrol", "accept", machine, "--name", "lyon")
+            wait_for(lambda: is_at(hub, "lyon", copy), 90, "the copy is a site", [copy])
+            assert is_at(hub, "paris", moved)
+            for site in (hub, moved, copy.wait_ready()):
+                assert votes(site)
+                assert not told(site)
+                assert "Traceback" not in site.log(), site.log()
+            assert not [*copy.state_dir.glob("replaced-1/identity/*.key")]

@@ -14,7 +14,6 @@ from nat_networks import NEEDS_ROUTERS, SHUT, Firewall, internet
 from network_scenarios import (
     all_meet,
     answers,
-    doubles,
     is_declared_dead,
     member,
     post,
@@ -239,25 +238,6 @@ def test_a_shop_is_restored_behind_another_router(net, sites):
     for caller in ("hub", "proxied"):
         answers(sites[caller], restored)
     assert member(hub, restored)["address"] == restored.machine.public
-
-
-@pytest.mark.parametrize("name", ["ordinary", "strict"])
-def test_two_copies_with_the_same_private_address_are_reported(net, sites, name):
-    original, firewall = sites[name], Firewall(tcp_ports=(443,) if name == "strict" else None)
-    copy = net.site(f"{name}2", net.shop(f"{name}2", firewall))
-    shutil.copytree(original.state_dir, copy.state_dir)
-    copy.name = name
-    both = [original, copy.start().wait_ready()]
-
-    def reasons(site):
-        return "; ".join(site.get("/1/status")["reasons"])
-
-    for site in (sites["hub"], original):
-        wait_for(lambda site=site: "duplicate identity" in reasons(site), 90, "it is told", both)
-    assert "neither leaves the mesh by itself" in original.cli("doctor", ok=False).stdout
-    original.crash()
-    sites[name] = copy
-    wait_for(lambda: doubles(sites["hub"], copy), 90, "the remaining one serves", [copy])
 
 
 def test_a_revoked_shop_is_shut_out_and_learns_why(sites):

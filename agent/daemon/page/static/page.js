@@ -23,6 +23,7 @@
 import { fromBase64, keyId, readKey, signBytes } from "./admin_key.js";
 import { SiteError, connect, request, requestLines } from "./connection.js";
 import * as datasets from "./datasets.js";
+import * as enrolment from "./enrolment.js";
 import * as flows from "./flows.js";
 import * as curves from "./history.js";
 import * as models from "./models.js";
@@ -39,8 +40,9 @@ const VIEWS = [
   ["training", "Training", training],
   ["flows", "Data flows", flows],
   ["upgrades", "Upgrades", upgrades],
+  ["add", "Add a site", enrolment],
 ];
-const FOR_ADMINS = ["datasets"]; // views of which nothing is left for others
+const FOR_ADMINS = ["datasets", "add"]; // views of which nothing is left for others
 const ROLES = { admin: "", viewer: "read-only " };
 const MESSAGE_MS = 8_000;
 const RETRY_MS = 3_000;

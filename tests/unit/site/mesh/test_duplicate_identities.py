@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from agent.foundation.ids import SiteId
 from agent.site.mesh.duplicate_identities import (
     CALL_AGAIN_S,
@@ -9,6 +11,7 @@ from agent.site.mesh.duplicate_identities import (
     REPORTED_MAX,
     DuplicateFinding,
     DuplicateIdentities,
+    make_mark,
 )
 from agent.wire.membership_records import Endpoint, SiteRecord
 
@@ -122,3 +125,37 @@ def test_reports_are_bounded() -> None:
         third.check_other(record(site), 0.0)
         assert third.check_other(record(site, mark=b"b" * 8), 0.0)
     assert len(third.reports(0.0)) == REPORTED_MAX
+
+
+def started(boot_epoch: int, moves: int, at_s: float) -> SiteRecord:
+    return record(boot_epoch=boot_epoch, mark=make_mark(moves, at_s, bytes))
+
+
+def leaves(own: SiteRecord, other: SiteRecord, *, is_live: bool) -> bool:
+    mine = DuplicateIdentities(ME, own.boot_epoch, own.mark)
+    return judged(mine.check_own(other, 0.0, HERE, is_live=is_live)).must_leave
+
+
+@pytest.mark.parametrize(
+    ("stays", "goes"),
+    [
+        pytest.param(started(5, 0, 100), started(6, 0, 200), id="the later start"),
+        pytest.param(started(9, 0, 100), started(4, 0, 200), id="an old snapshot"),
+        pytest.param(started(6, 0, 200), started(6, 1, 100), id="a copy that started first"),
+        pytest.param(started(5, 1, 200), started(70_000, 2, 100), id="a torn copy of a moved disk"),
+        pytest.param(
+            started(70_000, 0, 200), started(5, 0, 100), id="the machine before a restore"
+        ),
+        pytest.param(started(6, 1, 200), record(boot_epoch=5), id="an earlier release's rule"),
+    ],
+)
+def test_exactly_the_copy_leaves(stays: SiteRecord, goes: SiteRecord) -> None:
+    assert not leaves(stays, goes, is_live=True)
+    assert leaves(goes, stays, is_live=True)
+
+
+def test_a_copy_on_another_machine_leaves_without_meeting_its_original() -> None:
+    original, copy = started(6, 0, 200), started(6, 1, 100)
+    assert leaves(copy, original, is_live=False)
+    assert not leaves(original, copy, is_live=False)
+    assert not leaves(started(4, 1, 300), copy, is_live=False), "it may be its own past"

@@ -1,0 +1,138 @@
+"""``atoll enrol list``, ``accept`` and ``reject``: the machines that wait at the issuers."""
+
+import argparse
+import sys
+from typing import Any
+
+from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.output import abridged, clean, print_json, print_table, span
+from agent.cli.shared.site_questions import SiteAsker
+from agent.cli.trust.enrolment_keys import warn_of_issuers
+from agent.cli.trust.site_table import read_serials
+from agent.drivers.system.clock import wall_s
+from agent.foundation.errors import AtollError, NotFound, Unreachable, UsageError
+
+ID_DIGITS = 12
+NAMED_MAX = 5
+
+Row = dict[str, Any]
+
+
+def list_all(args: argparse.Namespace) -> int:
+    """Print the machines that wait."""
+    rows = [row for row in _waiting(args) if args.all or not row["is_rejected"]]
+    if args.json:
+        print_json({"machines": rows})
+        return 0
+    print_table(
+        ("machine", "serial", "MAC", "hardware", "host", "address", "key", "waits"),
+        [
+            (
+                row["machine"][:ID_DIGITS], row["serial"], row["mac"], row["hardware"], row["host"], row["address"],
+                row["key"], "rejected" if row["is_rejected"] else span(max(0.0, wall_s() - row["since"])),
+            )
+            for row in rows
+        ],
+        nothing="No machine waits.",
+        optional=("host", "MAC", "waits"),
+    )  # fmt: skip
+    if rows and sys.stdout.isatty():
+        print(
+            "Serial, MAC, hardware and host are what each machine says. Next: atoll enrol accept MACHINE --name NAME",
+            file=sys.stderr,
+        )
+    return 0
+
+
+def accept(args: argparse.Namespace) -> int:
+    """Accept one machine, or those of a table."""
+    table = vars(args)["from"]
+    if (args.machine is None) == (table is None):
+        raise UsageError("name one machine, or a table with --from", mend="see atoll enrol list")
+    if table is not None:
+        return _accept_many(args, read_serials(table))
+    done = _accept(args, _find(_waiting(args), args.machine), args.name)
+    if args.json:
+        print_json(done)
+    return 0
+
+
+def reject(args: argparse.Namespace) -> int:
+    """Take a machine off the list."""
+    row = _find(_waiting(args), args.machine)
+    done = SiteAsker(args, row["issuer"]).ask("reject", machine=row["machine"])
+    if args.json:
+        print_json(done)
+    else:
+        print(f"{clean(row['machine'][:ID_DIGITS])} is rejected; atoll enrol list --all shows it")
+    return 0
+
+
+def _accept(args: argparse.Namespace, row: Row, name: str | None) -> Row:
+    done = SiteAsker(args, row["issuer"]).ask(
+        "accept", machine=row["machine"], name=name, replace=args.replace
+    )
+    if not args.json:
+        print(
+            f"{clean(row['machine'][:ID_DIGITS])} joins as {clean(done['name'])} when it next asks"
+        )
+    return done
+
+
+def _accept_many(args: argparse.Namespace, names: dict[str, str]) -> int:
+    """``names``: by serial number. Machines that do not wait are no error, so the command can be repeated."""
+    rows = [row for row in _waiting(args) if not row["is_rejected"]]
+    accepted, absent, failed = [], [], []
+    for serial, name in names.items():
+        if not _matching(rows, serial):
+            absent.append(name)
+            continue
+        try:
+            accepted.append(_accept(args, _find(rows, serial), name))
+        except AtollError as error:
+            failed.append({"name": name, "error": str(error)})
+            print(f"{name} is not accepted: {clean(error)}", file=sys.stderr)
+    if args.json:
+        print_json({"accepted": accepted, "not_waiting": absent, "failed": failed})
+    elif absent:
+        print(f"not waiting: {abridged(absent, NAMED_MAX)}")
+    return 1 if failed else 0
+
+
+def _waiting(args: argparse.Namespace) -> list[Row]:
+    """The machines at all issuers that answer; each at the one that has heard it last."""
+    cluster = admin_client(args).get("/1/enrolment")
+    warn_of_issuers(cluster)
+    if not (issuers := [one["name"] for one in cluster["issuers"] if not one["problem"]]):
+        raise Unreachable("no issuer answers", mend="atoll trust lists them")
+    rows = [
+        row | {"issuer": name}
+        for name in issuers
+        for row in SiteAsker(args, name).ask("waiting")["machines"]
+    ]
+    latest = {row["machine"]: row for row in sorted(rows, key=lambda one: one["heard"])}
+    return sorted(latest.values(), key=lambda one: one["since"])
+
+
+def _matching(rows: list[Row], text: str) -> list[Row]:
+    """An id goes first: a machine could give another one's as its serial number."""
+    wanted = text.strip().lower()
+    by_id = [row for row in rows if len(wanted) >= ID_DIGITS and row["machine"].startswith(wanted)]
+    return by_id or [
+        row for row in rows if wanted and wanted in (row["serial"].lower(), row["mac"].lower())
+    ]
+
+
+def _find(rows: list[Row], text: str) -> Row:
+    found = _matching(rows, text)
+    if not found:
+        raise NotFound(f"no machine {text[:80]!r} waits", mend="atoll enrol list shows who does")
+    if len(found) > 1:
+        raise UsageError(
+            f"{len(found)} machines call themselves {text[:80]!r}",
+            why=abridged(
+                [f"{row['machine'][:ID_DIGITS]} at {row['address']}" for row in found], NAMED_MAX
+            ),
+            mend="one may be posing as the other: give the id that `journalctl -u atoll-join` shows on the right one",
+        )
+    return found[0]

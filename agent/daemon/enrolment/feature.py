@@ -1,0 +1,41 @@
+"""Wires the enrolment of other machines, and of this one if it is a copy."""
+
+from dataclasses import dataclass
+
+import orjson
+
+from agent.daemon.api.json_bodies import Json
+from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.enrolment import overview
+from agent.daemon.enrolment.copied_state import CopiedState
+from agent.daemon.enrolment.issuer import EnrolmentIssuer
+from agent.daemon.trust.join_server import JoinServer
+from agent.site.site_events_and_effects import MeshLeft
+
+
+@dataclass(kw_only=True, eq=False, repr=False)
+class EnrolmentFeature(Feature):
+    """With the part that the mesh port uses."""
+
+    issuer: EnrolmentIssuer
+
+
+async def wire_enrolment(core: Core, joining: JoinServer, state: CopiedState) -> EnrolmentFeature:
+    """Call it before the site's machine starts: a copy must not send anything."""
+
+    async def ask(name: str, question: str, arguments: Json) -> Json:
+        return await core.questions.ask(name, question, orjson.dumps(arguments))
+
+    async def enrol_if_copy() -> None:
+        await core.effect_runner.has_left.wait()
+        await state.enrol()
+        core.lifecycle.restart()
+
+    if state.is_copy:
+        core.effect_runner.perform(MeshLeft(core.site.duplicates.stay_out()))
+    issuer = EnrolmentIssuer(core.site, joining, core.store, ask)
+    await issuer.load()
+    return EnrolmentFeature(
+        routes=overview.routes(core.site, issuer, ask), questions=issuer.questions(),
+        member_questions=issuer.member_questions(), tasks=[issuer.keep_copying, enrol_if_copy], issuer=issuer,
+    )  # fmt: skip

@@ -1,0 +1,325 @@
+"""Answers machines that ask to be enrolled, and the admins who decide about them.
+
+Before an issuer admits a machine, it asks the other issuers what they have admitted. The limit of a key is therefore exact
+while they reach each other. One that does not answer is passed over: sites must be able to open during an outage.
+"""
+
+import asyncio
+import logging
+import os
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import asdict, replace
+from typing import Any
+
+from agent.daemon.api.json_bodies import Json, read_hex
+from agent.daemon.core.site_questions import CHALLENGE, QuestionHandler
+from agent.daemon.core.store_queries import read_rows
+from agent.daemon.trust.join_server import JoinServer
+from agent.drivers.database.store import Store
+from agent.drivers.mesh.routes import JOIN_BODY_BYTES_MAX
+from agent.drivers.system.clock import wall, wall_s
+from agent.foundation.database_write_requests import Put
+from agent.foundation.errors import AtollError, Busy, Malformed, Refused, Unreachable, UsageError
+from agent.foundation.ids import ID_BYTES, SiteId, short
+from agent.identity.certificates import EXPIRED_GRACE, Identity, verify_passport
+from agent.identity.enrolment.admissions import Admission, Admissions, Terms
+from agent.identity.enrolment.requests import (
+    ADDRESSES_MAX,
+    EnrolReply,
+    EnrolRequest,
+    check_request,
+)
+from agent.identity.enrolment.waiting_machines import WaitingMachines
+from agent.membership.member_addresses import addresses_of, is_hidden
+from agent.site.site import Site
+from agent.wire.catalog_documents import EnrolmentKey, key_of
+from agent.wire.messagepack_codec import pack, unpack
+
+ROWS = "enrolled "
+"""Begins the keys of admissions in the table ``meta``."""
+ADMISSIONS = "admissions"
+PAGE = 2000
+"""Admissions in one answer, of about 300 bytes each."""
+PAGES_MAX = 50
+ASK_S = 5.0
+"""Time for another issuer's answer; a machine's connection lasts 20 s."""
+COPY_EVERY_S = 60.0
+"""How often issuers copy each other's admissions while a key can be used."""
+
+_log = logging.getLogger("atoll.joining")
+
+Ask = Callable[[str, str, Json], Awaitable[Json]]
+"""Asks the site of this name a question that every member may ask."""
+
+
+class EnrolmentIssuer:
+    """At a site that is no issuer, it only names the issuers."""
+
+    def __init__(self, site: Site, joining: JoinServer, store: Store, ask: Ask) -> None:
+        self._site, self._joining, self._store, self._ask = site, joining, store, ask
+        self._admissions, self._waiting = Admissions(), WaitingMachines()
+        self._lock = asyncio.Lock()
+        self._under_way: list[Admission] = []
+        self._run = os.urandom(8).hex()
+        """Tells other issuers that the positions in ``Admissions.in_order`` are new."""
+        self._copied: dict[str, Json] = {}
+        """How far each other issuer's admissions were copied."""
+
+    async def load(self) -> None:
+        """Read the admissions from the database."""
+        query = "SELECT value FROM meta WHERE key LIKE ?"
+        rows = await read_rows(self._store, query, f"{ROWS}%")
+        self._admissions = Admissions(unpack(Admission, row["value"]) for row in rows)
+
+    def issuers(self) -> dict[SiteId, str]:
+        """Names of the known issuers."""
+        site = self._site
+        known = (site.identities.get(SiteId(one.site)) for one in site.trust.holders().values())
+        found = {one.site: one.claims.name for one in known if one is not None}
+        return found | ({site.me: site.identity.claims.name} if self._joining.is_issuer else {})
+
+    def addresses(self) -> tuple[tuple[str, int], ...]:
+        """Where issuers can be called; every issuer's best address comes before the second best of any."""
+        members, lists = self._site.swim.members(), []
+        for site in self.issuers():
+            if site == self._site.me:
+                lists.append((is_hidden(self._site.swim.record), self._joining.seeds))
+            elif member := members.get(site):
+                own = tuple((one.host, one.port) for one in addresses_of(member.record))
+                lists.append((is_hidden(member.record), own))
+        ranked = sorted(
+            (is_closed, rank, one) for is_closed, own in lists for rank, one in enumerate(own)
+        )
+        return tuple(dict.fromkeys(one for *_, one in ranked))[:ADDRESSES_MAX]
+
+    # --- machines --------------------------------------------------------------------------------
+    async def answer(self, body: bytes, address: str) -> bytes:
+        """The packed reply to a packed request from ``address``.
+
+        Raises:
+            Malformed: not a request.
+            AtollError: the machine cannot be enrolled, or cannot wait; says why.
+        """
+        request = unpack(EnrolRequest, body, JOIN_BODY_BYTES_MAX)
+        machine = check_request(self._site.me, request)
+        if self._site.duplicates.state == "left":
+            raise Refused("this site has left the mesh")
+        if request.is_probe:
+            return pack(
+                EnrolReply("runs" if await self._runs(self._original(request)) else "silent")
+            )
+        terms = self._terms(request)
+        if not self._joining.is_issuer:
+            return pack(EnrolReply("elsewhere", issuers=self.addresses()))
+        if self._site.identities.is_gone(machine):
+            raise Refused(
+                "this key is revoked or retired", mend="empty the identity folder for a new key"
+            )
+        admission = self._to_collect(terms, machine)
+        if admission is None and terms.accepts_all:
+            try:
+                admission = await self._admit(machine, terms, terms.automatic_name(machine))
+            except Busy:
+                return pack(EnrolReply("waiting"))
+        if admission is None:
+            return pack(self._wait(machine, request, terms, address))
+        self._waiting.remove(machine)
+        claims = terms.claims(self._site.trust.cluster, admission.name, request.gossip_public_key)
+        unseen = self._admissions.named(admission.name, wall_s()) if admission.replaces else []
+        credentials = self._joining.credentials(request, claims, [one.site for one in unseen])
+        return pack(EnrolReply("admitted", issuers=self.addresses(), credentials=credentials))
+
+    def _wait(
+        self, machine: SiteId, request: EnrolRequest, terms: Terms, address: str
+    ) -> EnrolReply:
+        self._admissions.require_room(terms, machine)
+        now_s = wall_s()
+        waiting = self._waiting.heard(machine, request, terms, address, now_s)
+        if waiting.since_s == now_s:
+            _log.info("machine %s (%s) waits to be accepted", short(machine), terms.title)
+        again_s = self._waiting.again_s(waiting)
+        return EnrolReply("rejected" if waiting.is_rejected else "waiting", again_s, self.addresses())
+
+    def _terms(self, request: EnrolRequest) -> Terms:
+        """Raises ``Refused`` if the request's key admits nobody now."""
+        if request.original is not None:
+            return Terms.of_copy(self._original(request))
+        catalog, trust = self._site.catalog, self._site.trust
+        for key in catalog.of_kind(EnrolmentKey):
+            entry = catalog.get(key_of(key))
+            if key.public_key == request.key and entry and entry.document.author in trust.admins():
+                if trust.jurisdictions and key.jurisdiction not in trust.jurisdictions:
+                    raise Refused(f"new sites may no longer be in {key.jurisdiction}")
+                return Terms.of_key(key, wall_s())
+        raise Refused(
+            "this site knows no such enrolment key",
+            why="it has not arrived here yet, another key has its name now, or its admin was removed",
+            mend="atoll enrol key list shows the keys",
+        )
+
+    def _original(self, request: EnrolRequest) -> Identity:
+        """The site whose key has signed the request."""
+        if request.original is None:
+            raise Refused("the request names no site")
+        trust = self._site.trust
+        original = verify_passport(
+            request.original, trust.root, wall(), trust.reasons(), grace=EXPIRED_GRACE
+        )
+        if original.public_key.public_bytes_raw() != request.key:
+            raise Refused(f"the request is not signed by {original.claims.name}")
+        self._site.identities.require_current(original)
+        return original
+
+    async def _runs(self, original: Identity) -> bool:
+        """Whether a process with this site's key answers now.
+
+        Raises:
+            NotFound: this site has not heard of it.
+        """
+        if original.site == self._site.me:
+            return True
+        try:
+            answer = await self._ask(original.claims.name, CHALLENGE, {})
+        except Unreachable:
+            return False
+        return answer.get("site") == original.site.hex()
+
+    def _to_collect(self, terms: Terms, machine: SiteId) -> Admission | None:
+        found = self._admissions.to_collect(terms.key, machine, wall_s())
+        if found and not found.replaces and self._joining.sites_named(found.name) - {machine}:
+            return None  # a site has joined under that name since
+        return found
+
+    async def _admit(
+        self, machine: SiteId, terms: Terms, name: str, *, replaces: bool = False
+    ) -> Admission:
+        """Decide, and store the admission; raises as ``Admissions.check``."""
+        if name == self._site.identity.claims.name:
+            raise Refused(f"the name {name} is this issuer's own", mend="choose another name")
+        async with self._lock:
+            wanted = Admission(terms.key, machine, name, wall_s(), replaces)
+            self._admissions.check(wanted, terms, self._holders(wanted))
+            self._under_way = [wanted]
+            try:
+                elsewhere = await self._copy_admissions()
+                self._admissions.check(wanted, terms, self._holders(wanted), elsewhere)
+                await self._record([wanted])
+            finally:
+                self._under_way = []
+        return wanted
+
+    def _holders(self, wanted: Admission) -> set[SiteId]:
+        admitted = (one.site for one in self._admissions.named(wanted.name, wanted.at_s))
+        living = {one for one in admitted if not self._site.identities.is_gone(one)}
+        return (living | self._joining.sites_named(wanted.name)) - {wanted.site}
+
+    async def _record(self, admissions: list[Admission]) -> None:
+        await self._store.commit(
+            [
+                Put("meta", {"key": f"{ROWS}{one.key.hex()} {one.site.hex()}", "value": pack(one)})
+                for one in admissions
+            ]
+        )
+        for one in admissions:
+            self._admissions.add(one)
+
+    # --- other issuers ---------------------------------------------------------------------------
+    async def keep_copying(self) -> None:
+        """Keep up with the other issuers, so that the limit still holds when one of them is lost."""
+        while True:
+            await asyncio.sleep(COPY_EVERY_S)
+            if self._joining.is_issuer and any(
+                key.is_active and wall_s() < key.expires_at_s
+                for key in self._site.catalog.of_kind(EnrolmentKey)
+            ):
+                async with self._lock:
+                    await self._copy_admissions()
+
+    async def _copy_admissions(self) -> list[Admission]:
+        """Store the admissions of the issuers that answer; returns those that they are deciding."""
+        others = [name for site, name in self.issuers().items() if site != self._site.me]
+        under_way = []
+        for made, deciding in await asyncio.gather(*map(self._admissions_of, others)):
+            if news := [
+                replace(one, is_own=False) for one in made if self._admissions.is_news(one)
+            ]:
+                await self._record(news)
+            under_way += deciding
+        return under_way
+
+    async def _admissions_of(self, name: str) -> tuple[list[Admission], list[Admission]]:
+        made: list[Admission] = []
+        deciding: list[Admission] = []
+        try:
+            for _ in range(PAGES_MAX):
+                async with asyncio.timeout(ASK_S):
+                    answer = await self._ask(name, ADMISSIONS, self._copied.get(name, {}))
+                page, deciding = _unpacked(answer, "made"), _unpacked(answer, "under_way")
+                made += page
+                self._copied[name] = {"run": answer.get("run"), "after": answer.get("after")}
+                if len(page) < PAGE:
+                    break
+        except (AtollError, TimeoutError) as error:
+            _log.debug("the issuer %s does not tell its admissions: %s", name, error)
+        return made, deciding
+
+    async def _tell_admissions(self, arguments: Mapping[str, Any], _: str) -> Json:
+        after = arguments.get("after")
+        if arguments.get("run") != self._run or type(after) is not int or after < 0:
+            after = 0
+        page = self._admissions.in_order[after : after + PAGE]
+        return {
+            "run": self._run, "after": after + len(page), "made": [pack(one).hex() for one in page],
+            "under_way": [pack(one).hex() for one in self._under_way],
+        }  # fmt: skip
+
+    async def _tell_counts(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
+        keys = self._site.catalog.of_kind(EnrolmentKey)
+        return {"used": {key.name: self._admissions.used[key.public_key] for key in keys}}
+
+    # --- admins ----------------------------------------------------------------------------------
+    def member_questions(self) -> dict[str, QuestionHandler]:
+        """What every member may ask."""
+        return {ADMISSIONS: self._tell_admissions, "enrolled": self._tell_counts}
+
+    def questions(self) -> dict[str, QuestionHandler]:
+        """What only admins may ask: with a serial number, a thief of the key could pose as that machine."""
+        return {"waiting": self._list, "accept": self._accept, "reject": self._reject}
+
+    async def _list(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
+        rows = [
+            {
+                "machine": site.hex(), **asdict(one.request.machine.printable()), "address": one.address,
+                "key": one.terms.title, "names": one.terms.names, "region": one.terms.place.region,
+                "tier": one.terms.place.tier, "jurisdiction": one.terms.place.jurisdiction,
+                "since": one.since_s, "heard": one.heard_s, "is_rejected": one.is_rejected,
+                "issuer": self._site.identity.claims.name,
+            }
+            for site, one in self._waiting.listed(wall_s()).items()
+        ]  # fmt: skip
+        return {"machines": rows}
+
+    async def _accept(self, arguments: Mapping[str, Any], by: str) -> Json:
+        """``machine``, and perhaps ``name`` and ``replace`` -> ``name``."""
+        machine = SiteId(read_hex(arguments.get("machine"), ID_BYTES, "machine"))
+        terms = self._terms(self._waiting.get(machine, wall_s()).request)
+        name = arguments.get("name") or terms.automatic_name(machine)
+        if not isinstance(name, str):
+            raise UsageError("name: expected text")
+        await self._admit(machine, terms, name, replaces=arguments.get("replace") is True)
+        self._waiting.remove(machine)
+        _log.info("machine %s (%s) is accepted as %s by %s", short(machine), terms.title, name, by)
+        return {"machine": machine.hex(), "name": name}
+
+    async def _reject(self, arguments: Mapping[str, Any], by: str) -> Json:
+        machine = SiteId(read_hex(arguments.get("machine"), ID_BYTES, "machine"))
+        self._waiting.get(machine, wall_s()).is_rejected = True
+        _log.info("machine %s is rejected by %s", short(machine), by)
+        return {"machine": machine.hex()}
+
+
+def _unpacked(answer: Json, key: str) -> list[Admission]:
+    try:
+        return [unpack(Admission, bytes.fromhex(one)) for one in answer[key][:PAGE]]
+    except (KeyError, TypeError, ValueError):
+        raise Malformed("the answer holds no admissions") from None

@@ -1,0 +1,57 @@
+"""``GET /1/enrolment``: the cluster's enrolment keys and issuers. It holds no secret."""
+
+import asyncio
+
+from aiohttp import web
+
+from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.many_sites import answer_of
+from agent.daemon.enrolment.issuer import Ask, EnrolmentIssuer
+from agent.drivers.system.clock import wall_s
+from agent.foundation.errors import AtollError
+from agent.identity.jurisdiction_parsing import zones_of
+from agent.site.site import Site
+from agent.wire.catalog_documents import EnrolmentKey
+
+
+def routes(site: Site, issuer: EnrolmentIssuer, ask: Ask) -> list[web.RouteDef]:
+    """Routes of this module, for ``AdminServer.start``."""
+
+    async def show(_: web.Request) -> web.Response:
+        names = sorted(issuer.issuers().values())
+        answers = await asyncio.gather(
+            *(answer_of(name, lambda one: ask(one, "enrolled", {})) for name in names)
+        )
+        counts = [one.get("used") for one in answers if not isinstance(one, AtollError)]
+        trust = site.trust
+        return answer(
+            {
+                "cluster": trust.cluster.hex(),
+                "addresses": issuer.addresses(),
+                "jurisdictions": trust.jurisdictions,
+                "zones": zones_of(trust.jurisdictions, trust.groups),
+                "issuers": [
+                    {"name": name, "problem": str(one) if isinstance(one, AtollError) else ""}
+                    for name, one in zip(names, answers, strict=True)
+                ],
+                "keys": [_row(key, counts) for key in site.catalog.of_kind(EnrolmentKey)],
+            }
+        )
+
+    return [web.get("/1/enrolment", show)]
+
+
+def _row(key: EnrolmentKey, counts: list[object]) -> Json:
+    told = (one.get(key.name) for one in counts if isinstance(one, dict))
+    used = max((one for one in told if type(one) is int), default=None)
+    if not key.is_active:
+        state = "revoked"
+    elif wall_s() > key.expires_at_s:
+        state = "expired"
+    else:
+        state = "used up" if (used or 0) >= key.limit else "valid"
+    return {
+        "name": key.name, "state": state, "used": used, "limit": key.limit, "expires_at": key.expires_at_s,
+        "names": key.names, "region": key.region, "tier": key.tier, "jurisdiction": key.jurisdiction,
+        "roles": key.roles, "accepts_all": key.accepts_all,
+    }  # fmt: skip

@@ -1,0 +1,195 @@
+// Add a site: accept a machine that waits, or create a join token. Both are questions to the issuers, which only admins may ask.
+
+import { keyId } from "./admin_key.js";
+import { badge, day, duration, element, explanation, setText, table } from "./elements.js";
+
+const ASK_EVERY_MS = 5_000;
+const ID_DIGITS = 12;
+const TIERS = ["edge", "regional", "core"];
+const LIFETIMES = [
+  [3_600, "1 hour"],
+  [86_400, "1 day"],
+  [604_800, "7 days"],
+];
+
+const labelled = (title, control) => element("span", { class: "choose" }, element("label", { for: control.id }, title), control);
+const textField = (id, more) => element("input", { type: "text", id, required: true, autocomplete: "off", autocapitalize: "none", spellcheck: "false", ...more });
+const select = (id, options) => element("select", { id }, options.map(([value, title]) => element("option", { value }, title)));
+const panel = (title, ...parts) => element("section", { class: "panel stack" }, element("h2", {}, title), ...parts);
+const placeOf = (row) => `${row.region}, ${row.tier}, ${row.jurisdiction}`;
+const submitting = (action) => (event) => (event.preventDefault(), action());
+
+export function mount(root, site) {
+  let issuers = null; // names of those that answer, this site first
+  const problem = element("p", { class: "problem", role: "alert" });
+  const waiting = waitingMachines(site, () => issuers);
+  const keys = table({
+    caption: "Enrolment keys",
+    key: (row) => row.name,
+    empty: "There is no enrolment key.",
+    columns: [
+      { title: "Key", value: (row) => row.name },
+      { title: "State", value: (row) => row.state, show: (row) => badge(row.state === "valid" ? "good" : "off", row.state) },
+      { title: "Machines", value: (row) => row.used, show: (row) => `${row.used ?? "?"} of ${row.limit}`, numeric: true },
+      { title: "Expires", value: (row) => row.expires_at, show: (row) => day(row.expires_at) },
+      { title: "Names", value: (row) => row.names },
+      { title: "Place", value: placeOf },
+    ],
+  });
+  const how = element("p", { class: "hint" }, "For many machines, put a key from ", element("code", {}, "atoll enrol key create"), " into their image. Each machine then waits here.");
+  root.append(element("div", { class: "stack" }, problem, waiting.element, tokenForm(site, () => issuers), panel("Enrolment keys", how, keys.element)));
+
+  site.follow("/1/enrolment", (answer, error) => {
+    if (!answer) return setText(problem, explanation(error));
+    const isFirst = !issuers;
+    issuers = answer.issuers.filter((one) => !one.problem).map((one) => one.name).sort((a, b) => (b === site.name) - (a === site.name));
+    setText(problem, answer.issuers.filter((one) => one.problem).map((one) => `The issuer ${one.problem}.`).join(" "));
+    keys.update(answer.keys);
+    return isFirst && waiting.refresh();
+  });
+  const timer = setInterval(() => document.hidden || waiting.refresh(), ASK_EVERY_MS);
+  return () => clearInterval(timer);
+}
+
+function waitingMachines(site, issuers) {
+  let [chosen, asked, isAsking] = [null, 0, false];
+  const button = (title, row, action) => element("button", { type: "button", "aria-label": `${title} ${row.machine.slice(0, ID_DIGITS)}`, "data-issuer": row.issuer, onclick: () => action(row) }, title);
+  const rows = table({
+    caption: "Machines that wait",
+    key: (row) => row.machine,
+    sortBy: 5,
+    empty: "No machine waits.",
+    columns: [
+      { title: "Machine", value: (row) => row.machine.slice(0, ID_DIGITS) },
+      { title: "Serial number", value: (row) => row.serial || row.mac },
+      { title: "Hardware", value: (row) => [row.host, row.hardware].filter(Boolean).join(": ") },
+      { title: "Address", value: (row) => row.address },
+      { title: "Key", value: (row) => row.key },
+      { title: "Waits", value: (row) => row.since, show: (row) => duration(Math.max(0, row.heard - row.since)), numeric: true },
+      { title: "Decision", value: () => "", show: (row) => element("span", { class: "bar" }, button("Accept", row, choose), button("Reject", row, reject)) },
+    ],
+  });
+  const problem = element("p", { class: "problem", role: "alert" });
+  const unlock = element("button", { type: "button", hidden: true, onclick: () => refresh(true) }, "Show them with your admin key");
+  const about = element("span");
+  const name = textField("machine-name");
+  const replace = element("input", { type: "checkbox", id: "machine-replaces" });
+  const form = element(
+    "form",
+    { class: "bar", hidden: true, onsubmit: submitting(() => site.attempt(accept)) },
+    about,
+    labelled("Name", name),
+    labelled("Replace the site of that name", replace),
+    element("button", { type: "submit", class: "primary" }, "Accept"),
+    element("button", { type: "button", onclick: () => (form.hidden = true) }, "Cancel"),
+  );
+
+  /** Nobody is asked for a key file unless they have clicked. */
+  async function refresh(isAsked = false) {
+    const names = issuers();
+    if (!names || (isAsking && !isAsked)) return;
+    const maySign = isAsked || site.signsHere() || keyId() || names.every((one) => one === site.name);
+    unlock.hidden = Boolean(maySign);
+    if (!maySign) return;
+    const mine = (asked += 1);
+    isAsking = true;
+    try {
+      const { answers, missing } = await site.askAll(names, "waiting", {}, () => true);
+      if (mine !== asked) return;
+      const heard = answers.flatMap((one) => one.machines).sort((a, b) => a.heard - b.heard);
+      rows.update([...new Map(heard.map((one) => [one.machine, one])).values()].filter((one) => !one.is_rejected), isAsked);
+      setText(problem, missing.map(([, error]) => explanation(error)).join(" "));
+    } catch (error) {
+      setText(problem, explanation(error));
+    } finally {
+      isAsking = false;
+    }
+  }
+
+  function choose(row) {
+    chosen = row;
+    setText(about, `${row.machine.slice(0, ID_DIGITS)} at ${row.address} becomes a site in ${placeOf(row)}.`);
+    [name.value, replace.checked, form.hidden] = [row.names.split("*")[0], false, false];
+    name.focus();
+  }
+
+  async function accept() {
+    const [row, wanted] = [chosen, name.value.trim()];
+    if (replace.checked && !(await site.confirm(`Replace ${wanted}?`, "Replace", "The site that has this name is shut out permanently."))) return;
+    await site.ask(row.issuer, "accept", { machine: row.machine, name: wanted, replace: replace.checked });
+    form.hidden = true;
+    site.tell(`${wanted} joins when it next asks.`);
+    await refresh(true);
+  }
+
+  const reject = (row) =>
+    site.attempt(async () => {
+      await site.ask(row.issuer, "reject", { machine: row.machine });
+      form.hidden ||= chosen.machine === row.machine;
+      site.tell(`${row.machine.slice(0, ID_DIGITS)} is rejected.`);
+      await refresh(true);
+    });
+
+  const caution = element("p", { class: "hint" }, "Serial number and hardware are what each machine says. Only its address was seen by the issuer.");
+  return { element: panel("Machines that wait", caution, element("div", {}, unlock), problem, form, rows.element), refresh };
+}
+
+function tokenForm(site, issuers) {
+  const fields = {
+    name: textField("site-name", { placeholder: "shop-8" }),
+    region: textField("site-region", { placeholder: "south" }),
+    tier: select("site-tier", TIERS.map((one) => [one, one])),
+    jurisdiction: textField("site-jurisdiction", { placeholder: "FR", size: 6 }),
+  };
+  const lifetime = select("token-lifetime", LIFETIMES);
+  const problem = element("p", { class: "problem", role: "alert" });
+  const result = element("div", { class: "stack", role: "status" });
+
+  /** A token of an issuer that cannot be called works only in its own network, so the others are asked too. */
+  async function tokenFor(wanted) {
+    let [best, failure] = [null, new Error("No issuer answers")];
+    for (const issuer of issuers() ?? []) {
+      try {
+        const made = await site.ask(issuer, "token", wanted);
+        if (!made.warning) return made;
+        best ??= made;
+      } catch (error) {
+        if (!error.status) throw error; // the admin has cancelled, or this site is gone
+        failure = error;
+      }
+    }
+    return best ?? Promise.reject(failure);
+  }
+
+  async function create() {
+    const wanted = Object.fromEntries(Object.entries(fields).map(([key, control]) => [key, control.value.trim()]));
+    setText(problem, "");
+    result.replaceChildren();
+    try {
+      const { members } = await site.get("/1/members");
+      const why = "A machine that joins with this token replaces that site permanently.";
+      if (members.some((one) => one.name === wanted.name) && !(await site.confirm(`There is a site ${wanted.name} already`, "Create the token", why))) return;
+      const { token, warning } = await tokenFor({ ...wanted, ttl_s: Number(lifetime.value) });
+      const command = element("pre", { class: "token", tabindex: "0" }, `atoll join ${token}`);
+      const copy = () => site.attempt(async () => (await navigator.clipboard.writeText(command.textContent), site.tell("Copied.")));
+      result.append(
+        element("p", {}, `Install Atoll on the machine that will be ${wanted.name}, and run this there. It works once, and is shown only now.`),
+        command,
+        element("div", {}, element("button", { type: "button", onclick: copy }, "Copy")),
+      );
+      setText(problem, warning);
+    } catch (error) {
+      setText(problem, explanation(error));
+    }
+  }
+
+  const titles = { name: "Name", region: "Region", tier: "Tier", jurisdiction: "Jurisdiction" };
+  const form = element(
+    "form",
+    { class: "bar", onsubmit: submitting(create) },
+    Object.entries(fields).map(([key, control]) => labelled(titles[key], control)),
+    labelled("Valid for", lifetime),
+    element("button", { type: "submit", class: "primary" }, "Create a token"),
+  );
+  return panel("One machine, with a token", form, problem, result);
+}

@@ -1,0 +1,44 @@
+"""Cloned disks on machines behind different routers, which cannot call each other. Only ``make prove`` runs it."""
+
+import shutil
+
+import pytest
+from daemon_cluster import wait_for
+from nat_networks import NEEDS_ROUTERS, Firewall, internet
+from network_scenarios import member
+
+from tests.effort import PROVES
+
+__test__ = PROVES
+pytestmark = [*NEEDS_ROUTERS, pytest.mark.timeout(400)]
+
+
+@pytest.mark.parametrize("starts_first", ["original", "copy"])
+def test_the_original_stays_and_the_copy_is_enrolled(starts_first):
+    with internet() as net:
+        cloud, firewall = net.cloud("hub"), Firewall(tcp_ports=(443,))
+        net.name("hub.example.org", cloud)
+        hub = net.site("hub", cloud, listen='announce = ["hub.example.org"]\nmesh_port = 443')
+        hub.found()
+        original = net.site("shop", net.shop("shop")).join(hub)
+        copy = net.site("copy", net.shop("copy", firewall))
+        every = [hub, original, copy]
+
+        def is_at(site):
+            row = member(hub, site)
+            return row["status"] == "alive" and row["address"] == site.machine.public
+
+        wait_for(lambda: is_at(original), 60, "it is a member", every)
+        original.stop()
+        shutil.copytree(original.state_dir, copy.state_dir)
+        copy.name = "shop"
+        first, second = (original, copy) if starts_first == "original" else (copy, original)
+        first.start().wait_ready()
+        wait_for(lambda: is_at(first), 60, "the first is the member", every)
+        second.start().wait_ready()
+        (row,) = wait_for(lambda: hub.admin.post("/1/sites/-/waiting")["machines"], 90, "one asks", every)  # fmt: skip
+        assert (row["key"], row["address"]) == ("copy of shop", copy.machine.public)
+        hub.cli("enrol", "accept", row["machine"], "--name", "shop-2")
+        copy.name = "shop-2"
+        wait_for(lambda: is_at(copy) and is_at(original), 90, "both are members", every)
+        assert ("duplicate identity" in original.log()) == (starts_first == "copy")
