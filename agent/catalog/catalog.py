@@ -25,6 +25,7 @@ from agent.wire.catalog_documents import (
     Deployment,
     Document,
     EnrolmentKey,
+    FleetSettings,
     Job,
     Key,
     ModelVersion,
@@ -411,7 +412,15 @@ def _require_names(body: Body) -> None:
             names = [body.model, body.version]
         case Job():
             names = [body.id, body.recipe, body.dataset, *([body.publish] if body.publish else [])]
-        case Policy() | Scope() | Submitter() | Release() | EnrolmentKey() | UnknownDocument():
+        case (
+            Policy()
+            | Scope()
+            | Submitter()
+            | Release()
+            | EnrolmentKey()
+            | FleetSettings()
+            | UnknownDocument()
+        ):
             names = [body.kind, body.name]
         case _:
             assert_never(body)

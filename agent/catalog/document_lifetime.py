@@ -13,6 +13,7 @@ from agent.wire.catalog_documents import (
     Deployment,
     Document,
     EnrolmentKey,
+    FleetSettings,
     Job,
     ModelVersion,
     Policy,
@@ -29,7 +30,7 @@ def is_in_use(body: Body) -> bool:
     match body:
         case ModelVersion():
             return not body.is_retired
-        case Deployment() | Policy() | Scope() | Submitter() | EnrolmentKey():
+        case Deployment() | Policy() | Scope() | Submitter() | EnrolmentKey() | FleetSettings():
             return body.is_active
         case Job():
             return False  # jobs end by themselves

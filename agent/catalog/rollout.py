@@ -300,7 +300,7 @@ class SiteRollout:
         """Update a site that is trying or has passed."""
         gate, reason = self._gate(terms, here)
         if gate is not Gate.NONE:
-            failed = Stage.ALONE if _has_ended(peers.values()) else Stage.FAILED
+            failed = Stage.ALONE if has_ended_at_most(peers.values()) else Stage.FAILED
             return RolloutState(failed, gate, reason[:REASON_CHARS_MAX])
         if self.state.stage is Stage.TRYING:
             return self._next_while_trying(terms, here, now)
@@ -462,7 +462,7 @@ def _is_awaited(peer: RolloutPeer) -> bool:
     return peer.presence != "away" and peer.stage not in (Stage.UNABLE, Stage.ALONE)
 
 
-def _has_ended(peers: Iterable[RolloutPeer]) -> bool:
+def has_ended_at_most(peers: Iterable[RolloutPeer]) -> bool:
     """Whether most live sites have ended the rollout, so that a failure concerns this site only."""
     living = [peer for peer in peers if _is_awaited(peer)]
     return 2 * sum(peer.stage is Stage.ENDED for peer in living) > len(living) + 1

@@ -18,25 +18,46 @@
     models = ["scan-*"]
     answer_in = ["EU"]
 
+    [settings.shops]
+    tiers = ["edge"]
+    serving.slots = 32
+
 Jobs are not part of it: each is submitted once with its own id (``atoll job submit``).
 """
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, fields
 from types import MappingProxyType
 from typing import Annotated, Any, Literal
 
+from agent.catalog.settings_documents import packed_values, values_of
+from agent.foundation.errors import ConfigError, Malformed
 from agent.foundation.ids import Digest
-from agent.foundation.toml_reading import Between, Each, Keys, LengthLimit, Matches, read_toml
+from agent.foundation.toml_reading import (
+    Between,
+    Each,
+    Keys,
+    LengthLimit,
+    Matches,
+    Problem,
+    counted,
+    keys_of,
+    listed,
+    parse_toml,
+    read_table,
+)
 from agent.foundation.valid_name_patterns import JURISDICTION, MODEL, NAME, SCOPE
 from agent.wire.catalog_documents import (
     COLUMN_CHARS_MAX,
     COLUMNS_MAX,
+    HEALTHY_S,
     PATIENCE_S,
+    PRIORITY_MAX,
     Body,
     Deployment,
+    FleetSettings,
     Job,
     Key,
     ModelVersion,
@@ -53,6 +74,7 @@ from agent.wire.limits import (
     GOLDEN_CHARS_MAX,
     MEMBERS_MAX,
     MODEL_FILES_MAX,
+    SETTINGS_CHARS_MAX,
     UPSTREAM_CHARS_MAX,
 )
 
@@ -204,6 +226,39 @@ class SubmitterTable:
     is_active: bool = True
 
 
+@dataclass(frozen=True, slots=True)
+class SettingsRolloutTable:
+    """``[settings.NAME.rollout]``, with the gates that upgrades have."""
+
+    waves: Annotated[tuple[float, ...], LengthLimit(8), Each(Between(0.0, 100.0)), ascending] = (
+        5.0, 25.0, 100.0,
+    )  # fmt: skip
+    observe_s: Annotated[float, Between(1.0, 604_800.0)] = 60.0
+    healthy_s: Annotated[float, Between(1.0, 604_800.0)] = HEALTHY_S
+    error_rate_max: Annotated[float, Between(0.0, 1.0)] = 0.01
+    p99_ms_max: Annotated[float, Between(0.0, 1e6)] = 0.0
+    p99_ratio_max: Annotated[float, Between(0.0, 1000.0)] = 2.0
+    patience_s: Annotated[float, Between(0.0, 604_800.0)] = PATIENCE_S
+    is_paused: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class SettingsTable:
+    """``[settings.NAME]`` without its sections, which are those of ``atoll.toml``."""
+
+    sites: Annotated[tuple[str, ...], LengthLimit(MEMBERS_MAX), Each(_IS_NAME)] = ()
+    regions: Annotated[tuple[str, ...], LengthLimit(64), Each(_IS_NAME)] = ()
+    tiers: Annotated[tuple[Literal["edge", "regional", "core"], ...], LengthLimit(3)] = ()
+    jurisdictions: Places = ()
+    labels: Annotated[tuple[str, ...], LengthLimit(64), Each(_IS_NAME)] = ()
+    priority: Annotated[int, Between(-PRIORITY_MAX, PRIORITY_MAX)] = 0
+    is_active: bool = True
+    rollout: SettingsRolloutTable = SettingsRolloutTable()
+
+
+CheckSettings = Callable[[Mapping[str, Any]], Iterable[Problem]]
+"""Finds what is wrong with the sections of one ``[settings.NAME]``."""
+
 _JOB_KEYS_ADDED = (
     "is_paused", "begin_by_s", "end_by_s", "code", "best", "proximal", "round_s_max", "base",
     "precision", "wheels", "has_seed_zero", "sites_per_round", "publish_as",
@@ -230,19 +285,28 @@ class CatalogFile:
     submitter: Annotated[
         Mapping[str, SubmitterTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_NAME)
     ] = field(default_factory=lambda: MappingProxyType({}))
+    settings: Annotated[
+        Mapping[str, SettingsTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_NAME)
+    ] = field(default_factory=lambda: MappingProxyType({}))
 
 
-def read(text: str, source: str) -> dict[Key, Body]:
+def read(text: str, source: str, check: CheckSettings = lambda _: ()) -> dict[Key, Body]:
     """Parse a file into documents' bodies, models first.
 
     Args:
         text: TOML.
         source: its name, for errors.
+        check: for the settings of sites, which this package does not know.
 
     Raises:
         ConfigError: lists every problem with its line.
     """
-    file = read_toml(CatalogFile, text, source)
+    given = parse_toml(text, source)
+    sections = _take_sections(given)
+    file, problems = read_table(keys_of(CatalogFile), CatalogFile, given)
+    problems += _problems_of_sections(sections, check)
+    if file is None or problems:
+        raise ConfigError(f"{source} has {counted(problems)}", why=listed(problems, text))
     bodies: list[Body] = []
     for named, model in file.model.items():
         name, _, version = named.partition(":")
@@ -263,7 +327,45 @@ def read(text: str, source: str) -> dict[Key, Body]:
         bodies.append(Scope("scope", name, **values))
     for name, who in file.submitter.items():
         bodies.append(Submitter("submitter", name, bytes.fromhex(who.key), who.is_active))
+    bodies += [_settings(name, one, sections[name]) for name, one in file.settings.items()]
     return {key_of(body): body for body in bodies}
+
+
+def _take_sections(given: dict[str, Any]) -> dict[str, dict[str, Any]]:
+    """Remove the sections of ``atoll.toml`` from each ``[settings.NAME]``, and return them by that name."""
+    tables, own = given.get("settings"), keys_of(SettingsTable)
+    return {
+        name: {
+            key: table.pop(key)
+            for key in list(table)
+            if key not in own and isinstance(table[key], dict)
+        }
+        for name, table in (tables.items() if isinstance(tables, dict) else ())
+        if isinstance(table, dict)
+    }
+
+
+def _problems_of_sections(
+    sections: Mapping[str, Mapping[str, Any]], check: CheckSettings
+) -> Iterator[Problem]:
+    for name, values in sections.items():
+        found = list(check(values))
+        try:
+            if not found and len(packed_values(values)) > SETTINGS_CHARS_MAX:
+                found = [
+                    Problem((), f"it has more than {SETTINGS_CHARS_MAX} characters; divide it")
+                ]
+        except TypeError:
+            found = [Problem((), "no setting takes a date or time")]
+        for path, told in found:
+            yield Problem(("settings", name, *path), f"settings.{name}: {told}")
+
+
+def _settings(name: str, table: SettingsTable, sections: Mapping[str, Any]) -> FleetSettings:
+    terms = _values(table.rollout, SettingsRolloutTable)
+    healthy_s = terms.pop("healthy_s")
+    values = _values(table, SettingsTable, rollout=Rollout(**terms))
+    return FleetSettings("settings", name, packed_values(sections), healthy_s=healthy_s, **values)
 
 
 def policies_of(tables: Mapping[str, PolicyTable]) -> list[Policy]:
@@ -286,7 +388,7 @@ def write(body: Body) -> str:
     return "\n".join(lines) + "\n"
 
 
-def table_of(body: Body) -> dict[str, object]:
+def table_of(body: Body) -> dict[str, object]:  # noqa: PLR0911 - one case for each kind
     """Return the keys of a document's table that differ from their default; none of a release or an unknown kind."""
     match body:
         case ModelVersion():
@@ -303,8 +405,30 @@ def table_of(body: Body) -> dict[str, object]:
             return _table(body, ScopeTable, tokens=tuple(one.hex() for one in body.tokens))
         case Submitter():
             return _table(body, SubmitterTable, key=body.key.hex())
+        case FleetSettings():
+            return _settings_table(body)
         case _:
             return _job_table(body) if isinstance(body, Job) else {}
+
+
+def _settings_table(body: FleetSettings) -> dict[str, object]:
+    """With dotted keys, so that each setting has a line of its own."""
+    found = _table(body, SettingsTable, rollout=SettingsRolloutTable())
+    try:
+        found |= _dotted(values_of(body))
+    except Malformed:
+        found["values"] = body.values
+    terms = _table(body.rollout, SettingsRolloutTable, healthy_s=body.healthy_s)
+    return found | dict(_dotted({"rollout": terms}))
+
+
+def _dotted(table: Mapping[str, object], above: str = "") -> Iterator[tuple[str, object]]:
+    for name, value in table.items():
+        key = above + _toml_key(name)
+        if isinstance(value, dict):
+            yield from _dotted(value, f"{key}.")
+        else:
+            yield key, tuple(value) if isinstance(value, list) else value
 
 
 def _job_table(body: Job) -> dict[str, object]:

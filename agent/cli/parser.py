@@ -37,10 +37,21 @@ _TYPES = {"int": int, **vars(argument_types)}
 # ``@name`` stands for the arguments below that name, at the top of the same table or in that of ``shared``.
 TABLE = "commands.txt"
 """Text, so that no command imports the packages of the others."""
-FOLDERS = ("shared", "bundles", "cluster", "doctor", "jobs", "models", "site", "trust", "upgrades")
+FOLDERS = (
+    "shared",
+    "bundles",
+    "cluster",
+    "doctor",
+    "fleet_settings",
+    "jobs",
+    "models",
+    "site",
+    "trust",
+    "upgrades",
+)
 ORDER = """
 init token enrol join run renew drain undrain leave stop status members peers doctor hw logs ui version model infer chat
-route policy dataset job apply diff get history rollback rollout code blobs alert app audit backup restore support-bundle
+route policy dataset job apply diff get history rollback rollout settings code blobs alert app audit backup restore support-bundle
 site issuer admin submitter trust upgrade demo
 """
 """The order of the commands in the help; those that are not named here come last."""

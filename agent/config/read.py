@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from pathlib import Path
 
+from agent.config.delegation import problems_of_fleet
 from agent.config.field_validators import is_loopback, is_nobodys, split_host_port
 from agent.config.settings import AlertsPart, ReceiverPart, SiteSettings
 from agent.foundation.errors import ConfigError
@@ -23,6 +24,15 @@ def load(path: Path = DEFAULT_PATH) -> SiteSettings:
         ConfigError: the file is missing, unreadable, not TOML, or any key of it is wrong; the
             message holds every problem with its line.
     """
+    return parse(text_of(path), str(path))
+
+
+def text_of(path: Path) -> str:
+    """The text of the configuration file.
+
+    Raises:
+        ConfigError: the file is missing or unreadable.
+    """
     try:
         with path.open("rb") as file:
             data = file.read(FILE_BYTES_MAX + 1)
@@ -40,7 +50,7 @@ def load(path: Path = DEFAULT_PATH) -> SiteSettings:
         ) from None
     if len(data) > FILE_BYTES_MAX:
         raise ConfigError(f"{path} is too long", why=f"the limit is {FILE_BYTES_MAX} bytes")
-    return parse(decode_text(data, path, ConfigError), str(path))
+    return decode_text(data, path, ConfigError)
 
 
 def parse(text: str, source: str = "atoll.toml") -> SiteSettings:
@@ -49,10 +59,10 @@ def parse(text: str, source: str = "atoll.toml") -> SiteSettings:
     Raises:
         ConfigError: as ``load``.
     """
-    return read_toml(SiteSettings, text, source, _problems_together)
+    return read_toml(SiteSettings, text, source, problems_together)
 
 
-def _problems_together(settings: SiteSettings) -> Iterator[Problem]:
+def problems_together(settings: SiteSettings) -> Iterator[Problem]:
     """Problems of keys that do not fit together."""
     listen = settings.listen
     if listen.mesh_port == listen.data_port:
@@ -87,6 +97,7 @@ def _problems_together(settings: SiteSettings) -> Iterator[Problem]:
             f"listen.mesh_host {listen.mesh_host!r} cannot be announced; write the address"
             " at which other sites reach this one, or 'auto'",
         )
+    yield from problems_of_fleet(settings)
     yield from _problems_of_network(settings)
     yield from _problems_of_page(settings)
     yield from _problems_of_alerts(settings.alerts)

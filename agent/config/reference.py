@@ -18,6 +18,7 @@ _HEAD = """\
 # Configuration
 
 A site reads one TOML file when it starts: `/etc/atoll/atoll.toml`, or the file given with `--config`.
+What it leaves unset, admins can set [for the fleet](fleet-settings.md).
 `atoll init` and `atoll join` write it. Every key has a default, so an empty file is a valid one. The file
 `agent/config/example.toml` holds every key with its meaning, ready to be copied.
 

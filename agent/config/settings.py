@@ -82,6 +82,15 @@ class SitePart:
 
 
 @dataclass(frozen=True, slots=True)
+class FleetPart:
+    """``[fleet]``: which documents of the catalog set this site's settings, and which settings they may set."""
+
+    labels: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_NAME)] = ()
+    delegate: Annotated[tuple[str, ...], LengthLimit(256)] = ()
+    paths: Annotated[tuple[Path, ...], LengthLimit(64), Each(absolute_path)] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class ListenPart:
     """``[listen]``: the addresses and ports of this site."""
 
@@ -370,6 +379,7 @@ class SiteSettings:
     """One site's whole configuration, checked. ``SiteSettings()`` is the defaults."""
 
     site: SitePart = field(default_factory=SitePart)
+    fleet: FleetPart = field(default_factory=FleetPart)
     listen: ListenPart = field(default_factory=ListenPart)
     network: NetworkPart = field(default_factory=NetworkPart)
     relay: RelayPart = field(default_factory=RelayPart)

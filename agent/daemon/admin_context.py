@@ -68,6 +68,8 @@ class AdminContext:
     http: str
     needs_restart: Callable[[], tuple[str, ...]]
     """The keys of changed settings that are not in effect yet."""
+    settings_reasons: Callable[[], list[str]]
+    """Why settings of the catalog are not in effect here."""
     stop: Callable[[], None]
     started_at: float
     why_not_ready: Callable[[], str]
@@ -86,7 +88,7 @@ class AdminContext:
             site=core.site, driver=core.driver, effect_runner=core.effect_runner, store=core.store,
             trainers=core.trainers, hardware=core.hardware, obstacles=core.obstacles,
             http=host_port(listen.http_host, listen.http_port),
-            needs_restart=lambda: core.reloading.needs_restart,
+            needs_restart=lambda: core.reloading.needs_restart, settings_reasons=core.settings_reasons,
             stop=lifecycle.stop, started_at=lifecycle.started_at, why_not_ready=lambda: lifecycle.why_not_ready,
             trust=core.site.trust, renewing=trust.renewing, admin_trust=trust.admin,
             audit=audit.log, witnessing=audit.witnessing, egress=audit.egress,

@@ -6,7 +6,7 @@ import os
 import sys
 from pathlib import Path
 
-from agent.config.settings import SiteSettings
+from agent.config.stored_documents import StoredDocuments
 from agent.daemon.admin_context import AdminContext
 from agent.daemon.alerts.feature import wire_alerts
 from agent.daemon.api.http_server import AdminServer
@@ -15,8 +15,9 @@ from agent.daemon.core.addresses import Addresses
 from agent.daemon.core.feature import wire_core
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.lifecycle import REQUESTS_S_MAX, Lifecycle
-from agent.daemon.core.restart import start_again
+from agent.daemon.core.restart import start_after_failure, start_again
 from agent.daemon.enrolment.feature import wire_enrolment
+from agent.daemon.fleet_settings.feature import wire_fleet_settings
 from agent.daemon.hardware.feature import wire_hardware
 from agent.daemon.health.feature import wire_health
 from agent.daemon.history.feature import wire_history
@@ -33,6 +34,7 @@ from agent.drivers.network import tls
 from agent.drivers.system import memory_tuning
 from agent.drivers.telemetry.recent_log import keep_recent
 from agent.site.site_events_and_effects import LeaveRequested, StopAnnounced
+from agent.upgrades.settings_state import packed_progress
 
 SWITCH_INTERVAL_S = 0.0005
 """Longest time that a thread keeps the interpreter when another needs it (Python's default: 5 ms).
@@ -40,12 +42,13 @@ The store's thread needs it for microseconds around each fsync, and a forwarded 
 that."""
 
 
-def main(settings: SiteSettings, config: Path | None = None) -> int:
+def main(stored: StoredDocuments, config: Path | None = None) -> int:
     """Run the site until it is told to stop; returns the exit code.
 
-    ``config``: file with these settings, named in commands shown to the operator; None: the
+    ``config``: the site's own file, named in commands shown to the operator; None: the
     packaged one.
     """
+    settings = stored.layers.settings
     logging.basicConfig(
         level=settings.log.level.upper(),
         format="%(asctime)s %(levelname)s %(name)s: %(message)s",
@@ -57,9 +60,13 @@ def main(settings: SiteSettings, config: Path | None = None) -> int:
     end_log = keep_recent(settings.recent_log, "control")
     try:
         addresses = Addresses(settings)
-        ended = asyncio.run(_run(settings, config, addresses))
+        ended = asyncio.run(_run(stored, config, addresses))
     except KeyboardInterrupt:
         return 130
+    except Exception as error:
+        if stored.failed(error):
+            start_after_failure(config, error)
+        raise
     finally:
         end_log()
     if ended.is_restarting:
@@ -67,9 +74,9 @@ def main(settings: SiteSettings, config: Path | None = None) -> int:
     return ended.exit_code
 
 
-async def _run(settings: SiteSettings, config: Path | None, addresses: Addresses) -> Lifecycle:
+async def _run(stored: StoredDocuments, config: Path | None, addresses: Addresses) -> Lifecycle:
     async with Lifecycle() as lifecycle:
-        core, inference = await _start(settings, config, addresses, lifecycle)
+        core, inference = await _start(stored, config, addresses, lifecycle)
         if await lifecycle.wait_for_stop():
             core.driver.feed(StopAnnounced())
             # The next agent then starts at once, and answers the clients that connect from now on.
@@ -83,10 +90,11 @@ async def _run(settings: SiteSettings, config: Path | None, addresses: Addresses
 
 
 async def _start(
-    settings: SiteSettings, config: Path | None, addresses: Addresses, lifecycle: Lifecycle
+    stored: StoredDocuments, config: Path | None, addresses: Addresses, lifecycle: Lifecycle
 ) -> tuple[Core, GatewayProcess]:
     """Wire the features in order; what they open is closed in the reverse order."""
-    core, network, book, state = await open_core(settings, config, addresses, lifecycle)
+    settings, progress = stored.layers.settings, packed_progress(stored.state)
+    core, network, book, state = await open_core(settings, config, addresses, lifecycle, progress)
     core.add(wire_core(core))
     core.add(wire_upgrades(core))
     trust = core.add(wire_trust(core, book))
@@ -97,6 +105,7 @@ async def _start(
     models = core.add(await wire_models(core, audit.log, network.gateway))
     hardware = core.add(wire_hardware(core))
     core.add(wire_storage(core, audit.log))
+    core.add(wire_fleet_settings(core, stored, models.inference))
 
     # These need each other, so they start once all are wired: timers, child processes, renewal, discovery.
     core.driver.start()

@@ -8,6 +8,7 @@ import asyncio
 import logging
 import os
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from random import SystemRandom
 
@@ -46,9 +47,16 @@ _log = logging.getLogger("atoll")
 
 
 async def open_core(
-    settings: SiteSettings, config: Path | None, addresses: Addresses, lifecycle: Lifecycle
+    settings: SiteSettings,
+    config: Path | None,
+    addresses: Addresses,
+    lifecycle: Lifecycle,
+    progress: bytes,
 ) -> tuple[Core, MeshNetwork, Sequence[Introduction], CopiedState]:
-    """The core, and what only one feature needs of its start: the network, the peer book, and whether it is a copy."""
+    """The core, and what only one feature needs of its start: the network, the peer book, and whether it is a copy.
+
+    ``progress``: see ``SiteRecord.settings``.
+    """
     take_new_identity(settings)
     keys = keystore.load(settings.identity_dir)
     location = addresses.claim(lifecycle.notifier)
@@ -64,7 +72,7 @@ async def open_core(
         bytes_max=settings.storage.blob_bytes_max,
     )  # fmt: skip
     await blobs.sweep()
-    stored = await restore(store, blobs, keys.site)
+    stored = replace(await restore(store, blobs, keys.site), settings_progress=progress)
     if stored.barred_because:
         _log.warning("%s", stored.barred_because)
     state = CopiedState(settings, keys, trust, stored.peers)

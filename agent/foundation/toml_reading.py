@@ -143,8 +143,14 @@ class DeclaredKey:
         return self.entry.default is MISSING and self.entry.default_factory is MISSING
 
 
-def keys_of(table: type[Any]) -> dict[str, DeclaredKey]:
+_DECLARED: dict[type[Any], dict[str, DeclaredKey]] = {}
+"""Cache of ``keys_of``: a running site checks its settings again for each document."""
+
+
+def keys_of(table: type[Any]) -> Mapping[str, DeclaredKey]:
     """The declared keys of a table, in order."""
+    if table in _DECLARED:
+        return _DECLARED[table]
     hints = get_type_hints(table, include_extras=True)
     found: dict[str, DeclaredKey] = {}
     for entry in fields(table):
@@ -155,6 +161,7 @@ def keys_of(table: type[Any]) -> dict[str, DeclaredKey]:
             )
             notes = (*notes, *inner)
         found[entry.name] = DeclaredKey(kind, notes, entry)
+    _DECLARED[table] = found
     return found
 
 

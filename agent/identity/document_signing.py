@@ -22,6 +22,7 @@ from agent.wire.catalog_documents import (
     Deployment,
     Document,
     EnrolmentKey,
+    FleetSettings,
     Job,
     ModelVersion,
     Policy,
@@ -149,6 +150,8 @@ def _names_of(  # noqa: C901, PLR0911 - one case for each kind
             return (body.name, example, body.region, *body.roles), (), (body.jurisdiction,)
         case Release():
             return (body.kind, body.name, *body.sites), (body.version,), ()
+        case FleetSettings():
+            return (body.name, *body.sites, *body.regions, *body.labels), (), body.jurisdictions
         case Submitter() | UnknownDocument():
             if isinstance(body, UnknownDocument) and body.kind in (*KINDS, RELEASE, ENROLMENT):
                 raise Malformed(f"a document of an unknown kind calls itself a {body.kind}")

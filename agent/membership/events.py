@@ -88,6 +88,7 @@ class LocalChanged:
     addresses: tuple[Address, ...] | None = None
     homes: tuple[SiteId, ...] | None = None
     sends_alerts: bool | None = None
+    settings: bytes | None = None
 
 
 @dataclass(frozen=True, slots=True)

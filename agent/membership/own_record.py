@@ -68,6 +68,7 @@ class OwnRecord:
             closed=wanted.closed if change.closed is None else change.closed,
             addresses=wanted.addresses if change.addresses is None else change.addresses,
             homes=wanted.homes if change.homes is None else change.homes,
+            settings=wanted.settings if change.settings is None else change.settings,
         )
         if change.sends_alerts is not None:
             self._wanted = replace(self._wanted, sends_alerts=change.sends_alerts)
@@ -175,6 +176,7 @@ class OwnRecord:
             or now.addresses != wanted.addresses
             or now.homes != wanted.homes
             or now.sends_alerts != wanted.sends_alerts
+            or now.settings != wanted.settings
             or _models(self.serving) != _models(self._serving)
             or _stages(now) != _stages(wanted)
         )

@@ -55,6 +55,8 @@ class StoredState:
     """Unix time at which the operator approved each digest of jobs' code."""
     upgrade: bytes = b""
     """What this site remembers of the last upgrade (``site/upgrade.py``)."""
+    settings_progress: bytes = b""
+    """See ``SiteRecord.settings``. The first record has it, or the others would plan their waves without this site."""
     barred_because: str = ""
     """Why this identity must not vote, for instance because its database was lost with its
     promises."""

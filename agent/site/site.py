@@ -74,6 +74,8 @@ from agent.site.site_events_and_effects import (
     Reconfigured,
     Resolved,
     SendReply,
+    SettingsArrived,
+    SettingsProgressed,
     SiteEffect,
     SiteEvent,
     StopAnnounced,
@@ -94,6 +96,7 @@ from agent.wire.catalog_documents import (
     Deployment,
     Document,
     EnrolmentKey,
+    FleetSettings,
     Job,
     ModelVersion,
     Policy,
@@ -166,8 +169,9 @@ class Site:
             digest8(self.catalog, trust), stored.coordinate, mark,
             is_metered=swim_settings.is_metered, sends_alerts=settings.sends_alerts,
             closed=0 if settings.listens else int(NOT_LISTENING), addresses=addresses, relay_in=settings.relay_in,
+            settings=stored.settings_progress,
             features=int(Feature.ONE_PORT | Feature.DIGESTS | Feature.JOBS | Feature.LONG_LISTS | (Feature.RELAY if may_relay else 0)
-                         | (Feature.LLAMA_SERVER if settings.abilities.has_llama_server else 0)),
+                         | Feature.SETTINGS | (Feature.LLAMA_SERVER if settings.abilities.has_llama_server else 0)),
         )  # fmt: skip
         self._outbox: list[SiteEffect] = []
         self._members = members = SiteMembership(
@@ -344,6 +348,10 @@ class Site:
                 self._throttled(event, now)
             case InstallerReported(journal):
                 self.upgrade.installer_reported(journal, now)
+            case SettingsProgressed(progress, needs_counts):
+                self.site_blobs.rollouts.counts_for_settings = needs_counts
+                self._members.step(swim_events.LocalChanged(settings=progress), now)
+                self._outbox.append(GatewayChanged())
             case DrainRequested(is_draining):
                 self._job_context.is_draining = is_draining
                 says_draining = is_draining or self._is_gateway_draining
@@ -594,6 +602,8 @@ class Site:
                 pass  # issuers look it up when a machine asks
             case Release():
                 self.upgrade.schedule_check(now)
+            case FleetSettings():
+                self._outbox.append(SettingsArrived())
             case _:
                 assert_never(body)
 

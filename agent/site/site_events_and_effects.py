@@ -269,6 +269,16 @@ class InstallerReported:
 
 
 @dataclass(frozen=True, slots=True)
+class SettingsProgressed:
+    """This site has come further with settings from the catalog."""
+
+    progress: bytes
+    """See ``SiteRecord.settings``."""
+    needs_counts: bool
+    """Whether the requests to all models are to be counted."""
+
+
+@dataclass(frozen=True, slots=True)
 class DrainRequested:
     """The operator asks this site to take no new work from others, or to take it again."""
 
@@ -299,7 +309,7 @@ SiteEvent = (
     | BlobLoaded | JobEventReceived | ModelReady | ModelFailed | ModelReleased | ModelOverridden | CodeDecided
     | WorkerUp | WorkerDown | LoadMeasured | GatewayViewInUse | PowerMeasured | Throttled
     | InstallerReported | DrainRequested | Recertified | StopAnnounced | LeaveRequested | swim.Heard | swim.SendFailed | swim.PortRefused
-    | swim.LoopLagged | swim.Doubted | HomesChanged | Reconfigured | job.Persisted | Woke
+    | swim.LoopLagged | swim.Doubted | HomesChanged | Reconfigured | SettingsProgressed | job.Persisted | Woke
 )  # fmt: skip
 
 
@@ -396,6 +406,11 @@ class TrustChanged:
 
 
 @dataclass(frozen=True, slots=True)
+class SettingsArrived:
+    """A new document with settings is on disk."""
+
+
+@dataclass(frozen=True, slots=True)
 class Noted:
     """A line for the operator's log."""
 
@@ -432,7 +447,7 @@ class MeshLeft:
 
 SiteEffect = (
     swim.SendGossip | Persist | Ask | SendReply | FetchBlob | LoadModel | UnloadModel | GatewayChanged | MemberMoved
-    | Resolved | Noted | TrustChanged | MeshLeft | OrderInstaller | ReportHealth
+    | Resolved | Noted | TrustChanged | MeshLeft | OrderInstaller | ReportHealth | SettingsArrived
     | job.ReadBlob | job.StoreBytes | job.ForgetBlob | job.Label | job.Progressed
     | job.Train | job.Evaluate | job.Check | job.Work | job.ReleaseTrainer
 )  # fmt: skip

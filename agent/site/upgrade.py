@@ -35,10 +35,18 @@ from agent.site.site_events_and_effects import (
 )
 from agent.site.transfer_hours import TransferHours
 from agent.upgrades.release_rollout import (
+    ANNOUNCED_S,
+    BASELINE_S_MAX,
+    LOOK_PASSED_S,
+    LOOK_S,
+    LOOK_UNABLE_S,
+    MEMBERS_PER_S,
     Neighbour,
     Overtaking,
     ReleasePart,
     is_newer,
+    is_restarting,
+    neighbours,
     release_id,
 )
 from agent.wire.catalog_documents import RELEASE, Build, Document, Key, Release
@@ -50,19 +58,9 @@ from agent.wire.messagepack_codec import AtMost, Length, omitted, pack, unpack
 PROGRAM = "atoll"
 MEMORY_KEY = "upgrade"
 """The ``meta`` row with this site's ``UpgradeState``."""
-LOOK_S = 1.0
-"""Pause between two looks while something is awaited."""
-MEMBERS_PER_S = 500
-"""A look takes about ten microseconds for each member, so looks never use more than half a percent of the event loop."""
-LOOK_PASSED_S = 10.0
-LOOK_UNABLE_S = 60.0
-ANNOUNCED_S = 30.0
-"""A site that has not reported anything of the release by then is older than releases, and takes no part."""
 SILENT_S_MAX = ORDER_S_MAX
 """A site that is alive but has stopped reporting the release for so long takes no part any more: an older version was
 installed there. By then its installer would have brought back the version that reports a failure."""
-BASELINE_S_MAX = 60.0
-"""Longest time for which the present version is measured, as the measure of the new one."""
 RETRY_S = 30.0
 """Pause after a failed fetch."""
 _KEY = Key(RELEASE, PROGRAM)
@@ -161,7 +159,7 @@ class SiteUpgrade:
                 continue
             is_alive = member.state == "alive" and member.record.status == "alive"
             # Others wait for a site that restarts, and for one that has not come back.
-            is_awaited = member.state == "suspect" or _is_restarting(trial)
+            is_awaited = member.state == "suspect" or is_restarting(trial)
             presence: Literal["alive", "suspect", "away"] = "suspect" if is_awaited else "away"
             if is_alive:
                 presence = "alive"
@@ -316,8 +314,8 @@ class SiteUpgrade:
             self._overtaking.reset()
             return "it checks which other sites serve its models"
         passed = sum(peer.stage in GONE_ON for peer in self._peers.values())
-        neighbours, patience_s = self._neighbours(release, now), release.rollout.patience_s
-        return self._overtaking.why_needed(self._ready(), neighbours, passed, patience_s, now)
+        others, patience_s = self._neighbours(release, now), release.rollout.patience_s
+        return self._overtaking.why_needed(self._ready(), others, passed, patience_s, now)
 
     def _is_cut_off(self, release: Release) -> bool:
         """Whether this site cannot learn how the version does at others."""
@@ -432,24 +430,11 @@ class SiteUpgrade:
     def _neighbours(self, release: Release, now: float) -> list[Neighbour]:
         planned = self.planned_waves(release, self._peers)
         order = next((wave for wave in planned if self._me in wave), [self._me])
-        before, id_ = dict.fromkeys(order[: order.index(self._me)]), release_id(release)
-        found, members = [], self._swim.members()
-        for site in (*(one for one in members if one not in before), *before):
-            member = members[site]
-            if (identity := self._identities.get(site)) is None:
-                continue
-            trial = self._trial_of(member, id_, now)
-            is_alive = member.state == "alive" and member.record.status == "alive"
-            state: Literal["alive", "away", "restarting"] = "alive" if is_alive else "away"
-            if _is_restarting(trial):
-                state = "restarting"
-            is_before = site in before and (trial is None or trial.stage is Stage.WAITING)
-            found.append(
-                Neighbour(
-                    identity.claims.name, state, is_before, now - member.changed_at, member.ready
-                )
-            )
-        return found
+        id_ = release_id(release)
+        return neighbours(
+            order[: order.index(self._me)], self._swim.members(), self._identities.get,
+            lambda member: self._trial_of(member, id_, now), now,
+        )  # fmt: skip
 
 
 def _restored(stored: bytes) -> UpgradeState:
@@ -461,10 +446,6 @@ def _restored(stored: bytes) -> UpgradeState:
 
 def _reported(member: Member, id_: bytes) -> RolloutProgress | None:
     return next((one for one in member.record.trials if one.rollout == id_), None)
-
-
-def _is_restarting(trial: RolloutProgress | None) -> bool:
-    return trial is not None and trial.stage is Stage.TRYING and not trial.is_up
 
 
 def _pause_s(stage: Stage) -> float:

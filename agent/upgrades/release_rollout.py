@@ -6,7 +6,7 @@ judged by its own gates alone: a failure elsewhere stops those that have not beg
 """
 
 import hashlib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
@@ -15,6 +15,8 @@ from packaging.version import InvalidVersion, Version
 from agent.catalog.rollout import LocalVersion, RolloutPeer, RolloutState, SiteRollout
 from agent.catalog.rollout_gates import ERRORS_OF_MIN, RequestCounts, evaluate_gates
 from agent.foundation.ids import SiteId
+from agent.identity.certificates import Identity
+from agent.membership.member import Member
 from agent.wire.catalog_documents import Release, Rollout
 from agent.wire.membership_records import Gate, RolloutProgress, Stage
 from agent.wire.messagepack_codec import pack
@@ -25,6 +27,16 @@ AWAY_S_MAX = 3600.0
 """A site that has been away for longer is not expected to share the load again."""
 P99_MS_MIN = 50.0
 """Below this, a site that is busy with its start may be several times slower than before."""
+LOOK_S = 1.0
+"""Pause between two looks while something is awaited."""
+MEMBERS_PER_S = 500
+"""A look takes about ten microseconds for each member, so looks never use more than half a percent of the event loop."""
+LOOK_PASSED_S = 10.0
+LOOK_UNABLE_S = 60.0
+ANNOUNCED_S = 30.0
+"""A site that has not reported anything of the rollout by then takes no part, for instance because it is older."""
+BASELINE_S_MAX = 60.0
+"""Longest time for which the site is measured as it is, as the measure of the change."""
 ROLLBACK_OBSERVE_S = 10.0
 """A rollback is observed only briefly: the previous version is known to work."""
 
@@ -120,6 +132,36 @@ class Neighbour:
     """For how long it has been away."""
     serves: frozenset[bytes]
     """Keys of its models; those of its last record if it is away."""
+
+
+def is_restarting(trial: RolloutProgress | None) -> bool:
+    """Whether a site has begun and does not serve yet."""
+    return trial is not None and trial.stage is Stage.TRYING and not trial.is_up
+
+
+def neighbours(
+    ahead: Sequence[SiteId],
+    members: Mapping[SiteId, Member],
+    identity_of: Callable[[SiteId], Identity | None],
+    trial_of: Callable[[Member], RolloutProgress | None],
+    now: float,
+) -> list[Neighbour]:
+    """Return all members, and last those that are ``ahead`` of this site in its wave."""
+    before, found = dict.fromkeys(ahead), []
+    for site in (*(one for one in members if one not in before), *before):
+        member = members[site]
+        if (identity := identity_of(site)) is None:
+            continue
+        trial = trial_of(member)
+        is_alive = member.state == "alive" and member.record.status == "alive"
+        state: Literal["alive", "away", "restarting"] = "alive" if is_alive else "away"
+        if is_restarting(trial):
+            state = "restarting"
+        is_before = site in before and (trial is None or trial.stage is Stage.WAITING)
+        found.append(
+            Neighbour(identity.claims.name, state, is_before, now - member.changed_at, member.ready)
+        )
+    return found
 
 
 def why_needed(served: frozenset[bytes], others: Iterable[Neighbour]) -> str:

@@ -21,6 +21,7 @@ from agent.wire.limits import (
     MODEL_FILES_MAX,
     OLDER_DOCUMENT_BYTES_MAX,
     OLDER_SITES_MAX,
+    SETTINGS_CHARS_MAX,
     UPSTREAM_CHARS_MAX,
 )
 from agent.wire.membership_records import Counter, Identifier, Jurisdictions, Name, Site
@@ -395,6 +396,37 @@ class Release:
     """Sites that have it go back to the version before."""
 
 
+HEALTHY_S = 300.0
+"""As long as a site has to become healthy after an upgrade."""
+PRIORITY_MAX = 1000
+
+
+@dataclass(frozen=True, slots=True)
+class FleetSettings:
+    """Settings for each site that matches all non-empty lists (``upgrades/settings_rollout.py``).
+
+    A new way to select sites needs a new kind of document, or older sites would apply the settings without it.
+    """
+
+    kind: Literal["settings"]
+    name: Name
+    values: Annotated[str, AtMost(SETTINGS_CHARS_MAX)]
+    """JSON with the sections and keys of ``atoll.toml``. A site refuses the document if it does not know one of them."""
+    rollout: Rollout
+    sites: SiteNames = ()
+    regions: Annotated[tuple[Name, ...], AtMost(64)] = ()
+    tiers: Annotated[tuple[Literal["edge", "regional", "core"], ...], AtMost(3)] = ()
+    jurisdictions: Jurisdictions = ()
+    labels: Annotated[tuple[Name, ...], AtMost(64)] = ()
+    """Labels in a site's file, or roles in its certificate."""
+    priority: Annotated[int, Range(-PRIORITY_MAX, PRIORITY_MAX)] = 0
+    """Of two documents that set one key, the higher wins."""
+    healthy_s: Annotated[float, Range(1.0, WAIT_S_MAX)] = HEALTHY_S
+    """For how long in all a site that tries them may be cut off or unhealthy before it goes back."""
+    is_active: bool = True
+    """False withdraws them, also in waves; documents are never deleted."""
+
+
 @dataclass(frozen=True, slots=True)
 class EnrolmentKey:
     """The terms on which machines that hold one key become sites (``identity/enrolment``)."""
@@ -438,6 +470,7 @@ Body = (
     | Submitter
     | Release
     | EnrolmentKey
+    | FleetSettings
     | UnknownDocument
 )
 BODIES = Tagged(
@@ -449,6 +482,7 @@ BODIES = Tagged(
         5: Scope,
         6: Submitter,
         7: Release,
+        8: FleetSettings,
         11: EnrolmentKey,
     },
     others=UnknownDocument,
@@ -484,7 +518,7 @@ class Unsigned:
     body: Annotated[bytes, AtMost(DOCUMENT_BYTES_MAX)]
 
 
-KINDS = ("model", "deployment", "job", "policy", "scope", "submitter")
+KINDS = ("model", "deployment", "job", "policy", "scope", "submitter", "settings")
 """The kinds that catalog files can hold."""
 RELEASE: Literal["release"] = "release"
 """The kind that only ``atoll upgrade`` writes."""
@@ -519,5 +553,13 @@ def key_of(body: Body) -> Key:
             return Key("deployment", body.model)
         case Job():
             return Key("job", body.id)
-        case Policy() | Scope() | Submitter() | Release() | EnrolmentKey() | UnknownDocument():
+        case (
+            Policy()
+            | Scope()
+            | Submitter()
+            | Release()
+            | EnrolmentKey()
+            | FleetSettings()
+            | UnknownDocument()
+        ):
             return Key(body.kind, body.name)

@@ -17,6 +17,8 @@ from agent.wire.limits import (
     RELAY_PLACES_MAX,
     RUMOR_BYTES_MAX,
     SERVING_PER_RECORD_MAX,
+    SETTINGS_PER_SITE_MAX,
+    SETTINGS_PROGRESS_BYTES,
     TRIALS_PER_RECORD_MAX,
     TRUST_ENTRIES_MAX,
     TRUST_ENTRY_BYTES_MAX,
@@ -171,6 +173,8 @@ class Feature(IntFlag):
     """It reads documents that name as many sites as a cluster may have."""
     LLAMA_SERVER = 32
     """It has llama.cpp's ``llama-server``, with which it serves GGUF files as they are."""
+    SETTINGS = 64
+    """It takes settings from the catalog."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -221,6 +225,10 @@ class SiteRecord:
     """Jurisdictions and groups, besides its own, whose relays may carry its traffic."""
     minor: Annotated[int, Range(0, 2**32 - 1)] = omitted(0)
     """Number of records in a row, up to this one, that changed only measurements. They spread by state syncs only."""
+    settings: Annotated[bytes, AtMost(SETTINGS_PER_SITE_MAX * SETTINGS_PROGRESS_BYTES)] = omitted(
+        b""
+    )
+    """Its progress with each document of settings that applies to it (``upgrades/settings_state.py``)."""
 
 
 LOAD_PERCENT_MAX = 10**8

@@ -17,7 +17,7 @@ READERS = {
     "cli/shared/text_files.py": {"first_line_bytes", "open_text", "_read_bytes"},
     "cli/doctor/site_offline.py": {"_applications"},
     "cli/models/gateway_request.py": {"_endpoint"},
-    "config/read.py": {"load"},
+    "config/read.py": {"text_of"},
     "config/proxy_settings.py": {"_password"},
     "drivers/system/keystore.py": {"_read"},
     "drivers/network/gateway_certificate.py": {"_content"},
@@ -45,6 +45,7 @@ MACHINES = {
     "daemon/page/connection_owner.py": {"_user"},
     "cli/doctor/site_offline.py": {"_database"},  # the agent's own files
     "cli/jobs/model_use.py": {"names_in"},
+    "config/stored_documents.py": {"read_state"},
     "cli/site/backup.py": {"_database", "back_up"},
     "cli/site/backup_file.py": {"read_backup"},
     "cli/site/restore.py": {"restore"},

@@ -3,7 +3,7 @@
 import argparse
 
 from agent.cli.shared.argument_types import DEFAULT_CONFIG
-from agent.cli.shared.config_lookup import admin_client, settings
+from agent.cli.shared.config_lookup import admin_client, effective_settings
 from agent.cli.shared.output import clean, print_json, print_table
 from agent.config.settings import HardwarePart
 from agent.drivers.hardware.detect import judge_facts, read_machine
@@ -22,7 +22,7 @@ def hardware(args: argparse.Namespace) -> int:
     if args.fleet:
         return _fleet(args)
     is_default = args.config is None and not DEFAULT_CONFIG.exists()
-    part = HardwarePart() if is_default else settings(args).hardware
+    part = HardwarePart() if is_default else effective_settings(args).hardware
     facts, findings = read_machine()
     found = judge_facts(facts, findings, part.profile, part.profiles_dir)
     if args.drift:

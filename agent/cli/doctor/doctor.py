@@ -12,7 +12,13 @@ from pathlib import Path
 from agent import __version__
 from agent.cli.doctor.findings import Finding, failed_with, read_findings
 from agent.cli.doctor.machine import machine_findings
-from agent.cli.shared.config_lookup import admin_client, config_path, own_config, settings
+from agent.cli.shared.config_lookup import (
+    admin_client,
+    config_path,
+    effective_settings,
+    own_config,
+    settings,
+)
 from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.unexpected_errors import INSTALL_AGAIN
 from agent.foundation.errors import AtollError, ConfigError, Unreachable
@@ -53,7 +59,7 @@ def run_checks(args: argparse.Namespace) -> list[Finding]:
     findings += machine_findings(has_data=_has_data(args))
     agent, answered = _agent(args)
     try:
-        found = settings(args)
+        found = effective_settings(args)
         findings.append(Finding("settings", ok=True, evidence="all keys are valid"))
         if closed := _closed_folder(found.state_dir):
             return [*findings, closed]
@@ -72,7 +78,7 @@ def run_checks(args: argparse.Namespace) -> list[Finding]:
 
 def _has_data(args: argparse.Namespace) -> bool:
     try:
-        return bool(settings(args).datasets)
+        return bool(effective_settings(args).datasets)
     except (AtollError, ImportError, OSError):
         return False
 

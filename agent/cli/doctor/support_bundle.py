@@ -19,7 +19,7 @@ from typing import Any
 from agent import __version__
 from agent.cli.cluster.site_logs import line_of
 from agent.cli.doctor import doctor
-from agent.cli.shared.config_lookup import admin_client, settings
+from agent.cli.shared.config_lookup import admin_client, effective_settings
 from agent.cli.shared.output import print_json, size
 from agent.cli.shared.text_files import create_private, read_text, unwritable
 from agent.config.settings import SiteSettings
@@ -39,7 +39,7 @@ Part = Callable[[argparse.Namespace, SiteSettings], Any]
 
 def bundle(args: argparse.Namespace) -> int:
     """Write the archive, and say what is in it."""
-    found = settings(args)
+    found = effective_settings(args)
     now = wall()
     path = args.file or Path(
         f"atoll-support-{found.site.name or 'site'}-{now:%Y%m%d-%H%M%S}.tar.gz"

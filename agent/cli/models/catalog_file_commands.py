@@ -2,6 +2,7 @@
 
 import argparse
 import base64
+import secrets
 from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
@@ -9,6 +10,7 @@ from typing import Any
 
 from agent.catalog.immutable_versions import content_differs
 from agent.catalog.rollout import at_once
+from agent.catalog.settings_documents import continued, with_attempt
 from agent.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read, table_of, write
 from agent.cli.models.push_documents import blobs_in
 from agent.cli.models.removal_confirmation import confirm_losses
@@ -23,11 +25,14 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json, print_table, utc
 from agent.cli.shared.text_files import read_text
+from agent.config.layers import problems_of_document
 from agent.foundation.errors import NotFound, Refused, UsageError
 from agent.wire.catalog_documents import (
+    ATTEMPT_BITS,
     Body,
     Deployment,
     EnrolmentKey,
+    FleetSettings,
     Job,
     Key,
     ModelVersion,
@@ -53,6 +58,7 @@ def apply(args: argparse.Namespace) -> int:
     _check_versions(wanted, present)
     _check_contents(client, wanted)
     wanted = continue_rollouts(client, _with_publish_times(client, wanted, present), present)
+    wanted = _with_attempts(client, wanted, present)
     differing = {key: body for key, body in wanted.items() if present.get(key) != body}
     if differing:
         signer = load_signer(args)
@@ -66,6 +72,8 @@ def apply(args: argparse.Namespace) -> int:
             _print_change(key, present.get(key), body)
         else:
             print(f"{key.kind} {key.name} is unchanged")
+    if any(isinstance(body, FleetSettings) for body in differing.values()):
+        print("`atoll settings status` shows which sites take the settings, and which refuse them")
     return 0
 
 
@@ -74,6 +82,7 @@ def diff(args: argparse.Namespace) -> int:
     wanted, client = _read(args.file), admin_client(args)
     present = _present(client)
     wanted = continue_rollouts(client, _with_publish_times(client, wanted, present), present)
+    wanted = _with_attempts(client, wanted, present)
     differing = {key: body for key, body in wanted.items() if present.get(key) != body}
     if args.json:
         print_json(
@@ -187,7 +196,7 @@ def rollback(args: argparse.Namespace) -> int:
         )
     # Scripts roll back with this command in an emergency: it must never wait for a person.
     confirm_losses(client, args, [found], is_needed=False)
-    if isinstance(found, Deployment) and found != (changed := at_once(found)):
+    if found != (changed := _to_sign_again(found)):
         found = changed
         submit_bodies(client, load_signer(args), [found])
     else:
@@ -200,6 +209,13 @@ def rollback(args: argparse.Namespace) -> int:
     return 0
 
 
+def _to_sign_again(former: Body) -> Body:
+    """A former document without what belonged to its own rollout."""
+    if isinstance(former, FleetSettings):
+        return with_attempt(former, secrets.randbits(ATTEMPT_BITS))
+    return at_once(former) if isinstance(former, Deployment) else former
+
+
 # --- reading ------------------------------------------------------------------------------------------
 def _read(path: Path) -> dict[Key, Body]:
     """The bodies that the file asks for.
@@ -208,7 +224,7 @@ def _read(path: Path) -> dict[Key, Body]:
         UsageError: it cannot be read, or asks for nothing or too much.
         ConfigError: with every problem and its line.
     """
-    found = read(read_text(path, FILE_BYTES_MAX), str(path))
+    found = read(read_text(path, FILE_BYTES_MAX), str(path), problems_of_document)
     if not 0 < len(found) <= DOCUMENTS_PER_FILE_MAX:
         raise UsageError(
             f"{path} has {len(found)} documents",
@@ -318,6 +334,21 @@ def _with_publish_times(
                 now_ms = now_ms or int(client.get("/1/stamp")["wall_ms"])
                 here = here or bytes.fromhex(client.get("/1/status")["site"])
                 found[key] = replace(body, published_ms=now_ms, origin=here)
+    return found
+
+
+def _with_attempts(
+    client: AdminClient, wanted: dict[Key, Body], present: dict[Key, Body]
+) -> dict[Key, Body]:
+    """Add the attempt to documents with settings; a new one also if a removed admin has signed the present one."""
+    found = dict(wanted)
+    if settings := {key: one for key, one in wanted.items() if isinstance(one, FleetSettings)}:
+        rows = client.get("/1/settings/rollouts")["documents"]
+        signed = {row["name"] for row in rows if row["is_signed"]}
+        for key, body in settings.items():
+            former = present.get(key) if key.name in signed else None
+            former = former if isinstance(former, FleetSettings) else None
+            found[key] = continued(body, former, secrets.randbits(ATTEMPT_BITS))
     return found
 
 

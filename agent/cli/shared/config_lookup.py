@@ -43,6 +43,13 @@ def settings(args: argparse.Namespace) -> "SiteSettings":
     return load(config_path(args))
 
 
+def effective_settings(args: argparse.Namespace) -> "SiteSettings":
+    """As ``settings``, with those that the site has taken from the catalog."""
+    from agent.config.stored_documents import read_layers  # noqa: PLC0415 - cryptography, for few verbs
+
+    return read_layers(config_path(args)).settings
+
+
 def admin_client(args: argparse.Namespace) -> AdminClient:
     """A client of this site's agent: at ``--socket``, else where its settings say.
 

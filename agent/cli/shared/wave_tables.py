@@ -7,7 +7,7 @@ from typing import Any
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_table, span
 
 LATE_SHOWN_MAX = 10
-_TROUBLED = ("failed", "alone")
+_TROUBLED = ("failed", "alone", "refuses")
 
 
 def print_progress(
@@ -38,7 +38,7 @@ def print_progress(
         print("  --json lists every site")
         names = set(late)
         sites = [one for one in sites if one[1]["stage"] in _TROUBLED or one[1]["name"] in names]
-        sites.sort(key=lambda one: one[1]["stage"] not in _TROUBLED)
+        sites.sort(key=lambda one: (one[1]["stage"] not in _TROUBLED, one[1]["stage"] == "refuses"))
         if not sites:
             return
     print_table(

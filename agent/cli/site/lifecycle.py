@@ -3,7 +3,7 @@
 import argparse
 
 from agent import __version__
-from agent.cli.shared.config_lookup import admin_client, config_path, own_config, settings
+from agent.cli.shared.config_lookup import admin_client, config_path, own_config
 from agent.cli.shared.output import clean, print_json, utc
 from agent.cli.shared.unexpected_errors import explained
 
@@ -12,19 +12,24 @@ def run(args: argparse.Namespace) -> int:
     """Run the agent until it is told to stop."""
     from agent.cli.shared.last_failure_file import forget_failure, keep_failure  # noqa: PLC0415 - for this verb
     from agent.cli.shared.service_user import adopt, become  # noqa: PLC0415 - the same
+    from agent.config.layers import read_own  # noqa: PLC0415 - the same
     from agent.drivers.network import privileged_ports  # noqa: PLC0415 - the same
     from agent.drivers.system import memory_tuning  # noqa: PLC0415 - the same
 
-    found = settings(args)
+    own = read_own(config_path(args))
+    found = own.settings
     become(args, found)
-    listen = found.listen
+    with memory_tuning.importing():
+        from agent.config.stored_documents import StoredDocuments  # noqa: PLC0415 - cryptography
+    stored = StoredDocuments(own)
+    listen = stored.layers.settings.listen
     privileged_ports.keep_from_children(
         listen.data_port, listen.http_port, listen.grpc_port, listen.metrics_port
     )
     try:
         with memory_tuning.importing():
             from agent.daemon.run import main as run_agent  # noqa: PLC0415 - the whole agent
-        code = run_agent(found, own_config(args))
+        code = run_agent(stored, own_config(args))
     except Exception as error:
         keep_failure(found, explained(error))
         raise

@@ -41,7 +41,15 @@ OF_ALL: Final = (
 )  # fmt: skip
 """How checks begin that fail at all sites at once."""
 SEVERAL: Final = frozenset(
-    {"audit log", "code of models", "fallback", "model servers", "trainers", "upgrade"}
+    {
+        "audit log",
+        "code of models",
+        "fallback",
+        "fleet settings",
+        "model servers",
+        "trainers",
+        "upgrade",
+    }
 )
 """Checks that may fail for several reasons at once; each is a cause."""
 _HEAD: Final = re.compile(r"[:;,] ")

@@ -39,6 +39,7 @@ from agent.site.site_events_and_effects import (
     ReportHealth,
     Resolved,
     SendReply,
+    SettingsArrived,
     SiteEffect,
     SiteEvent,
     TrustChanged,
@@ -113,6 +114,8 @@ class EffectRunner:
         self.inference: Serving | None = None
         self.tell_installer: Callable[[OrderInstaller | ReportHealth], None] = lambda _: None
         """``InstallerLink.tell``, set later."""
+        self.on_settings: Callable[[], None] = lambda: None
+        """Called when a new document with settings is on disk; set later."""
         self.on_trust: list[Callable[[], object]] = []
         """Called when new trust log entries are on disk."""
         self._model_watchers: set[Callable[[], object]] = set()
@@ -194,6 +197,8 @@ class EffectRunner:
                 self.has_left.set()
             case OrderInstaller() | ReportHealth():
                 self.tell_installer(effect)
+            case SettingsArrived():
+                self.on_settings()
             case TrustChanged():
                 for trusted in self.on_trust:
                     trusted()

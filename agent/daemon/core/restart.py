@@ -6,6 +6,7 @@ The sockets of applications stay open, and the new program finds them as if syst
 
 import contextlib
 import fcntl
+import logging
 import os
 import socket
 import sys
@@ -23,7 +24,7 @@ from agent.drivers.hardware.detect import detect_hardware
 from agent.drivers.network import privileged_ports
 from agent.drivers.system import keystore
 from agent.drivers.system.python_command import code_path, module_command
-from agent.drivers.system.systemd import FIRST_DESCRIPTOR
+from agent.drivers.system.systemd import FIRST_DESCRIPTOR, kept_descriptors
 
 KILLED_S_MAX = 2.0
 
@@ -69,6 +70,20 @@ def start_again(config: Path | None, kept: Mapping[str, socket.socket]) -> NoRet
     command = (sys.argv[0], *words) if is_script else module_command("agent", *words)
     sys.stderr.flush()
     os.execve(command[0], command, {**os.environ, **code_path(), **passed})  # noqa: S606 - no shell is wanted
+
+
+def start_after_failure(config: Path | None, error: Exception) -> None:
+    """Start again although this start has failed, because its cause is gone; returns if systemd does that."""
+    logging.getLogger("atoll").error(
+        "the start failed, so changed settings are taken back: %s", error
+    )
+    if os.environ.get("NOTIFY_SOCKET"):
+        return
+    # The start may have failed before it took over the sockets, which would keep their ports in use.
+    for _, descriptor in kept_descriptors(os.environ):
+        with contextlib.suppress(OSError):
+            os.set_inheritable(descriptor, False)
+    start_again(config, {})
 
 
 def _end_children() -> None:

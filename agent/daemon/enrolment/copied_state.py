@@ -17,6 +17,7 @@ from pathlib import Path
 
 from agent.config.proxy_settings import proxy_of
 from agent.config.settings import SiteSettings
+from agent.config.stored_documents import FILE_NAME
 from agent.daemon.core.startup_state_loading import JOIN_SEEDS, token_seeds
 from agent.daemon.trust.certificate_renewal import callable_endpoints, read_book
 from agent.drivers.database.store import Store
@@ -207,6 +208,8 @@ def take_new_identity(settings: SiteSettings) -> None:
         # Admin and root keys stay: if the original is gone, these may be the only ones.
         for name in ORIGINAL_KEYS:
             (identity / name).unlink(missing_ok=True)
+        # It may need the catalog's settings to reach the others.
+        _move([identity / FILE_NAME], staged / identity.name)
         own = (settings.machine_file, settings.jobs_dir, settings.audit_journal)
         _move((*own, log, store, identity), former)
     _move([staged / one.name for one in (log, store, identity)], state)

@@ -5,6 +5,8 @@ from collections.abc import Sequence
 
 from aiohttp import web
 
+from agent.catalog.settings_documents import values_of
+from agent.config.layers import problems_of_document
 from agent.daemon.admin_context import AdminContext
 from agent.daemon.api.http_server import read_base64_list
 from agent.daemon.api.json_bodies import Json, answer, read_object
@@ -18,7 +20,7 @@ from agent.site.site_events_and_effects import (
     LeaveRequested,
     Submitted,
 )
-from agent.wire.catalog_documents import Document, Stamp, key_of
+from agent.wire.catalog_documents import Document, FleetSettings, Stamp, key_of
 from agent.wire.limits import DOCUMENT_BYTES_MAX, DOCUMENTS_PER_REQUEST_MAX
 from agent.wire.messagepack_codec import unpack
 
@@ -66,6 +68,9 @@ class AdminCommands:
         zones = {*zones_of(trust.jurisdictions, trust.groups), *self._places()}
         for body in bodies:
             check_labels(labels_of(body), zones)
+            if isinstance(body, FleetSettings):  # a secret could never be removed from the catalog
+                for problem in problems_of_document(values_of(body)):
+                    raise UsageError(f"settings.{body.name} cannot be published", why=problem.told)
         site = self._parts.site
         require_readable(zip(decoded, bodies, strict=True), site.swim, site.identities)
         token, future = self._parts.effect_runner.expect()

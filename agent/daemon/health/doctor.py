@@ -127,6 +127,8 @@ class AdminDoctor:
             )
             for text in site.site_blobs.rollouts.rollback_reasons()
         ]
+        mend = "an admin changes the document, or the operator here [fleet]: atoll settings status"
+        found += [("fleet settings", text, mend) for text in self._parts.settings_reasons()]
         if waiting := waiting_for_restart(self._parts.needs_restart()):
             found.append(("restart", waiting, f"atoll restart {site.identity.claims.name}"))
         return found + [

@@ -99,7 +99,7 @@ class AdminStatus:
         reasons += own_reasons(parts.site)
         reasons += parts.site.duplicates.reports(monotonic_s())
         reasons += parts.site.site_blobs.rollouts.rollback_reasons()
-        reasons += parts.site.upgrade.reasons()
+        reasons += [*parts.site.upgrade.reasons(), *parts.settings_reasons()]
         reasons += unread(parts.site.catalog, parts.site.swim, parts.site.identities)
         reasons += parts.site.blob_retention.damaged()
         reasons += self._recovered()

@@ -524,6 +524,11 @@ def _read(path: Path, *, is_private: bool) -> bytes:
         return file.read()
 
 
+def keep_beside_keys(directory: Path, name: str, data: bytes) -> None:
+    """Write a file that belongs to this identity, and so goes into its backups; atomically and durably."""
+    _write(directory / name, data)
+
+
 def _write(path: Path, data: bytes) -> None:
     """Write a file atomically and durably."""
     fresh = path.with_name(f".{path.name}.new")

@@ -107,6 +107,8 @@ class Rollouts:
         """This site's progress in an upgrade of the agent (``site/upgrade.py``)."""
         self.counts_all = False
         """Whether an upgrade needs the requests of all models."""
+        self.counts_for_settings = False
+        """Whether a change of settings needs them."""
 
     # --- reading ---------------------------------------------------------------------------------
     def running(self) -> list[Deployment]:
@@ -156,7 +158,8 @@ class Rollouts:
 
     def counted_models(self) -> set[bytes]:
         """Keys of the versions whose requests are counted."""
-        found = set(self._site_models.items) if self.counts_all else set()
+        is_all = self.counts_all or self.counts_for_settings
+        found = set(self._site_models.items) if is_all else set()
         for one in self.running():
             part = self._part(one)
             if part is not None and part.state.stage not in _SETTLED:

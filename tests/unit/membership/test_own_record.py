@@ -170,6 +170,7 @@ def test_the_longest_record_fits_and_its_models_become_known(count) -> None:
     longest = LocalChanged(
         addresses=(Address("x" * 64, 65_535),) * limits.ADDRESSES_MAX, homes=(site("a"), site("b")),
         trials=(trial,) * limits.TRIALS_PER_RECORD_MAX,
+        settings=bytes(limits.SETTINGS_PER_SITE_MAX * limits.SETTINGS_PROGRESS_BYTES),
     )  # fmt: skip
     shortest = LocalChanged(addresses=(), homes=(), trials=())
     steps = [(longest, models), (longest, models[1:]), (shortest, models), (longest, models)]

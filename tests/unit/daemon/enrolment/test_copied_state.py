@@ -6,13 +6,14 @@ from pathlib import Path
 import pytest
 
 from agent.config.read import parse
+from agent.config.stored_documents import FILE_NAME
 from agent.daemon.enrolment import copied_state
 
 OLD = ("atoll.db", "atoll.db-wal", "machine", "identity/chain.pem", "identity/site.key", "identity/admin.key")  # fmt: skip
 NEW = ("atoll.db", "identity/chain.pem", "identity/site.key")
 
 
-@pytest.mark.parametrize("moves", range(1, 8))
+@pytest.mark.parametrize("moves", range(1, 9))
 def test_the_swap_goes_on_after_a_crash(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, moves: int
 ) -> None:
@@ -21,11 +22,14 @@ def test_the_swap_goes_on_after_a_crash(
         (folder / "identity").mkdir(parents=True)
         for name in names:
             (folder / name).write_text(text)
+    (settings.identity_dir / FILE_NAME).write_text("kept")
     left = iter(range(moves - 1))
     with monkeypatch.context() as patch, suppress(StopIteration):
         patch.setattr(copied_state, "synced", lambda _: next(left))
         copied_state.take_new_identity(settings)
     copied_state.take_new_identity(settings)
+    assert (settings.identity_dir / FILE_NAME).read_text() == "kept"
+    (settings.identity_dir / FILE_NAME).unlink()
     files = {str(one.relative_to(tmp_path)): one.read_text() for one in tmp_path.rglob("*") if one.is_file()}  # fmt: skip
     assert {name: text for name, text in files.items() if "replaced" not in name} == dict.fromkeys(
         NEW, "new"

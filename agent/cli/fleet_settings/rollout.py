@@ -1,0 +1,86 @@
+"""``atoll settings status``, ``pause`` and ``resume``; ``atoll apply`` begins the rollouts."""
+
+import argparse
+import secrets
+from dataclasses import replace
+
+from agent.catalog.settings_documents import SETTINGS, with_attempt
+from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies
+from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.output import clean, print_json
+from agent.cli.shared.wave_tables import print_progress
+from agent.foundation.errors import NotFound, UsageError
+from agent.wire.catalog_documents import ATTEMPT_BITS, FleetSettings
+
+ROLLOUTS = "/1/settings/rollouts"
+
+
+def status(args: argparse.Namespace) -> int:
+    """Print each document's waves, and what each site reports."""
+    rows = admin_client(args).get(ROLLOUTS, name=args.name or "", reasons="1")["documents"]
+    if args.name and not rows:
+        raise _unknown(args.name)
+    if args.json:
+        print_json({"documents": rows})
+        return 0
+    if not rows:
+        print("The catalog has no settings; see docs/fleet-settings.md.")
+    for row in rows:
+        states = {
+            "withdrawn": not row["is_active"], "paused": row["is_paused"],
+            "stopped by a failure": row["is_stopped"],
+            "signed by a removed admin, so sites drop it until it is applied again": not row["is_signed"],
+        }  # fmt: skip
+        print(
+            ", ".join(
+                [f"settings.{row['name']}", *(text for text, is_so in states.items() if is_so)]
+            )
+        )
+        print_progress(row, ("stage", "why"), lambda site: (site["stage"], clean(site["reason"])))
+    return 0
+
+
+def pause(args: argparse.Namespace) -> int:
+    """Start no further sites."""
+    return _change(args, is_paused=True, is_again=False)
+
+
+def resume(args: argparse.Namespace) -> int:
+    """Go on after a pause; ``--again``: after a failure, from the first wave."""
+    return _change(args, is_paused=False, is_again=args.again)
+
+
+def _change(args: argparse.Namespace, *, is_paused: bool, is_again: bool) -> int:
+    client = admin_client(args)
+    if (body := find_body(client, FleetSettings, SETTINGS, args.name)) is None:
+        raise _unknown(args.name)
+    (row,) = client.get(ROLLOUTS, name=args.name)["documents"]
+    if not row["is_signed"]:
+        raise UsageError(
+            f"settings.{args.name} was signed by an admin who has been removed",
+            why="signing it again would bring it into effect",
+            mend=f"read it (atoll get settings {args.name}), and apply it if it is right",
+        )
+    if row["is_stopped"] and not (is_paused or is_again):
+        raise UsageError(
+            f"the rollout of settings.{args.name} has failed",
+            why="`atoll settings status` says where and why",
+            mend="apply a corrected document, or try this one again with --again",
+        )
+    changed = replace(body, rollout=replace(body.rollout, is_paused=is_paused))
+    if is_again:
+        changed = with_attempt(changed, secrets.randbits(ATTEMPT_BITS))
+    if changed != body:
+        submit_bodies(client, load_signer(args), [changed])
+    word = "is paused" if is_paused else "starts again" if is_again else "continues"
+    if args.json:
+        print_json({"name": body.name, "is_paused": is_paused})
+    else:
+        print(f"the rollout of settings.{body.name} {word}")
+    return 0
+
+
+def _unknown(name: str) -> NotFound:
+    return NotFound(
+        f"the catalog has no settings.{name}", mend="atoll get settings shows what there is"
+    )

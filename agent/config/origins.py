@@ -1,0 +1,28 @@
+"""Each effective setting with its value and its origin, as ``atoll settings show`` lists them."""
+
+from collections.abc import Iterator
+from typing import Any
+
+from agent.config.delegation import is_secret, settings_in
+from agent.config.layers import DEFAULT, FILE, Layers
+from agent.config.shown_settings import shown_settings
+from agent.foundation.secret_redaction import HIDDEN
+
+
+def with_origins(layers: Layers, *, is_for_operator: bool) -> Iterator[dict[str, Any]]:
+    """Yield key, value, origin, and overrides (the documents that set it in vain).
+
+    Secrets are masked. What else the file keeps from admins at other sites, such as where the data are, is shown only
+    if ``is_for_operator``.
+    """
+    for one in settings_in(shown_settings(layers.settings)):
+        given, value = layers.given.get(one.path), one.value
+        origin, *overridden = layers.sources.get(one.unit, (DEFAULT,))
+        if given is not None and is_secret(given):
+            value = HIDDEN
+        elif given is not None and (is_for_operator or origin != FILE):
+            value = given.value
+        yield {
+            "key": one.key, "value": value, "origin": DEFAULT if given is None else origin,
+            "overrides": overridden,
+        }  # fmt: skip

@@ -1,0 +1,123 @@
+"""The file with the documents that a site runs with (``agent.upgrades.settings_state``).
+
+It is beside the site's keys: a site may need these settings to reach the others, so they go into its backups.
+"""
+
+import fcntl
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from agent.config.layers import Layers, OwnFile, layered, read_own
+from agent.config.settings import SiteSettings
+from agent.drivers.system import keystore
+from agent.foundation.errors import AtollError, Malformed
+from agent.upgrades.settings_state import (
+    SettingsState,
+    at_start,
+    body_of,
+    gone_back,
+    to_start_with,
+)
+from agent.wire.limits import DOCUMENT_BYTES_MAX, SETTINGS_PER_SITE_MAX
+from agent.wire.messagepack_codec import pack, unpack
+
+FILE_NAME = "fleet-settings"
+BYTES_MAX = 2 * SETTINGS_PER_SITE_MAX * DOCUMENT_BYTES_MAX
+"""Twice what the longest documents take."""
+
+
+def read_state(settings: SiteSettings) -> SettingsState:
+    """Return what is stored; nothing if there is no such file.
+
+    Raises:
+        OSError: it cannot be read.
+        Malformed: it is damaged.
+    """
+    try:
+        with (settings.identity_dir / FILE_NAME).open("rb") as file:
+            data = file.read(BYTES_MAX + 1)
+    except (FileNotFoundError, NotADirectoryError):
+        return SettingsState()
+    state = unpack(SettingsState, data, BYTES_MAX)
+    state.in_effect()
+    for document in (*state.kept, *state.aside):
+        body_of(document)
+    return state
+
+
+def read_layers(path: Path) -> Layers:
+    """Return the settings of the file at ``path`` with the stored documents, as far as this user can read those.
+
+    Raises:
+        ConfigError: as ``agent.config.read.load``.
+    """
+    own, state = read_own(path), SettingsState()
+    with suppress(OSError, Malformed):
+        state = read_state(own.settings)
+    return layered(own, state.in_effect())
+
+
+class StoredDocuments:
+    """The stored documents during one run of the agent; making it counts as a start."""
+
+    def __init__(self, own: OwnFile) -> None:
+        """``own``: the site's file."""
+        self.own = own
+        self.trouble = ""
+        """What was wrong with the stored file, for the log."""
+        self._has_started = False
+        self._is_first = _lock(own.settings.state_dir)
+        try:
+            self._on_disk = read_state(own.settings)
+        except (OSError, Malformed) as error:
+            self._on_disk = SettingsState()
+            self.trouble = (
+                f"the stored settings of the catalog cannot be read, and are tried anew: {error}"
+            )
+        counted = at_start(self._on_disk)
+        if why := self.save(counted):
+            counted = gone_back(counted, why)  # crashes could not be counted
+        self.state = to_start_with(counted)
+        """What this run begins with."""
+        self.layers = layered(own, self.state.in_effect())
+
+    def has(self, state: SettingsState) -> bool:
+        """Whether this state is on disk."""
+        return state == self._on_disk
+
+    def save(self, state: SettingsState) -> str:
+        """Store the state durably; returns why that failed, or nothing. Blocks."""
+        if not self.has(state) and self._is_first:
+            try:
+                keystore.keep_beside_keys(self.own.settings.identity_dir, FILE_NAME, pack(state))
+            except OSError as error:
+                return f"the change cannot be stored: {error.strerror or error}"
+            self._on_disk = state
+        return ""
+
+    def started(self) -> None:
+        """The agent runs, so what ends it from now on is no failed start."""
+        self._has_started = True
+
+    def failed(self, error: Exception) -> bool:
+        """Note what has ended the agent; returns whether a change was taken back, so that it can start now."""
+        if self._has_started or not self._is_first or self.state.trial is None:
+            return False
+        parts = (error.what, error.why) if isinstance(error, AtollError) else (repr(error),)
+        why = f"the agent did not start with the change: {': '.join(filter(None, parts))}"
+        return not self.save(gone_back(self.state, why))
+
+
+def _lock(folder: Path) -> bool:
+    """Lock the folder until this program ends; False if another agent has, whose trial this one must not spoil."""
+    try:
+        descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    except OSError:
+        return False  # the start fails, and says why
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as error:
+        os.close(descriptor)
+        return not isinstance(error, BlockingIOError)  # some file systems have no locks
+    return True

@@ -1,0 +1,25 @@
+"""Wires the settings from the catalog."""
+
+from agent.config.stored_documents import StoredDocuments
+from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.fleet_settings.health import SiteHealth
+from agent.daemon.fleet_settings.status import AdminSettings
+from agent.daemon.fleet_settings.trials import SettingsTrials
+from agent.daemon.models.serving_supervisor import GatewayProcess
+
+
+def wire_fleet_settings(core: Core, stored: StoredDocuments, inference: GatewayProcess) -> Feature:
+    """From now on, a reload takes the file together with the documents in effect."""
+    trials = SettingsTrials(core, stored, SiteHealth(core, inference))
+    admin = AdminSettings(core, trials)
+    core.reloading.read = trials.read
+    core.settings_reasons = admin.reasons
+    core.effect_runner.on_settings = trials.wake
+    core.effect_runner.on_trust.append(trials.wake)
+    return Feature(
+        routes=admin.routes(),
+        questions={"settings-origins": admin.origins},
+        member_questions={"settings-reasons": admin.own_reasons},
+        tasks=[trials.run],
+        reconfigure=[lambda _: trials.wake()],
+    )

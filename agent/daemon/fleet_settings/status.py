@@ -1,0 +1,180 @@
+"""Shows the operator where each setting comes from, and how far each document has come."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from aiohttp import web
+
+from agent.catalog.deployment_site_matching import place_of
+from agent.catalog.rollout import RolloutPeer, late_sites, waves
+from agent.catalog.settings_documents import attempt_id, selects_labels, selects_place
+from agent.config.origins import with_origins
+from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.many_sites import ask_sites
+from agent.daemon.core.feature_interface import Core
+from agent.daemon.fleet_settings.trials import SettingsTrials, stage_word
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.errors import AtollError
+from agent.foundation.secret_redaction import redacted
+from agent.upgrades.settings_rollout import SiteView, order_of, peers_of
+from agent.upgrades.settings_state import reported
+from agent.wire.catalog_documents import FleetSettings
+from agent.wire.limits import SETTINGS_PER_SITE_MAX
+from agent.wire.membership_records import Feature, Gate, Stage
+
+ASKED_MAX = 16
+"""Sites that are asked for their reasons, all at once; more mostly have the same."""
+_TROUBLED = ("failed", "alone", "refuses")
+_TOLD = ("failed", "alone", "trying", "refuses")
+"""Stages whose reasons only the site knows, the most urgent first."""
+
+
+class AdminSettings:
+    """Reads one site's settings, and its view of their rollouts."""
+
+    def __init__(self, core: Core, trials: SettingsTrials) -> None:
+        self._core, self._trials = core, trials
+
+    def reasons(self) -> list[str]:
+        """Which documents are not in effect here although they are for this site, one sentence each."""
+        machine, found = self._trials.machine, []
+        for one in machine.state.outcomes:
+            if (word := stage_word(one.stage, one.gate)) in _TROUBLED:
+                what = "are refused" if word == "refuses" else "were taken back"
+                found.append(f"the settings '{one.name}' {what} here: {one.reason}")
+        found += [
+            f"the settings '{name}' are left out: a site takes {SETTINGS_PER_SITE_MAX} documents at most"
+            for name in machine.surplus[:1]
+        ]
+        if self._trials.trouble:
+            found.append(f"settings of the catalog: {self._trials.trouble}")
+        return found
+
+    async def own_reasons(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
+        """-> ``reasons``: why this site is where it is, by the document's name."""
+        machine, found = self._trials.machine, {}
+        for one in machine.state.outcomes:
+            part = machine.part(one.id)
+            waiting = part.why_waiting if part and one.stage is Stage.WAITING else ""
+            trying = machine.why_unhealthy if one.stage is Stage.TRYING else ""
+            found[one.name] = redacted(one.reason or waiting or trying)
+        return {"reasons": found}
+
+    async def origins(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
+        """As ``shown``, for an admin at another site."""
+        return self.shown(is_for_operator=False)
+
+    def shown(self, *, is_for_operator: bool) -> Json:
+        """Keys: settings [{key, value, origin, overrides}], needs_restart [keys], reasons [str]."""
+        return {
+            "settings": list(with_origins(self._trials.layers(), is_for_operator=is_for_operator)),
+            "needs_restart": self._core.reloading.needs_restart,
+            "reasons": self.reasons(),
+        }
+
+    async def rollouts(self, name: str, *, has_reasons: bool) -> list[Json]:
+        """The rollout of each document, or of the one with this name.
+
+        Keys: name, is_active, is_signed (its author is still an admin), is_paused, is_stopped, observe_s, healthy_s,
+        waves [[{name, presence, stage, gate, reason}]], late, here {stage, reason, waiting, patience_left_s}. Sites
+        that take no part are at the end of the last wave.
+        """
+        view = self._trials.view()
+        found = [
+            self._rollout(body, view) | {"is_signed": document.author in view.admins}
+            for document, body in view.documents
+            if name in ("", body.name)
+        ]
+        if has_reasons:
+            await self._add_reasons(found)
+        return found
+
+    def _rollout(self, body: FleetSettings, view: SiteView) -> Json:
+        id_, me, machine = attempt_id(body), self._core.site.me, self._trials.machine
+        peers = peers_of(body, view, is_new=False)
+        here: Json = {"stage": "outside", "reason": "", "waiting": "", "patience_left_s": None}
+        if (part := machine.part(id_)) and (trial := reported(machine.progress, id_)):
+            peers[me] = RolloutPeer(me, view.claims.name, "alive", trial)
+            here = {
+                "stage": stage_word(trial.stage, trial.gate), "reason": part.state.reason,
+                "waiting": part.why_waiting if trial.stage in (Stage.WAITING, Stage.PASSED) else "",
+                "patience_left_s": part.patience_left_s(monotonic_s()),
+            }  # fmt: skip
+        able = [site for site, one in peers.items() if one.stage is not Stage.UNABLE]
+        planned = [
+            [peers[site] for site in wave] for wave in waves(body.rollout, order_of(body), able)
+        ]
+        rows = [[_row(one) for one in wave] for wave in planned]
+        others = [_row(one) for one in peers.values() if one.stage is Stage.UNABLE]
+        if others := sorted(others + _silent(body, view), key=lambda row: row["name"]):
+            rows = [*rows[:-1], [*(rows[-1] if rows else ()), *others]]
+        return {
+            "name": body.name, "is_active": body.is_active, "is_paused": body.rollout.is_paused,
+            "is_stopped": any(one.stage in (Stage.FAILED, Stage.STOPPED) for one in peers.values()),
+            "observe_s": body.rollout.observe_s, "healthy_s": body.healthy_s, "waves": rows, "here": here,
+            "late": [one.name for one in late_sites(planned)],
+        }  # fmt: skip
+
+    async def _add_reasons(self, rollouts: list[Json]) -> None:
+        """Ask the sites that have failed or refuse, and those whose turn is next."""
+        wanted: list[tuple[int, str, Json]] = []
+        for one in rollouts:
+            rows = [row for wave in one["waves"] for row in wave if row["presence"] == "alive"]
+            wanted += [
+                (_TOLD.index(row["stage"]), one["name"], row)
+                for row in rows
+                if row["stage"] in _TOLD
+            ]
+            wanted += [(0, one["name"], row) for row in rows if row["stage"] == "waiting"][:1]
+        wanted.sort(key=lambda one: one[0])
+        names = list(dict.fromkeys(row["name"] for _, _, row in wanted))[:ASKED_MAX]
+
+        async def ask(name: str) -> Json:
+            return await self._core.questions.ask(name, "settings-reasons")
+
+        async def heard(name: str, told: Json | AtollError) -> None:
+            reasons = told.get("reasons") if isinstance(told, dict) else None
+            for _, document, row in wanted:
+                if row["name"] == name and isinstance(reasons, dict):
+                    row["reason"] = str(reasons.get(document, ""))
+
+        await ask_sites(names, ask, heard, ASKED_MAX)
+
+    def routes(self) -> list[web.RouteDef]:
+        """Routes of the admin API, for ``AdminServer.start``."""
+
+        async def show(_: web.Request) -> web.Response:
+            return answer(self.shown(is_for_operator=True))
+
+        async def rollouts(request: web.Request) -> web.Response:
+            name, has_reasons = request.query.get("name", ""), "reasons" in request.query
+            return answer({"documents": await self.rollouts(name, has_reasons=has_reasons)})
+
+        return [web.get("/1/settings", show), web.get("/1/settings/rollouts", rollouts)]
+
+
+def _row(peer: RolloutPeer) -> Json:
+    gate = Gate.NONE if peer.trial is None else peer.trial.gate
+    return {
+        "name": peer.name, "presence": peer.presence, "stage": stage_word(peer.stage, gate),
+        "gate": "" if gate is Gate.NONE else gate.name.lower(), "reason": "",
+    }  # fmt: skip
+
+
+def _silent(body: FleetSettings, view: SiteView) -> list[Json]:
+    """The sites that the document is for by their certificates, and that report nothing of it."""
+    id_, found = attempt_id(body), []
+    for site, member in view.members.items() if body.is_active else ():
+        if (identity := view.identity_of(site)) is None or reported(member.record.settings, id_):
+            continue
+        claims = identity.claims
+        if selects_labels(body, claims.roles) and selects_place(
+            body, place_of(claims), view.groups
+        ):
+            is_older = not member.record.features & Feature.SETTINGS
+            found.append({
+                "name": claims.name, "presence": "alive" if member.state == "alive" else "away",
+                "stage": "older" if is_older else "silent", "gate": "",
+                "reason": "its version of Atoll takes no settings from the catalog" if is_older else "",
+            })  # fmt: skip
+    return found

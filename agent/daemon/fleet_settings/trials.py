@@ -1,0 +1,206 @@
+"""Drives ``SettingsRollouts``: stores what it decides, tells the others, and then applies it."""
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Sequence
+
+from agent.catalog.rollout import GONE_BACK
+from agent.catalog.settings_documents import SETTINGS, attempt_id
+from agent.config.layers import Layers, OwnFile, layered, read_own
+from agent.config.live_settings import changed_keys, is_live
+from agent.config.read import DEFAULT_PATH
+from agent.config.settings import SiteSettings
+from agent.config.stored_documents import StoredDocuments
+from agent.daemon.core.feature_interface import Core
+from agent.daemon.core.restart import require_startable
+from agent.daemon.fleet_settings.health import SiteHealth
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.errors import ConfigError
+from agent.foundation.state_machine_interface import NEVER
+from agent.site.site_events_and_effects import SettingsProgressed
+from agent.upgrades.release_rollout import LOOK_PASSED_S
+from agent.upgrades.settings_rollout import SettingsRollouts, SiteView, Verdict
+from agent.upgrades.settings_state import Outcome, SettingsState, packed_progress
+from agent.wire.catalog_documents import FleetSettings, Key
+from agent.wire.membership_records import Gate, Stage
+
+_log = logging.getLogger("atoll.settings")
+
+
+def judge(
+    own: OwnFile, before: Sequence[FleetSettings], after: Sequence[FleetSettings], name: str
+) -> Verdict:
+    """Return what a change of the document ``name`` means beside the site's file."""
+    old, new = layered(own, before), layered(own, after)
+    refusal = new.refused.get(name, "")
+    displaced = sorted(new.refused.keys() - old.refused.keys())
+    if displaced and not refusal and any(one.name == name for one in after):
+        refusal = f"settings.{displaced[0]} could not be kept: {new.refused[displaced[0]]}"
+    keys = changed_keys(old.settings, new.settings)
+    return Verdict(refusal, bool(keys), not all(map(is_live, keys)))
+
+
+def stage_word(stage: Stage, gate: Gate) -> str:
+    """Return a stage as the operator reads it."""
+    if stage is Stage.UNABLE:
+        return "unchanged" if gate is Gate.NONE else "refuses"
+    return stage.name.lower()
+
+
+class SettingsTrials:
+    """Keeps this site's settings as its machine wants them."""
+
+    def __init__(self, core: Core, stored: StoredDocuments, health: SiteHealth) -> None:
+        self._core, self._stored, self._health = core, stored, health
+        self._own = stored.own
+        """The file as it was when it was last applied."""
+        self._read = (stored.own, stored.layers.settings)
+        """The file as it was last read, with the settings that were made of it."""
+        self.machine = SettingsRollouts(
+            core.site.me, stored.state, lambda *change: judge(self._file(), *change)
+        )
+        self._applied = stored.state.in_effect()
+        self._told = SettingsProgressed(packed_progress(stored.state), needs_counts=False)
+        self._logged: tuple[Outcome, ...] = ()
+        self._needs_restart = False
+        self._woken = asyncio.Event()
+        self.trouble = ""
+        """Why a decision cannot be carried out."""
+
+    def wake(self) -> None:
+        """Look soon, as something has changed."""
+        self._woken.set()
+
+    def read(self) -> SiteSettings:
+        """See ``Reloading.read``."""
+        own = read_own(self._core.config or DEFAULT_PATH)
+        self._read = (own, layered(own, self._applied).settings)
+        return self._read[1]
+
+    def layers(self) -> Layers:
+        """Return the settings that were applied last, with their origins."""
+        return layered(self._file(), self._applied)
+
+    def _file(self) -> OwnFile:
+        own, settings = self._read
+        if own is not self._own and settings is self._core.reloading.wanted:
+            self._own = own
+            self.machine.file_changed()
+        return self._own
+
+    def view(self) -> SiteView:
+        """Return what the machine looks at."""
+        site = self._core.site
+        entries = (
+            site.catalog.get(Key(SETTINGS, one.name)) for one in site.catalog.of_kind(FleetSettings)
+        )
+        documents = [
+            (one.document, one.body)
+            for one in entries
+            if one and isinstance(one.body, FleetSettings)
+        ]
+        is_applied = self._is_applied(self.machine.state) and not self._needs_restart
+        return SiteView(
+            site.identity.claims, self._file().settings.fleet.labels, documents, site.trust.admins(),
+            site.identities.groups, site.swim.members(), site.identities.get, site.swim.is_isolated,
+            self._health.now(is_applied=is_applied), self._why_no_restart,
+        )  # fmt: skip
+
+    async def run(self) -> None:
+        """Look whenever that is due, until the site stops."""
+        self._stored.started()
+        if self._stored.trouble:
+            _log.warning("%s", self._stored.trouble)
+        if self._stored.state.aside:
+            _log.warning("the agent did not start with the catalog's settings; it tries them again")
+        while not self._core.lifecycle.is_stopping:
+            self._woken.clear()
+            await self._look()
+            pause_s = min(self.machine.pause_s, LOOK_PASSED_S if self.trouble else NEVER)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(None if pause_s == NEVER else pause_s):
+                    await self._woken.wait()
+
+    async def _look(self) -> None:
+        machine, health = self.machine, self._health
+        if not machine.has_turn:
+            health.has_called = False
+        elif not health.has_called:
+            await health.try_calls()
+        if self._core.lifecycle.is_stopping:
+            return  # its processes end, which is no fault of a change
+        machine.look(self.view(), monotonic_s())
+        state = machine.state
+        self.trouble = ""
+        if not self._stored.has(state):
+            self.trouble = await asyncio.to_thread(self._stored.save, state)
+        self._announce()
+        # A change that is not on disk could not be taken back after a crash; going back needs no disk.
+        if not self._is_applied(state) and not (self.trouble and state.trial):
+            await self._apply(state.in_effect())
+        if self._needs_restart:
+            await self._restart()
+
+    def _is_applied(self, state: SettingsState) -> bool:
+        return {*map(attempt_id, state.in_effect())} == {*map(attempt_id, self._applied)}
+
+    def _announce(self) -> None:
+        machine = self.machine
+        told = SettingsProgressed(machine.progress, machine.is_unfinished)
+        if told != self._told:
+            self._told = told
+            self._core.driver.feed(told)
+        for one in machine.state.outcomes:
+            if one not in self._logged:
+                is_bad = one.stage in GONE_BACK or one.gate is not Gate.NONE
+                word, why = stage_word(one.stage, one.gate), f": {one.reason}" * bool(one.reason)
+                level = logging.WARNING if is_bad else logging.INFO
+                _log.log(level, "settings.%s at this site: %s%s", one.name, word, why)
+        self._logged = machine.state.outcomes
+
+    async def _apply(self, documents: list[FleetSettings]) -> None:
+        reloading, before = self._core.reloading, self.layers().settings
+        self._applied = documents
+        after = self.layers().settings
+        changed = changed_keys(before, after)
+        if changed:
+            self._health.has_called = False
+            try:
+                await reloading.reload()
+            except ConfigError:  # somebody has spoilt the file since
+                await reloading.apply(after)
+        is_due = self._needs_restart or not {*changed}.isdisjoint(reloading.needs_restart)
+        self._needs_restart = is_due and bool(reloading.needs_restart)
+
+    async def _restart(self) -> None:
+        """Restart, unless the agent would not come back."""
+        reloading = self._core.reloading
+        try:
+            await asyncio.to_thread(lambda: require_startable(reloading.running, self._at_start()))
+        except ConfigError as error:
+            why = ": ".join(filter(None, (error.what, error.why)))
+            if self.machine.state.trial is None:
+                self.trouble = f"it must restart to go back, but would not start: {why}"
+            else:
+                self.machine.failed(f"the agent would not start with the change: {why}")
+                self.wake()
+            return
+        _log.info("restarting for %s", ", ".join(reloading.needs_restart))
+        self._core.lifecycle.restart()
+
+    def _at_start(self) -> SiteSettings:
+        """The settings that a start would use now."""
+        return layered(read_own(self._core.config or DEFAULT_PATH), self._applied).settings
+
+    def _why_no_restart(self) -> str:
+        """Why a restart would change more than one document does, so that going back might not repair the site."""
+        if self._core.site.upgrade.is_under_way:
+            return "it is being upgraded"
+        try:
+            keys = changed_keys(self._core.settings, self._at_start())
+        except ConfigError:
+            return "its own file is not valid: `atoll settings check` there says why"
+        if all(map(is_live, keys)):
+            return ""
+        return f"changes of its own file need a restart first: atoll restart {self._core.site.identity.claims.name}"
