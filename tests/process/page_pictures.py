@@ -38,15 +38,16 @@ OUT = ROOT / "docs/pictures"
 SIZE = (1180, 720)
 QUALITY = 60
 PLACES = {
-    "hub-frankfurt": ("DE", 50.1, 8.7), "shop-hamburg": ("DE", 53.6, 10.0), "shop-berlin": ("DE", 52.5, 13.4),
-    "plant-munich": ("DE", 48.1, 11.6), "shop-paris": ("FR", 48.9, 2.4), "plant-lyon": ("FR", 45.8, 4.8),
-    "shop-utrecht": ("NL", 52.1, 5.1), "shop-milan": ("IT", 45.5, 9.2),
+    "mainz": ("DE", 50.0, 8.3), "kiel": ("DE", 54.3, 10.1), "berlin": ("DE", 52.5, 13.4),
+    "munich": ("DE", 48.1, 11.6), "paris": ("FR", 48.9, 2.4), "lyon": ("FR", 45.8, 4.8),
+    "utrecht": ("NL", 52.1, 5.1), "milan": ("IT", 45.5, 9.2),
 }  # fmt: skip
-"""Shops accept no calls. The last one loses its power."""
-TRAINING = ("hub-frankfurt", "plant-munich", "plant-lyon")
+"""The last one loses its power."""
+TRAINING = ("mainz", "munich", "lyon")
+"""They have data. The others accept no calls."""
 MODELS = {
-    "file-type": (MAGIKA, "hub-frankfurt,plant-lyon", "bytes", "INT32", [1, 2048]),
-    "text-angle": (CLS, "plant-munich,shop-berlin,shop-paris", "x", "FP32", [1, 3, 48, 192]),
+    "file-type": (MAGIKA, "mainz,lyon", "bytes", "INT32", [1, 2048]),
+    "text-angle": (CLS, "munich,berlin,paris", "x", "FP32", [1, 3, 48, 192]),
     "double": (ROOT / "examples/double.onnx", ",".join(PLACES), "x", "FP32", [1, 2]),
 }
 """The file, its sites, and its input."""
@@ -65,16 +66,18 @@ def make_sites(folder: Path) -> list[Daemon]:
     places = [f"{name}={north},{east}" for name, (_, north, east) in PLACES.items()]
     for part, site in enumerate(sites):
         settings = f'[discovery]\nmdns = false\nseeds = ["{sites[0].host}:7411"]\n[page]\nplaces = {places}\n'
-        if site.name.startswith("shop"):
+        if site.name not in TRAINING:
             settings += "[network]\ninbound = false\n"
         if site.name in TRAINING:
             if not (data := site.folder / "data").exists():
                 write_digits(data, part=part, samples=900 + 300 * part)
-            settings += f'[datasets.digits]\npath = "{data}"\n'
+                for same_at_all_sites in data.glob("t10k-*"):
+                    same_at_all_sites.unlink()
+            settings += f'[datasets.digits]\npath = "{data}"\nholdout = 0.2\n'
         site.configure(settings)
         if not site.identity_dir.exists():
             if part:
-                make_member(sites[0], site, PLACES[site.name][0], site.name.partition("-")[2])
+                make_member(sites[0], site, PLACES[site.name][0])
             else:
                 make_founder(site)
     return sites
@@ -99,7 +102,7 @@ async def send_requests(http: aiohttp.ClientSession, sites: list[Daemon]) -> Non
         data = bytes(4 * math.prod(shape) if random.random() > 0.01 else 4)
         given = {"name": name, "datatype": datatype, "shape": shape, "parameters": {"binary_data_size": len(data)}}  # fmt: skip
         head = orjson.dumps({"inputs": [given]})
-        headers = {"Inference-Header-Content-Length": str(len(head)), "Atoll-Residency": random.choice(("EU", "DE,FR"))}  # fmt: skip
+        headers = {"Inference-Header-Content-Length": str(len(head)), "Atoll-Residency": "DE,FR,NL"}  # fmt: skip
         url = f"http://{random.choice(sites).http}/v2/models/{model}/infer"
         async with http.post(url, data=head + data, headers=headers) as response:
             await response.read()

@@ -12,6 +12,8 @@ RATE_MS_MIN = 5000
 """A rate is taken over at least this time: a few requests in a site's last moment are no peak."""
 CLOCK_OFF_S = 60
 """A site's clock counts as wrong from here on; an answer takes much less time."""
+REPORTED_S = 25
+"""So long after a step has begun, every running site has a point in it. Before, a sum would show a dip."""
 
 _Figure = Callable[[Point], float | None]
 
@@ -53,6 +55,7 @@ class Curves:
     def __init__(self, period: Period, now: float) -> None:
         """``now``: this site's wall clock, which the curves follow."""
         self._period, self._starts = period, period.starts(now)
+        self._is_early = now - self._starts[-1] < REPORTED_S
         self._figures: dict[str, dict[int, float | None]] = {key: {} for key in _ADDED | _HIGHEST}
         self._own: dict[int, Requests] = {}
         self._received: dict[int, Requests] = {}
@@ -88,9 +91,10 @@ class Curves:
         for origin, requests in (("own", self._own), ("received", self._received)):
             for key, figure in _OF_REQUESTS.items():
                 figures[f"{origin}_{key}"] = {at: figure(one) for at, one in requests.items()}
+        shown = self._starts[:-1] if self._is_early and len(self._totals) > 1 else self._starts
         return {
             "first_at": self._starts[0], "step_s": self._period.step_s,
-            "curves": {key: [_short(one.get(at)) for at in self._starts] for key, one in figures.items()},
+            "curves": {key: [_short(one.get(at)) for at in shown] for key, one in figures.items()},
             "total": _sums(reduce(Requests.plus, self._own.values(), NO_REQUESTS)),
             "by_site": sorted(self._totals, key=lambda one: one["name"]),
         }  # fmt: skip

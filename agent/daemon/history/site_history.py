@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.reachability import Check
 from agent.daemon.history.machine_readings import Reading
-from agent.drivers.database.history_file import PERIODS, HistoryFile, Period
+from agent.drivers.database.history_file import PERIODS, HistoryFile, Period, Steps
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Busy, StoreFault, UsageError
 from agent.foundation.valid_name_patterns import MODEL
@@ -67,14 +67,16 @@ class SiteHistory:
 
     def add(self, points: Mapping[str, Point], took_ms: int) -> None:
         """Add what happened in the last ``took_ms``, by model."""
-        self._keep(PERIODS["hour"].start(self._now() - took_ms / 2000), points)
+        self._keep({PERIODS["hour"].start(self._now() - took_ms / 2000): points})
 
-    def _keep(self, at: int, points: Mapping[str, Point]) -> None:
-        minute = self._unwritten.setdefault(at, {})
-        for model, point in points.items():
-            minute[model] = minute[model].plus(point) if model in minute else point
-        while sum(map(len, self._unwritten.values())) > UNWRITTEN_MAX:
-            del self._unwritten[next(iter(self._unwritten))]
+    def _keep(self, minutes: Steps) -> None:
+        for at, points in minutes.items():
+            minute = self._unwritten.setdefault(at, {})
+            for model, point in points.items():
+                minute[model] = minute[model].plus(point) if model in minute else point
+        count = sum(map(len, self._unwritten.values()))
+        while count > UNWRITTEN_MAX:
+            count -= len(self._unwritten.pop(next(iter(self._unwritten))))
 
     async def follow_machine(self, read: Callable[[], Reading]) -> None:
         """Add the machine's readings, until cancelled."""
@@ -101,9 +103,8 @@ class SiteHistory:
         except StoreFault as fault:
             if self._fault is None:
                 _log.warning("%s; the latest history is kept in memory meanwhile", fault)
-            self._fault, newer, self._unwritten = fault, self._unwritten, {}
-            for at, points in (*minutes.items(), *newer.items()):
-                self._keep(at, points)
+            self._fault, newer, self._unwritten = fault, self._unwritten, minutes
+            self._keep(newer)
         else:
             self._fault = None
 

@@ -10,8 +10,8 @@ NOW = 1_800_000_000
 STEADY = Point(Requests(times=(600,)), counted_ms=60_000)
 
 
-def drawn(*curves: Curve) -> dict:
-    all_sites = Curves(PERIODS["hour"], NOW)
+def drawn(*curves: Curve, now: int = NOW + 30) -> dict:
+    all_sites = Curves(PERIODS["hour"], now)
     for number, curve in enumerate(curves):
         all_sites.add(f"site-{number}", curve, NOW)
     return all_sites.result()
@@ -44,6 +44,12 @@ def test_sites_add_up_by_their_requests_and_not_by_their_percentiles() -> None:
     assert (last["own_per_s"], last["cpu_percent"], last["sites"]) == (20.1, 90, 2)
     assert last["own_failed_percent"] == pytest.approx(100 * 2 / 1200, rel=1e-3)
     assert [one["requests"] for one in (found["total"], *found["by_site"])] == [1200, 1194, 6]
+
+
+def test_a_step_that_only_some_sites_have_begun_is_no_dip() -> None:
+    before = (NOW - 60, STEADY)
+    found = drawn(Curve(NOW, (before, (NOW, STEADY))), Curve(NOW, (before,)), now=NOW + 8)
+    assert (found["curves"]["own_per_s"][-1], found["total"]["requests"]) == (20, 1800)
 
 
 def test_the_points_of_a_site_with_a_wrong_clock_are_moved() -> None:
