@@ -34,6 +34,7 @@ from agent.cli.site.new_site_files import (
     start_or_advise,
     write_settings,
 )
+from agent.cli.site.packaged_service import is_packaged, stop_service
 from agent.cli.site.prepared_token import TOKEN_FILE, prepared_token
 from agent.config.field_validators import is_loopback
 from agent.config.proxy_settings import proxy_of
@@ -138,6 +139,8 @@ def _join(
     if isinstance(token, Token):
         admission = _admission(args, token, settings, ways)
     else:
+        if is_packaged(config):
+            stop_service()  # the wait may take days
         admission = enrol(token, settings, args.timeout, ways, is_wanted)
     reply = admission.reply
     # The certificate comes last: until it is there the same command with the same token goes on from here.

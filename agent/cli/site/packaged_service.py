@@ -27,6 +27,14 @@ def is_packaged(config: Path) -> bool:
     )
 
 
+def stop_service() -> None:
+    """Stop the unit of a machine that is no site yet: if it has settings, its agent fails and restarts every second."""
+    subprocess.run(
+        ["systemctl", "stop", "--no-block", UNIT],  # noqa: S607 - systemd runs this machine
+        stdin=subprocess.DEVNULL, capture_output=True, check=False,
+    )  # fmt: skip
+
+
 def start_service() -> None:
     """Start the agent now and at every boot, and wait until it is ready.
 

@@ -8,6 +8,7 @@ import asyncio
 import logging
 import os
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import Any
 
@@ -19,7 +20,7 @@ from agent.drivers.database.store import Store
 from agent.drivers.mesh.routes import JOIN_BODY_BYTES_MAX
 from agent.drivers.system.clock import wall, wall_s
 from agent.foundation.database_write_requests import Put
-from agent.foundation.errors import AtollError, Busy, Malformed, Refused, Unreachable, UsageError
+from agent.foundation.errors import AtollError, Malformed, Refused, Unreachable, UsageError
 from agent.foundation.ids import ID_BYTES, SiteId, short
 from agent.identity.certificates import EXPIRED_GRACE, Identity, verify_passport
 from agent.identity.enrolment.admissions import Admission, Admissions, Terms
@@ -117,10 +118,9 @@ class EnrolmentIssuer:
             )
         admission = self._to_collect(terms, machine)
         if admission is None and terms.accepts_all:
-            try:
+            # If its name is taken or another issuer is busy, it waits like any other.
+            with suppress(UsageError):
                 admission = await self._admit(machine, terms, terms.automatic_name(machine))
-            except Busy:
-                return pack(EnrolReply("waiting"))
         if admission is None:
             return pack(self._wait(machine, request, terms, address))
         self._waiting.remove(machine)
@@ -138,7 +138,9 @@ class EnrolmentIssuer:
         if waiting.since_s == now_s:
             _log.info("machine %s (%s) waits to be accepted", short(machine), terms.title)
         again_s = self._waiting.again_s(waiting)
-        return EnrolReply("rejected" if waiting.is_rejected else "waiting", again_s, self.addresses())
+        return EnrolReply(
+            "rejected" if waiting.is_rejected else "waiting", again_s, self.addresses()
+        )
 
     def _terms(self, request: EnrolRequest) -> Terms:
         """Raises ``Refused`` if the request's key admits nobody now."""
