@@ -17,7 +17,7 @@ _FORMS = (
     (r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)", HIDDEN),
     (r"AGE-SECRET-KEY-1\w+", HIDDEN),
     # Tokens for new sites, and of applications; names of metrics begin like the latter, in lower case.
-    (r"atoll1\.[\w-]+", HIDDEN),
+    (r"atoll(?:key)?1\.[\w-]+", HIDDEN),
     (r"\batoll_(?=[\w-]*[A-Z0-9-])[\w-]{12,}", HIDDEN),
     # Keys of other servers and services: OpenAI, Hugging Face, GitHub, GitLab, Slack, AWS, JSON Web Tokens.
     (r"\b(?:sk|hf|gh[opusr]|github_pat|glpat|xox[a-z])[-_][\w-]{8,}", HIDDEN),

@@ -15,12 +15,14 @@ from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, Refused, UsageError
 from agent.foundation.private_addresses import is_private
 from agent.identity.claims import check_place
-from agent.identity.enrolment.admissions import check_pattern
+from agent.identity.enrolment.admissions import check_pattern, revocation_of
 from agent.identity.enrolment.requests import PrivateEnrolmentKey, encode_key
 from agent.identity.join_tokens import check_terms
 from agent.identity.jurisdiction_parsing import parse_jurisdiction
 from agent.wire.catalog_documents import ENROLMENT, EnrolmentKey
 
+ENDED = ("revoked", "admin removed")
+"""States in which a key never admits a machine again."""
 TTL_S = (60.0, 3650 * 86_400.0)
 
 
@@ -34,7 +36,7 @@ def create(args: argparse.Namespace) -> int:
     jurisdiction = parse_jurisdiction(args.jurisdiction, cluster["zones"])
     tier = check_place(args.name, args.region, args.tier, jurisdiction, roles)
     check_terms(jurisdiction, cluster["jurisdictions"], int(args.life))
-    if (known := find_body(client, EnrolmentKey, ENROLMENT, args.name)) and known.is_active:
+    if _state(cluster, args.name) not in (None, *ENDED):
         raise UsageError(
             f"there is an enrolment key {args.name} already",
             mend=f"choose another name, or revoke it: atoll enrol key revoke {args.name}",
@@ -81,8 +83,9 @@ def change(args: argparse.Namespace) -> int:
         raise UsageError("nothing is to be changed", mend="give --limit or --ttl")
     signer, client = load_signer(args), admin_client(args)
     known = _known(client, args.name)
-    if not known.is_active:
-        raise Refused(f"the enrolment key {args.name} is revoked", mend="create a new one")
+    if (state := _state(client.get("/1/enrolment"), args.name)) in ENDED:
+        what = "is revoked" if state == "revoked" else "was made by an admin who is removed"
+        raise Refused(f"the enrolment key {args.name} {what}", mend="create a new one")
     expires_at_s = known.expires_at_s if args.ttl is None else _expiry(args.ttl)
     changed = replace(known, limit=args.limit or known.limit, expires_at_s=expires_at_s)
     submit_bodies(client, signer, [changed])
@@ -97,7 +100,7 @@ def revoke(args: argparse.Namespace) -> int:
     """Let a key admit no more machines."""
     signer, client = load_signer(args), admin_client(args)
     if (known := _known(client, args.name)).is_active:
-        submit_bodies(client, signer, [replace(known, is_active=False)])
+        submit_bodies(client, signer, [revocation_of(known), replace(known, is_active=False)])
     warn_of_issuers(client.get("/1/enrolment"))
     if args.json:
         print_json({"name": args.name})
@@ -134,6 +137,10 @@ def warn_of_issuers(cluster: dict[str, Any]) -> None:
     for one in cluster["issuers"]:
         if one["problem"]:
             print(f"warning: the issuer {clean(one['problem'])}", file=sys.stderr)
+
+
+def _state(cluster: dict[str, Any], name: str) -> str | None:
+    return next((one["state"] for one in cluster["keys"] if one["name"] == name), None)
 
 
 def _known(client: AdminClient, name: str) -> EnrolmentKey:

@@ -23,7 +23,7 @@ from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError, Malformed, Refused, Unreachable, UsageError
 from agent.foundation.ids import ID_BYTES, SiteId, short
 from agent.identity.certificates import EXPIRED_GRACE, Identity, verify_passport
-from agent.identity.enrolment.admissions import Admission, Admissions, Terms
+from agent.identity.enrolment.admissions import Admission, Admissions, Terms, keys_in_force
 from agent.identity.enrolment.requests import (
     ADDRESSES_MAX,
     EnrolReply,
@@ -79,6 +79,15 @@ class EnrolmentIssuer:
         found = {one.site: one.claims.name for one in known if one is not None}
         return found | ({site.me: site.identity.claims.name} if self._joining.is_issuer else {})
 
+    def enrolment_keys(self) -> list[EnrolmentKey]:
+        """The cluster's enrolment keys, also revoked ones."""
+        return keys_in_force(self._site.catalog.of_kind(EnrolmentKey))
+
+    def has_admin(self, key: EnrolmentKey) -> bool:
+        """Whether the admin who has signed the key's terms still is one; a removed one may have kept its secret."""
+        entry = self._site.catalog.get(key_of(key))
+        return entry is not None and entry.document.author in self._site.trust.admins()
+
     def addresses(self) -> tuple[tuple[str, int], ...]:
         """Where issuers can be called; every issuer's best address comes before the second best of any."""
         members, lists = self._site.swim.members(), []
@@ -117,10 +126,11 @@ class EnrolmentIssuer:
                 "this key is revoked or retired", mend="empty the identity folder for a new key"
             )
         admission = self._to_collect(terms, machine)
-        if admission is None and terms.accepts_all:
-            # If its name is taken or another issuer is busy, it waits like any other.
+        if admission is None and terms.accepts_all and not self._lock.locked():
+            # If its name is taken or an issuer is busy, it waits like any other, and asks again.
             with suppress(UsageError):
                 admission = await self._admit(machine, terms, terms.automatic_name(machine))
+            terms = self._terms(request)  # the key may have been revoked meanwhile
         if admission is None:
             return pack(self._wait(machine, request, terms, address))
         self._waiting.remove(machine)
@@ -146,10 +156,9 @@ class EnrolmentIssuer:
         """Raises ``Refused`` if the request's key admits nobody now."""
         if request.original is not None:
             return Terms.of_copy(self._original(request))
-        catalog, trust = self._site.catalog, self._site.trust
-        for key in catalog.of_kind(EnrolmentKey):
-            entry = catalog.get(key_of(key))
-            if key.public_key == request.key and entry and entry.document.author in trust.admins():
+        trust = self._site.trust
+        for key in self.enrolment_keys():
+            if key.public_key == request.key and self.has_admin(key):
                 if trust.jurisdictions and key.jurisdiction not in trust.jurisdictions:
                     raise Refused(f"new sites may no longer be in {key.jurisdiction}")
                 return Terms.of_key(key, wall_s())
@@ -231,8 +240,7 @@ class EnrolmentIssuer:
         while True:
             await asyncio.sleep(COPY_EVERY_S)
             if self._joining.is_issuer and any(
-                key.is_active and wall_s() < key.expires_at_s
-                for key in self._site.catalog.of_kind(EnrolmentKey)
+                key.is_active and wall_s() < key.expires_at_s for key in self.enrolment_keys()
             ):
                 async with self._lock:
                     await self._copy_admissions()
@@ -276,7 +284,7 @@ class EnrolmentIssuer:
         }  # fmt: skip
 
     async def _tell_counts(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
-        keys = self._site.catalog.of_kind(EnrolmentKey)
+        keys = self.enrolment_keys()
         return {"used": {key.name: self._admissions.used[key.public_key] for key in keys}}
 
     # --- admins ----------------------------------------------------------------------------------

@@ -34,18 +34,23 @@ def routes(site: Site, issuer: EnrolmentIssuer, ask: Ask) -> list[web.RouteDef]:
                     {"name": name, "problem": str(one) if isinstance(one, AtollError) else ""}
                     for name, one in zip(names, answers, strict=True)
                 ],
-                "keys": [_row(key, counts) for key in site.catalog.of_kind(EnrolmentKey)],
+                "keys": [
+                    _row(key, counts, has_admin=issuer.has_admin(key))
+                    for key in issuer.enrolment_keys()
+                ],
             }
         )
 
     return [web.get("/1/enrolment", show)]
 
 
-def _row(key: EnrolmentKey, counts: list[object]) -> Json:
+def _row(key: EnrolmentKey, counts: list[object], *, has_admin: bool) -> Json:
     told = (one.get(key.name) for one in counts if isinstance(one, dict))
     used = max((one for one in told if type(one) is int), default=None)
     if not key.is_active:
         state = "revoked"
+    elif not has_admin:
+        state = "admin removed"
     elif wall_s() > key.expires_at_s:
         state = "expired"
     else:

@@ -7,7 +7,7 @@ admissions behind that outlive its removal.
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 from typing import Annotated, Self
@@ -79,6 +79,18 @@ class Terms:
             cluster, name, place.region, place.tier, place.jurisdiction, place.roles, gossip_key,
             life_s=place.life_s,
         )  # fmt: skip
+
+
+def revocation_of(key: EnrolmentKey) -> EnrolmentKey:
+    """A document that revokes the key, under a name that no later change of the key overwrites."""
+    return replace(key, name=f"revoked.{key.public_key.hex()[:32]}", is_active=False)
+
+
+def keys_in_force(documents: Sequence[EnrolmentKey]) -> list[EnrolmentKey]:
+    """The keys among these documents. One stays revoked though an admin who had not heard of that has changed it."""
+    revoked = {one.public_key for one in documents if not one.is_active}
+    keys = (one for one in documents if one.name != revocation_of(one).name)
+    return [replace(one, is_active=False) if one.public_key in revoked else one for one in keys]
 
 
 def check_pattern(names: str) -> None:

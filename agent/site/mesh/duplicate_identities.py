@@ -4,7 +4,7 @@ A site that finds a record of its own key that it did not make never votes or ag
 other process may have made promises that this one does not know. One of the two leaves the mesh, only
 serves local applications, and asks to be enrolled (``agent.daemon.enrolment.copied_state``):
 
-1. the one whose folder has moved to another machine more often. It leaves as soon as it sees a record of the other,
+1. the one whose folder has moved to another machine more often. It leaves once the other keeps outbidding its records,
    so this also works between hidden sites, which cannot call each other;
 2. else, once they have met, the one that was not restored from a backup;
 3. else the one that started later.
@@ -13,7 +13,7 @@ Each start puts a new *mark* into the site's records, so other sites can tell to
 count (boot epoch) with two marks, or a caller whose start count is lower than one seen before.
 
 A folder that was put back from an old copy looks the same at first, and the site stops voting too. But no
-second process answers, so on its own machine it stays a member.
+second process answers, so it stays a member.
 """
 
 from dataclasses import dataclass
@@ -28,6 +28,8 @@ MARK_BYTES = 7
 """Moves, time of the start, and two random bytes. Marks of earlier releases are eight random bytes."""
 RESTORED_STARTS = 1 << 15
 """A start count that is so much higher comes from ``atoll restore``, which adds twice as much."""
+OVERTAKEN_MIN = 3
+"""Records that show a living original. This process outbids each, so a dead one leaves one, or two if members lag."""
 COPIED = "copied"
 """Reason for barring an identity from voting, as stored in the row ``VOTING_BARRED_KEY``."""
 DUPLICATE = "duplicate identity"
@@ -83,6 +85,7 @@ class DuplicateIdentities:
         self._seen: dict[SiteId, _Seen] = {}
         self._reports: dict[SiteId, _Report] = {}
         self._called_at = float("-inf")
+        self._overtaken = 0
         self.state: Literal["", "suspected", "left"] = ""
         """State of this site's own key."""
         self.text = ""
@@ -106,7 +109,8 @@ class DuplicateIdentities:
         where, former = _address(record.endpoint), self.text
         is_comparable = len(record.mark) == len(self._mark) == MARK_BYTES
         has_moved = is_comparable and self._mark[0] > record.mark[0]
-        if is_live or has_moved:
+        self._overtaken += has_moved
+        if is_live or (has_moved and self._overtaken >= OVERTAKEN_MIN):
             must_leave = (
                 self._must_leave(record)
                 if is_comparable

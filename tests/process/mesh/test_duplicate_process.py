@@ -96,3 +96,17 @@ def test_a_cloned_disk_becomes_a_new_site_and_a_moved_one_stays_the_old() -> Non
                 assert not told(site)
                 assert "Traceback" not in site.log(), site.log()
             assert not [*copy.state_dir.glob("replaced-1/identity/*.key")]
+
+
+def test_an_old_image_of_a_dead_site_stays_a_member_on_another_machine() -> None:
+    with that_met({"berlin": "DE", "paris": "FR"}) as (hub, paris):
+        paris.stop()
+        image = on_other_machine(copied(paris))
+        for _ in range(2):
+            paris.start().wait_ready()
+            wait_for(lambda: is_at(hub, "paris", paris), 60, "it is back", [paris])
+            paris.stop()
+        with running(image):
+            image.start().wait_ready()
+            wait_for(lambda: is_at(hub, "paris", image), 60, "it is the site", [image])
+            assert "restored from an old copy" in told(image)

@@ -159,6 +159,23 @@ def test_a_revoked_key_admits_nobody(sites, machines):
     assert "no such enrolment key" in refusal(machines[1], "join", only_at(key, berlin))
 
 
+def test_a_key_ends_with_the_admin_who_made_it(sites, machines):
+    berlin = sites[0]
+    file, root = (
+        str(berlin.folder / "bob.key"),
+        ("--passphrase-file", str(berlin.folder / "passphrase")),
+    )
+    bob = berlin.json("admin", "key", "--out", file)
+    berlin.cli("admin", "add", bob["public"], *root)
+    key = berlin.json("enrol", "key", "create", "bob", *PLACE, "--accept-all", "--admin-key", file)[
+        "key"
+    ]
+    berlin.cli("admin", "remove", bob["admin"], *root)
+    assert keys(berlin)["bob"]["state"] == "admin removed"
+    assert "its admin was removed" in refusal(machines[0], "join", only_at(key, berlin))
+    assert "who is removed" in refusal(berlin, "enrol", "key", "change", "bob", "--ttl", "1d")
+
+
 def test_machines_from_an_image_that_had_begun_to_ask_have_keys_of_their_own(sites, machines):
     key, (template, made, *_) = new_key(sites, "image"), machines
     template.ask(key).id()

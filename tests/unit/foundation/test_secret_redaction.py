@@ -14,6 +14,7 @@ PEM = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIKp3\n-----END PRIVATE K
         (f"read {PEM} from disk", "MC4CAQAw"),
         (f"cut off: {PEM[:40]}", "MC4C"),
         ("join with atoll1.q83vEjRWeJCrze8SNFZ4kA", "q83v"),
+        ("enrol with atollkey1.q83vEjRWeJCrze8SNFZ4kA", "q83v"),
         (f"token {mint(b's' * 32)[0]} is unknown", mint(b"s" * 32)[0][6:20]),
         ("Authorization: Bearer abc.DEF-123", "abc.DEF"),
         ('{"api_key": "plain words 7"}', "plain words"),

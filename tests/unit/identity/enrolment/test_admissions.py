@@ -12,6 +12,8 @@ from agent.identity.enrolment.admissions import (
     Admissions,
     Terms,
     check_pattern,
+    keys_in_force,
+    revocation_of,
 )
 from agent.wire.catalog_documents import EnrolmentKey
 
@@ -29,6 +31,12 @@ def test_a_key_ends_by_time_and_by_revocation() -> None:
         Terms.of_key(KEY, 1001.0)
     with pytest.raises(Refused, match="is revoked"):
         Terms.of_key(replace(KEY, is_active=False), 0.0)
+
+
+def test_a_change_from_across_a_partition_does_not_revive_a_revoked_key() -> None:
+    changed, other = replace(KEY, limit=9), replace(KEY, name="other", public_key=b"o" * 32)
+    found = keys_in_force([revocation_of(KEY), changed, other])
+    assert found == [replace(changed, is_active=False), other]
 
 
 def test_the_limit_counts_each_machine_once_wherever_it_was_admitted() -> None:

@@ -154,8 +154,13 @@ def test_exactly_the_copy_leaves(stays: SiteRecord, goes: SiteRecord) -> None:
     assert leaves(goes, stays, is_live=True)
 
 
-def test_a_copy_on_another_machine_leaves_without_meeting_its_original() -> None:
-    original, copy = started(6, 0, 200), started(6, 1, 100)
-    assert leaves(copy, original, is_live=False)
-    assert not leaves(original, copy, is_live=False)
-    assert not leaves(started(4, 1, 300), copy, is_live=False), "it may be its own past"
+def test_a_copy_on_another_machine_leaves_for_an_original_that_keeps_answering() -> None:
+    def verdicts(own: SiteRecord, other: SiteRecord) -> list[bool]:
+        mine = DuplicateIdentities(ME, own.boot_epoch, own.mark)
+        found = (mine.check_own(other, 0.0, HERE, is_live=False) for _ in range(3))
+        return [judged(one).must_leave for one in found]
+
+    original, copy = started(12, 0, 200), started(11, 1, 100)
+    assert verdicts(copy, original) == [False, False, True], "the first may be of a dead one"
+    assert not any(verdicts(original, copy))
+    assert not any(verdicts(started(4, 1, 300), copy)), "they may be its own past"
