@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
+from agent.audit.code_reviews import review_in
 from agent.audit.egress_report import ANSWERED, Receiver, Sum, is_within
 from agent.audit.hash_chain import AuditEntry, Decision
 from agent.audit.refusals import refusal_in
@@ -85,6 +86,8 @@ class DataFlows:
     def add(self, entry: AuditEntry) -> None:
         """Add the next entry."""
         one = entry.decision
+        if review_in(entry) is not None:
+            return  # nothing has left
         if (refusal := refusal_in(one)) is not None:
             site = refusal.who.removeprefix("site ") if refusal.who.startswith("site ") else ""
             if self._is_selected(entry, site, refusal.subject):

@@ -6,10 +6,12 @@ afterwards. Entries of older versions lack these fields and are judged by the re
 is one.
 """
 
+from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from agent.audit.code_reviews import review_in
 from agent.audit.hash_chain import AuditEntry, Decision
 from agent.audit.refusals import refusal_in
 from agent.audit.relayed_traffic import RelayedTraffic, is_carried
@@ -95,6 +97,8 @@ class EgressReport:
         self._jurisdiction = jurisdiction
         self._sums: dict[_Key, Sum] = {}
         self.relayed = RelayedTraffic()
+        self.reviews: deque[dict[str, Any]] = deque(maxlen=LINES_MAX)
+        """The latest entries about reviewers, as ``review_in`` returns them."""
 
     def add(self, entry: AuditEntry) -> None:
         """Add an entry.
@@ -105,6 +109,9 @@ class EgressReport:
         one = entry.decision
         if refusal_in(one) is not None:
             return  # nothing has left
+        if (review := review_in(entry)) is not None:
+            self.reviews.append(review)
+            return
         if self._jurisdiction and folded(self._jurisdiction) not in map(folded, one.label):
             return
         self.relayed.add(one)

@@ -31,6 +31,8 @@ from agent.wire.catalog_documents import (
     ModelVersion,
     Policy,
     Release,
+    Review,
+    Reviewer,
     Scope,
     Stamp,
     Submitter,
@@ -104,6 +106,8 @@ class Catalog:
         self._signatures: set[bytes] = set()
         self.long: dict[bytes, Key] = {}
         """Documents that older sites cannot read, by signature."""
+        self.reviews: set[bytes] = set()
+        """Signatures of the reviews, which older sites refuse unless they are an admin's."""
         self._sum = 0
         self._changes: deque[tuple[bytes, tuple[str, str]]] = deque(maxlen=CHANGES_KEPT)
         """The latest changes: the digest before each, and its key."""
@@ -160,6 +164,8 @@ class Catalog:
         self._signatures.add(document.signature)
         if is_long(document, body):
             self.long[document.signature] = head.key
+        if isinstance(body, Review):
+            self.reviews.add(document.signature)
         self._sum = (self._sum + int.from_bytes(hashed, "big")) % _SUM_LIMIT
         return True
 
@@ -210,6 +216,7 @@ class Catalog:
         self._sum = (self._sum - _weight(entry.head)) % _SUM_LIMIT
         self._signatures.discard(entry.document.signature)
         self.long.pop(entry.document.signature, None)
+        self.reviews.discard(entry.document.signature)
         self.in_use -= is_in_use(entry.body)
 
     def may_hold(self, document: Document) -> bool:
@@ -392,11 +399,15 @@ def _may_win(mine: CatalogEntry, theirs: Order) -> bool:
 def _oldest_that_fit(entries: list[CatalogEntry]) -> tuple[Document, ...]:
     """Return the oldest documents that fit into one reply, since newer ones may build on them.
 
-    Long ones come last: they are withheld from older sites, and must not take the room of the others.
+    Long ones and reviews come last: they are withheld from older sites, and must not take the room of the others.
     """
+
+    def place(one: CatalogEntry) -> tuple[bool, Order]:
+        return is_long(one.document, one.body) or isinstance(one.body, Review), one.order
+
     chosen: list[Document] = []
     room = SYNC_BYTES_MAX
-    for entry in sorted(entries, key=lambda one: (is_long(one.document, one.body), one.order)):
+    for entry in sorted(entries, key=place):
         room -= len(entry.document.body) + 256  # stamp, author, signature and framing
         if room < 0:
             break
@@ -417,6 +428,8 @@ def _require_names(body: Body) -> None:
             | Scope()
             | Submitter()
             | Release()
+            | Reviewer()
+            | Review()
             | EnrolmentKey()
             | FleetSettings()
             | UnknownDocument()

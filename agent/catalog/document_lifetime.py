@@ -17,6 +17,8 @@ from agent.wire.catalog_documents import (
     Job,
     ModelVersion,
     Policy,
+    Review,
+    Reviewer,
     Scope,
     Submitter,
 )
@@ -30,8 +32,10 @@ def is_in_use(body: Body) -> bool:
     match body:
         case ModelVersion():
             return not body.is_retired
-        case Deployment() | Policy() | Scope() | Submitter() | EnrolmentKey() | FleetSettings():
+        case Deployment() | Policy() | Scope() | Submitter() | Reviewer() | EnrolmentKey() | FleetSettings():
             return body.is_active
+        case Review():
+            return body.is_approved
         case Job():
             return False  # jobs end by themselves
         case _:

@@ -101,6 +101,7 @@ def problems_together(settings: SiteSettings) -> Iterator[Problem]:
     yield from _problems_of_network(settings)
     yield from _problems_of_page(settings)
     yield from _problems_of_alerts(settings.alerts)
+    yield from _problems_of_review(settings)
     names = [share.rpartition("=")[0] for share in settings.serving.shares]
     for name in sorted({one for one in names if names.count(one) > 1}):
         yield Problem(("serving", "shares"), f"serving.shares has {name!r} twice; give it once")
@@ -131,6 +132,15 @@ def _problems_of_page(settings: SiteSettings) -> Iterator[Problem]:
         yield Problem(
             ("page", "host"),
             "page.host needs listen.http_certificate: other machines reach the web UI over TLS only",
+        )
+
+
+def _problems_of_review(settings: SiteSettings) -> Iterator[Problem]:
+    needed, named = settings.review.needed, len(settings.review.reviewers)
+    if needed > max(1, named):
+        yield Problem(
+            ("review", "needed"),
+            f"review.needed is {needed}, but review.reviewers names only {named}",
         )
 
 

@@ -268,6 +268,19 @@ class DatasetPart:
 
 
 @dataclass(frozen=True, slots=True)
+class ReviewPart:
+    """``[review]``: whose signatures on a digest count as this site's approval of that code."""
+
+    reviewers: Annotated[tuple[str, ...], LengthLimit(PEOPLE_MAX), named_keys] = ()
+    needed: Annotated[int, Between(1, PEOPLE_MAX)] = 1
+
+    @property
+    def reviewers_by_key(self) -> dict[bytes, str]:
+        """``reviewers``: names by raw public key."""
+        return read_named_keys(self.reviewers)
+
+
+@dataclass(frozen=True, slots=True)
 class UpstreamPart:
     """``[upstreams.<name>]``: a server with OpenAI's API (vLLM, Ollama, llama.cpp) whose models this site may answer with."""
 
@@ -391,6 +404,7 @@ class SiteSettings:
     datasets: Annotated[Mapping[str, DatasetPart], LengthLimit(DATASETS_MAX), Keys(IS_NAME)] = (
         field(default_factory=lambda: MappingProxyType({}))
     )
+    review: ReviewPart = field(default_factory=ReviewPart)
     upstreams: Annotated[Mapping[str, UpstreamPart], LengthLimit(UPSTREAMS_MAX), Keys(IS_NAME)] = (
         field(default_factory=lambda: MappingProxyType({}))
     )
@@ -461,6 +475,11 @@ class SiteSettings:
     def model_logs_dir(self) -> Path:
         """What models that are code have printed."""
         return self.state_dir / "model-logs"
+
+    @property
+    def deploy_dir(self) -> Path:
+        """What the web UI uploads, downloads and converts while it deploys a model."""
+        return self.state_dir / "deploy"
 
     @property
     def recent_log(self) -> Path:

@@ -12,12 +12,14 @@ from agent.foundation.errors import Malformed, Refused
 from agent.foundation.ids import short
 from agent.identity.certificates import is_signed_with, key_id
 from agent.identity.claims import is_job_id, is_jurisdiction, is_model_name, is_name
+from agent.identity.reviews import check_name, check_review
 from agent.identity.submitters import is_own, key_of_submitter
 from agent.wire.catalog_documents import (
     BODIES,
     ENROLMENT,
     KINDS,
     RELEASE,
+    REVIEW_KINDS,
     Body,
     Deployment,
     Document,
@@ -27,6 +29,8 @@ from agent.wire.catalog_documents import (
     ModelVersion,
     Policy,
     Release,
+    Review,
+    Reviewer,
     Scope,
     Stamp,
     Submitter,
@@ -62,7 +66,7 @@ def check_document(
     admins: Mapping[bytes, Ed25519PublicKey],
     submitters: Iterable[Submitter] = (),
 ) -> Body:
-    """The body of a document signed by an admin, or a job signed by a submitter.
+    """The body of a document signed by an admin, or a job signed by a submitter. A review is valid here only if it is an admin's own.
 
     Args:
         document: as received.
@@ -87,6 +91,8 @@ def check_document(
         raise Refused(f"document is not signed by {short(document.author)}")
     body: Body = BODIES.unpack(document.body, DOCUMENT_BYTES_MAX)
     check_names(body)
+    if isinstance(body, Review):
+        check_review(document, body)  # an admin cannot sign for a reviewer
     if not is_admin and not (isinstance(body, Job) and is_own(body.id, document.author)):
         raise Refused(
             f"{short(document.author)} may sign its own training jobs only",
@@ -152,8 +158,16 @@ def _names_of(  # noqa: C901, PLR0911 - one case for each kind
             return (body.kind, body.name, *body.sites), (body.version,), ()
         case FleetSettings():
             return (body.name, *body.sites, *body.regions, *body.labels), (), body.jurisdictions
+        case Reviewer() | Review():
+            check_name(body)
+            return (body.owner,) if isinstance(body, Reviewer) else (), (), ()
         case Submitter() | UnknownDocument():
-            if isinstance(body, UnknownDocument) and body.kind in (*KINDS, RELEASE, ENROLMENT):
+            if isinstance(body, UnknownDocument) and body.kind in (
+                *KINDS,
+                RELEASE,
+                ENROLMENT,
+                *REVIEW_KINDS,
+            ):
                 raise Malformed(f"a document of an unknown kind calls itself a {body.kind}")
             return (body.kind, body.name), (), ()
         case _:

@@ -218,6 +218,10 @@ class TrustLog:
         found = {key: one for key, one in now.state.issuers.items() if key not in now.revoked}
         return MappingProxyType(found)
 
+    def removed_admins(self) -> frozenset[bytes]:
+        """Ids of the keys that the root has removed."""
+        return self._tree.removed_admins()
+
     def admins(self) -> Mapping[bytes, Ed25519PublicKey]:
         """Public keys by id, of those who may sign documents and revocations."""
         removed = self._tree.removed_admins()

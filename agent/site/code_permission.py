@@ -1,10 +1,11 @@
 """Decides which code of jobs and models may run at this site.
 
 The operator sets this for each data set, and for all models together: no code, code approved by its digest, or all
-signed code. In every case the site must have the code and the packages that the code needs.
+signed code. Code is approved by the operator, or by enough of the reviewers that the site names. Code that the operator has revoked
+does not run, whoever has signed it. In every case the site must have the code and the packages that the code needs.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from packaging.tags import Tag
 
@@ -25,10 +26,12 @@ from agent.federation.state.events import (
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest
-from agent.wire.catalog_documents import Job, ModelVersion
+from agent.wire.catalog_documents import Job, ModelVersion, Review
 
 APPROVED_KEY = "code_approved "
 """Start of the key of each ``meta`` row with an approval; the digest in hex follows. Value: Unix time."""
+REFUSED_KEY = "code_refused "
+"""The same for revoked code. Older releases ignore it; they count no reviews either."""
 READ_MAX = 10_000
 """Most bundles whose result is remembered: one for each job."""
 SHOWN_CHARS = 12
@@ -45,6 +48,8 @@ class CodePermission:
         why_never: str = "",
         of_models: str = "approved",
         tags: Sequence[Tag] = (),
+        *,
+        refused: Iterable[Digest] = (),
     ) -> None:
         """``approved``: Unix time of each approval. ``version_of`` returns the version of an installed package.
 
@@ -52,6 +57,11 @@ class CodePermission:
         or signers. ``tags``: those of the wheels that this site's Python can load, the best first.
         """
         self.approved, self._why_never = dict(approved), why_never
+        self.refused = set(refused)
+        self.reviewed: dict[Digest, dict[bytes, str]] = {}
+        """Code that enough reviewers have signed, with their names by key."""
+        self._reviews_needed = 0
+        """0: this site has no reviewers."""
         self.of_models = of_models
         self._version_of, self._tags = version_of, tags
         self._faults: dict[Digest, str] = {}
@@ -85,14 +95,50 @@ class CodePermission:
         """Whether this site lacks packages that the code brings."""
         return digest in self._needing_wheels
 
-    def decide(self, digest: Digest, wall_s: float, *, is_approved: bool) -> Write:
-        """Approve the code or revoke that; returns the row to store."""
-        key = APPROVED_KEY + digest.hex()
+    def decide(self, digest: Digest, wall_s: float, *, is_approved: bool) -> tuple[Write, ...]:
+        """Approve the code or revoke it; returns the rows to change."""
         if is_approved:
             self.approved[digest] = wall_s
-            return Put("meta", {"key": key, "value": wall_s})
-        self.approved.pop(digest, None)
-        return Delete("meta", (key,))
+            self.refused.discard(digest)
+        else:
+            self.approved.pop(digest, None)
+            self.refused.add(digest)
+        gone, new = (REFUSED_KEY, APPROVED_KEY) if is_approved else (APPROVED_KEY, REFUSED_KEY)
+        row: dict[str, str | float] = {"key": new + digest.hex(), "value": wall_s}
+        return Delete("meta", (gone + digest.hex(),)), Put("meta", row)
+
+    def count_reviews(
+        self, signed: Mapping[Digest, Iterable[Review]], reviewers: Mapping[bytes, str], needed: int
+    ) -> list[Digest]:
+        """Let ``needed`` signatures of ``reviewers`` approve code; returns the digests for which that changes something."""
+        before, self.reviewed = self.reviewed, {}
+        self._reviews_needed = needed if reviewers else 0
+        for digest, reviews in signed.items():
+            names = {one.key: reviewers[one.key] for one in reviews if one.key in reviewers}
+            if names and len(names) >= needed:
+                self.reviewed[digest] = names
+        return sorted(one for one in before | self.reviewed if before.get(one) != self.reviewed.get(one))  # fmt: skip
+
+    def lacks_approval(self, digest: Digest, allowed: str) -> bool:
+        """Whether a person's decision is what keeps code from running; ``allowed``: none, approved or signers."""
+        is_approved = allowed == "signers" or digest in self.approved or digest in self.reviewed
+        return allowed != "none" and (digest in self.refused or not is_approved)
+
+    def model_lacks_approval(self, version: ModelVersion) -> bool:
+        """As ``lacks_approval``; False for a model that is no code."""
+        is_code = version.kind.needs_approval
+        return is_code and self.lacks_approval(version.manifest, self.of_models)
+
+    def _how_to_approve(self, digest: Digest, operator: str) -> str:
+        short = digest.hex()[:SHOWN_CHARS]
+        if digest in self.refused:
+            return f"{operator} has revoked it, and can allow it with atoll code approve {short}"
+        if self._reviews_needed:
+            return (
+                f"{self._reviews_needed} of this site's reviewers must read it with atoll code show {short} and sign it "
+                f"with atoll code approve {short} --fleet"
+            )
+        return f"{operator} can read it with atoll code show {short} and allow it with atoll code approve {short}"
 
     def refusal(self, job: Job, allowed: str) -> str:
         """Why the job's code may not run here; empty if it may.
@@ -109,12 +155,9 @@ class CodePermission:
                 f"data set '{job.dataset}' is for shipped recipes only here; its operator can allow own code with "
                 f'[datasets.{job.dataset}] code = "approved"'
             )
-        if allowed != "signers" and digest not in self.approved:
-            short = digest.hex()[:SHOWN_CHARS]
-            return (
-                f"the job's code is not approved here; its operator can read it with atoll code show {short} and allow "
-                f"it with atoll code approve {short}"
-            )
+        if self.lacks_approval(digest, allowed):
+            how = self._how_to_approve(digest, "its operator")
+            return f"the job's code is not approved here; {how}"
         return self._faults.get(digest, "the job's code has not arrived here yet")
 
     @property
@@ -135,14 +178,9 @@ class CodePermission:
             return self.why_no_models
         if version.kind.needs_torch and self._version_of("torch") is None:
             return "its code needs PyTorch, which comes with the packages for training; see docs/install.md"
-        # Only admins sign models, but a job's code may be a submitter's.
-        is_trusted = self.of_models == "signers" and not version.kind.is_attached
-        if not is_trusted and version.manifest not in self.approved:
-            short = version.manifest.hex()[:SHOWN_CHARS]
-            return (
-                f"its code is not approved here; the operator can read it with atoll code show {short} and allow it "
-                f"with atoll code approve {short}"
-            )
+        if self.model_lacks_approval(version):
+            how = self._how_to_approve(version.manifest, "the operator")
+            return f"its code is not approved here; {how}"
         return ""
 
     def fault(self, digest: Digest) -> str | None:

@@ -200,9 +200,16 @@ class SiteJobContext:
         return tuple(Digest(one) for one in (job.base, wheels, job.start) if one)
 
     def awaits_approval(self, job: Job) -> bool:
-        """Whether the operator lets code run on the job's data set, and has not approved this one."""
-        is_asked = self.settings.dataset_code.get(job.dataset) == "approved"
-        return is_asked and bool(job.code) and Digest(job.code) not in self.code.approved
+        """Whether the operator lets code run on the job's data set, and this one is not approved."""
+        allowed = self.settings.dataset_code.get(job.dataset, "none")
+        return bool(job.code) and self.code.lacks_approval(Digest(job.code), allowed)
+
+    def lacks_approval(self, job: Job) -> bool:
+        """Whether the job may use a data set here, and its code is not approved."""
+        patterns = self.settings.datasets.get(job.dataset, ())
+        is_open = any(fnmatchcase(job.id, one) for one in patterns) and not self._label_refusal(job)
+        is_able = self.settings.can_train and self.may_hold(job, self._me)
+        return is_open and is_able and self.awaits_approval(job)
 
     def unix_s(self, now: float) -> float:
         """Unix time at ``now``."""
@@ -386,6 +393,10 @@ class SiteJobs:
     def refusal(self, job: Job) -> str:
         """Why this site does not train for ``job``; empty if it does."""
         return self._context.refusal(job)
+
+    def lacks_approval(self, job: Job) -> bool:
+        """See ``SiteJobContext``."""
+        return self._context.lacks_approval(job)
 
     def needed(self, job: Job) -> tuple[Digest, ...]:
         """See ``effect_queue.JobContext``."""

@@ -53,6 +53,8 @@ class StoredState:
     """This site's last stored network coordinate; empty if there is none."""
     approved_code: Mapping[Digest, float] = field(default_factory=dict)
     """Unix time at which the operator approved each digest of jobs' code."""
+    refused_code: frozenset[Digest] = frozenset()
+    """Digests that the operator has revoked."""
     upgrade: bytes = b""
     """What this site remembers of the last upgrade (``site/upgrade.py``)."""
     settings_progress: bytes = b""
@@ -92,6 +94,9 @@ class SiteCapabilities:
     """Whose own code may use each data set: none, approved or signers."""
     code_of_models: str = "approved"
     """Which models may be code here: none, approved or signers."""
+    reviewers: Mapping[bytes, str] = field(default_factory=dict)
+    """Names by raw public key, of those whose signatures count as the approval of code."""
+    reviews_needed: int = 1
     why_no_code: str = ""
     """Why this site runs no code of jobs or models, whatever its operator allows; empty: it can."""
     package_version: Callable[[str], str | None] = lambda _: None

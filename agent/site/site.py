@@ -27,6 +27,7 @@ from agent.foundation.state_machine_interface import Woke
 from agent.hardware.load_shedding import TRAINING
 from agent.identity.certificates import BACKDATE, Identity
 from agent.identity.known_identities import KnownIdentities
+from agent.identity.reviews import signatures
 from agent.identity.trust_log import TrustLog
 from agent.membership import events as swim_events
 from agent.membership.member_addresses import addresses_of, is_hidden
@@ -73,6 +74,7 @@ from agent.site.site_events_and_effects import (
     Recertified,
     Reconfigured,
     Resolved,
+    ReviewsChanged,
     SendReply,
     SettingsArrived,
     SettingsProgressed,
@@ -101,6 +103,8 @@ from agent.wire.catalog_documents import (
     ModelVersion,
     Policy,
     Release,
+    Review,
+    Reviewer,
     Scope,
     Stamp,
     Submitter,
@@ -187,7 +191,7 @@ class Site:
         self.throttled = Throttled(0, "")
         self.code_permission = CodePermission(
             stored.approved_code, settings.package_version, settings.why_no_code,
-            settings.code_of_models, settings.wheel_tags,
+            settings.code_of_models, settings.wheel_tags, refused=stored.refused_code,
         )  # fmt: skip
         self._job_context = SiteJobContext(
             identity,
@@ -492,7 +496,9 @@ class Site:
                 for one in () if is_hidden(record) and record.homes else addresses_of(record):
                     where = Endpoint(one.host, one.port, record.endpoint.data_port)
                     self.discovery.learn(where, "book", record.site, now)
-        for _, body in self.state_sync.restore(stored.documents):
+        documents = self.state_sync.restore(stored.documents)
+        self._count_reviews()  # before jobs and models ask; it is no news
+        for _, body in documents:
             if isinstance(body, Job):
                 self.site_jobs.open(body, now)
         self.catalog_changed(now)
@@ -574,6 +580,8 @@ class Site:
             documents, self.wall_s(now), is_submitted=is_submitted
         )
         self._outbox += effects
+        if any(isinstance(body, Review | Reviewer) for _, body in changed):
+            self._reviews_changed(now)
         for document, body in changed:
             age_s = self.wall_s(now) - document.stamp.wall_ms / 1000
             self._body_changed(body, now, is_new=age_s < min(NEW_JOB_S, now - self._began_at))
@@ -600,6 +608,8 @@ class Site:
                 pass  # ``take_documents`` updates the models once, after all changes
             case EnrolmentKey():
                 pass  # issuers look it up when a machine asks
+            case Reviewer() | Review():
+                pass  # ``take_documents`` counts them once
             case Release():
                 self.upgrade.schedule_check(now)
             case FleetSettings():
@@ -610,6 +620,7 @@ class Site:
     def catalog_changed(self, now: float) -> None:
         """See ``MembersHost``."""
         self._announce_digest(now)
+        self._reviews_changed(now)  # an admin may be gone
         self.site_blobs.update_models(now)
 
     def _announce_digest(self, now: float) -> None:
@@ -677,20 +688,37 @@ class Site:
 
     def _code_decided(self, event: CodeDecided, now: float) -> None:
         """Store the operator's decision, and let the models and jobs with that code begin or stop here."""
-        write = self.code_permission.decide(
+        writes = self.code_permission.decide(
             event.digest, self.wall_s(now), is_approved=event.is_approved
         )
-        self._outbox.append(Persist((write,)))
+        self._outbox.append(Persist(writes))
         word = "approved" if event.is_approved else "revoked"
         self._outbox.append(Noted(f"code {event.digest.hex()} is {word} by the operator"))
-        self.site_blobs.code_decided(event.digest, now)
-        for machine in self.site_jobs.with_code(event.digest):
+        self._approval_changed(event.digest, now)
+        self._outbox.append(Resolved(event.token, ("",)))
+
+    def _count_reviews(self) -> list[Digest]:
+        signed = signatures(self.catalog.of_kind(Review), self.state_sync.review_keys().counting())
+        return self.code_permission.count_reviews(
+            signed, self.settings.reviewers, self.settings.reviews_needed
+        )
+
+    def _reviews_changed(self, now: float) -> None:
+        for digest in self._count_reviews():
+            names = ", ".join(sorted(self.code_permission.reviewed.get(digest, {}).values()))
+            state = f"is signed by the reviewers {names}" if names else "lacks signatures now"
+            self._outbox.append(Noted(f"code {digest.hex()} {state}"))
+            self._approval_changed(digest, now)
+
+    def _approval_changed(self, digest: Digest, now: float) -> None:
+        self._outbox.append(ReviewsChanged())
+        self.site_blobs.code_decided(digest, now)
+        for machine in self.site_jobs.with_code(digest):
             if not machine.is_over:
                 if self.site_jobs.refusal(machine.job):
                     self._outbox.append(job.ReleaseTrainer(machine.job))
                 effects = self.site_jobs.step(machine.job.id, job.LookAgain(), now)
                 self._job_effects(effects, now)
-        self._outbox.append(Resolved(event.token, ("",)))
 
     def _may_do(
         self, work: job.Train | job.Evaluate | job.Check | job.Initialise | job.Export

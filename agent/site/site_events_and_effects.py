@@ -411,6 +411,11 @@ class SettingsArrived:
 
 
 @dataclass(frozen=True, slots=True)
+class ReviewsChanged:
+    """The signatures that approve code here may have changed: write that to the audit log."""
+
+
+@dataclass(frozen=True, slots=True)
 class Noted:
     """A line for the operator's log."""
 
@@ -447,7 +452,7 @@ class MeshLeft:
 
 SiteEffect = (
     swim.SendGossip | Persist | Ask | SendReply | FetchBlob | LoadModel | UnloadModel | GatewayChanged | MemberMoved
-    | Resolved | Noted | TrustChanged | MeshLeft | OrderInstaller | ReportHealth | SettingsArrived
+    | Resolved | Noted | TrustChanged | ReviewsChanged | MeshLeft | OrderInstaller | ReportHealth | SettingsArrived
     | job.ReadBlob | job.StoreBytes | job.ForgetBlob | job.Label | job.Progressed
     | job.Train | job.Evaluate | job.Check | job.Work | job.ReleaseTrainer
 )  # fmt: skip

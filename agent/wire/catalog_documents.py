@@ -369,6 +369,35 @@ class Submitter:
 
 
 @dataclass(frozen=True, slots=True)
+class Reviewer:
+    """A person whose key may sign reviews only (``identity/reviews.py``)."""
+
+    kind: Literal["reviewer"]
+    name: Name
+    """The key's id in hex, so that the document of a removed key is never replaced by that of another."""
+    key: Annotated[bytes, Length(32)]
+    """Raw Ed25519 public key."""
+    owner: Name
+    """For display; each site has its own name for the key."""
+    is_active: bool = True
+    """False: its reviews count nowhere."""
+
+
+@dataclass(frozen=True, slots=True)
+class Review:
+    """One key's approval of one digest of code, signed with that key."""
+
+    kind: Literal["review"]
+    name: Name
+    """SHA-256 of ``code`` and ``key`` in hex."""
+    code: BlobDigest
+    key: Annotated[bytes, Length(32)]
+    """Raw Ed25519 public key."""
+    is_approved: bool
+    """False withdraws it; the document is kept for ever, so that the approval cannot be replayed."""
+
+
+@dataclass(frozen=True, slots=True)
 class Build:
     """The agent's package for one type of machine (``upgrades/release_archive.py``)."""
 
@@ -469,6 +498,8 @@ Body = (
     | Scope
     | Submitter
     | Release
+    | Reviewer
+    | Review
     | EnrolmentKey
     | FleetSettings
     | UnknownDocument
@@ -483,6 +514,8 @@ BODIES = Tagged(
         6: Submitter,
         7: Release,
         8: FleetSettings,
+        9: Reviewer,
+        10: Review,
         11: EnrolmentKey,
     },
     others=UnknownDocument,
@@ -503,7 +536,7 @@ class Document:
 
     stamp: Stamp
     author: Identifier
-    """SHA-256 of the public key (SPKI) of an admin, or of a ``Submitter``."""
+    """SHA-256 of the public key (SPKI) of an admin, a ``Submitter`` or a ``Reviewer``."""
     body: Annotated[bytes, AtMost(DOCUMENT_BYTES_MAX)]
     """``BODIES.pack(...)``."""
     signature: Annotated[bytes, Length(64)] = field(default=b"")
@@ -524,6 +557,8 @@ RELEASE: Literal["release"] = "release"
 """The kind that only ``atoll upgrade`` writes."""
 ENROLMENT: Literal["enrolment"] = "enrolment"
 """The kind that only ``atoll enrol key`` writes."""
+REVIEW_KINDS = ("reviewer", "review")
+"""The kinds that only ``atoll reviewer`` and ``atoll code`` write."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -558,6 +593,8 @@ def key_of(body: Body) -> Key:
             | Scope()
             | Submitter()
             | Release()
+            | Reviewer()
+            | Review()
             | EnrolmentKey()
             | FleetSettings()
             | UnknownDocument()

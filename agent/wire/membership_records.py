@@ -170,7 +170,7 @@ class Feature(IntFlag):
     JOBS = 8
     """It knows ``Job.sites_per_round``."""
     LONG_LISTS = 16
-    """It reads documents that name as many sites as a cluster may have."""
+    """It reads documents that name as many sites as a cluster may have, and takes reviews that no admin has signed."""
     LLAMA_SERVER = 32
     """It has llama.cpp's ``llama-server``, with which it serves GGUF files as they are."""
     SETTINGS = 64

@@ -113,6 +113,10 @@ class Tagged:
         kind = type(message)
         return msgpack.packb((self._tags[kind], _encoder(kind)(message)), buf_size=PACKED_BYTES)  # type: ignore[no-any-return]
 
+    def has_tag(self, data: bytes, kind: type[Any]) -> bool:
+        """Whether ``data`` begins as ``pack`` begins a message of that type; nothing is decoded."""
+        return data.startswith(msgpack.packb((self._tags[kind], None))[:-1])
+
     def unpack(self, data: bytes | memoryview, bytes_max: int = MESH_BODY_BYTES_MAX) -> Any:
         """Unpack and check a message; raises ``Malformed``, also for unknown tags."""
         return _unpack(data, bytes_max, "message", self._decode)

@@ -1,4 +1,7 @@
-"""``atoll code``: the operator reads the code of jobs and models, and decides whether it may run at this site."""
+"""``atoll code``: the operator reads the code of jobs and models, and decides whether it may run at this site.
+
+With ``--fleet`` a reviewer does so for all sites that name the key.
+"""
 
 import argparse
 import base64
@@ -6,9 +9,12 @@ import re
 from pathlib import Path
 from typing import Any
 
+from agent.cli.shared.catalog_document_submission import load_signer, submit_bodies
 from agent.cli.shared.config_lookup import admin_client
-from agent.cli.shared.output import clean, print_json, print_table, size
+from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_table, size
 from agent.foundation.errors import UsageError
+from agent.foundation.ids import Digest
+from agent.identity.reviews import id_of, review
 
 SHOWN_CHARS = 12
 
@@ -25,7 +31,7 @@ def show_all(args: argparse.Namespace) -> int:
     rows = [
         (
             row["digest"][:SHOWN_CHARS], used_by, row["author"], dataset,
-            "yes" if row["approved_at"] else "no", state, reason,
+            _approval(row), state, reason,
         )
         for row in answer["code"]
         for used_by, dataset, state, reason in _users(row)
@@ -33,6 +39,13 @@ def show_all(args: argparse.Namespace) -> int:
     columns = ("digest", "job or model", "author", "data set", "approved", "here", "why")
     print_table(columns, rows, nothing="No job or model has code of its own.")
     return 0
+
+
+def _approval(row: dict[str, Any]) -> str:
+    state = "yes" if row["approved_at"] or row.get("approved_by") else "no"
+    state = "revoked" if row.get("refused") else state
+    names = ", ".join(one["name"] for one in row.get("reviews", ()))
+    return f"{state} (signed by {names})" if names else state
 
 
 def _users(row: dict[str, Any]) -> list[tuple[str, str, str, str]]:
@@ -114,6 +127,13 @@ def revoke(args: argparse.Namespace) -> int:
 
 
 def _decide(args: argparse.Namespace, word: str) -> int:
+    if args.fleet:
+        return _sign(args, is_approved=word == "approve")
+    if args.key is not None:
+        raise UsageError(
+            "a key is for signing code as a reviewer",
+            mend="add --fleet; or leave out the key to decide for this site alone",
+        )
     decided = admin_client(args).post(f"/1/code/{word}", {"digest": args.digest})
     if args.json:
         print_json(decided)
@@ -130,4 +150,35 @@ def _decide(args: argparse.Namespace, word: str) -> int:
             print(f"{named}: this site does not serve it: {clean(model['reason'])}")
         elif model["state"] != "elsewhere":
             print(f"{named}: this site serves it")
+    return 0
+
+
+def _sign(args: argparse.Namespace, *, is_approved: bool) -> int:
+    args.admin_key = args.key
+    signer, client = load_signer(args), admin_client(args)
+    before = client.get(f"/1/reviews/{args.digest}")
+    digest, key = before["digest"], signer.public_key().public_bytes_raw()
+    short = digest[:SHOWN_CHARS]
+    if not digest.startswith(args.digest):
+        raise UsageError(f"the site names other code than {args.digest}")
+    asked = {"digest": digest, "key": id_of(key).hex(), "approved": is_approved}
+    client.post("/1/reviews", asked)  # only for its refusals: what is signed is made here
+    submit_bodies(
+        client, signer, [review(Digest(bytes.fromhex(digest)), key, is_approved=is_approved)]
+    )
+    if args.json:
+        print_json({"digest": digest, "approved": is_approved, "public": key.hex()})
+        return 0
+    if not is_approved:
+        print(f"your signature on code {short} is withdrawn; sites that needed it stop the code")
+        return 0
+    print(f"code {short} is signed; it counts at the sites whose [review] reviewers have the key {key.hex()}")  # fmt: skip
+    waiting = before["waiting"]
+    for why, sites in (
+        ("have revoked it", [one for one in waiting if one["refused"]]),
+        ("name no reviewers", [one for one in waiting if not (one["refused"] or one["missing"])]),
+    ):
+        if sites:
+            names = abridged([clean(one["site"]) for one in sites], ROWS_MAX)
+            print(f"it does not count at these sites, whose operators {why}: {names}")
     return 0

@@ -156,6 +156,7 @@ def report(args: argparse.Namespace) -> int:
     answer = admin_client(args).get("/1/audit/report", **query)
     rows: list[dict[str, Any]] = answer["rows"]
     relayed = answer.get("relayed", [])  # the agent may be of an older release
+    reviews = answer.get("reviews", [])
     columns = (
         "kind",
         "label",
@@ -174,7 +175,7 @@ def report(args: argparse.Namespace) -> int:
         for row in rows
     ]  # fmt: skip
     if args.json:
-        print_json({"rows": rows, "relayed": relayed})
+        print_json({"rows": rows, "relayed": relayed, "reviews": reviews})
     elif args.relays_csv:
         cells = ({**row, "receiver": row["name"], "label": _label(row)} for row in relayed)
         header = [key.replace("_", " ") for key in _RELAYED_KEYS]
@@ -190,7 +191,20 @@ def report(args: argparse.Namespace) -> int:
         own = " of its own" if relayed else ""
         print_table(columns, shown, nothing=f"{what}{own} has left this site{when}.")
         _print_relayed(relayed, "this site")
+        _print_reviews(reviews)
     return 1 if any(row["is_within"] is False for row in rows) else 0
+
+
+def _print_reviews(reviews: Sequence[dict[str, Any]]) -> None:
+    if not reviews:
+        return
+    rows = [
+        (utc(one["at"], with_seconds=True), one["digest"][:12],
+         "approved" if one["approved"] else "no longer approved", one["reviewer"], one["key"][:16])
+        for one in reviews
+    ]  # fmt: skip
+    print("\nCode that reviewers have approved for this site:")
+    print_table(("time", "code", "state", "reviewer", "public key"), rows, nothing="")
 
 
 def _label(row: dict[str, Any]) -> str:

@@ -38,6 +38,8 @@ from agent.wire.catalog_documents import (
     ModelVersion,
     Policy,
     Release,
+    Review,
+    Reviewer,
     Rollout,
     Stamp,
     UnknownDocument,
@@ -116,6 +118,10 @@ def get(args: argparse.Namespace) -> int:
             text = f"# {body.name} {body.version}: atoll upgrade status\n"
         elif isinstance(body, EnrolmentKey):
             text = f"# enrolment key {body.name}: atoll enrol key list\n"
+        elif isinstance(body, Reviewer):
+            text = f"# reviewer {body.owner}: atoll reviewer list\n"
+        elif isinstance(body, Review):
+            text = f"# review of code {body.code.hex()[:12]}: atoll code list\n"
         elif isinstance(body, UnknownDocument):
             text = f"# {body.kind} {body.name}: made by a newer version of Atoll\n"
         texts.append(text)

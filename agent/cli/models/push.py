@@ -155,6 +155,11 @@ def _check_no_wheels(args: argparse.Namespace) -> None:
 
 
 def _push_code(args: argparse.Namespace) -> int:
+    if "publish" in args:  # a push runs the code here and approves it, which only the operator may
+        raise UsageError(
+            "the web UI does not deploy Python code",
+            mend="push it with the command: atoll model push FOLDER --name NAME",
+        )
     bundle = bundled(args.file)
     with (
         locked_wheels(bundle.needs, args.wheels) as wheels,
@@ -177,8 +182,9 @@ def _push(
 ) -> int:
     if not kind.needs_approval:
         _check_no_wheels(args)
-    signer = load_signer(args)
+    signer = None if "publish" in args else load_signer(args)  # see ``push_for_page``
     client = admin_client(args)
+    publish = args.publish if signer is None else partial(submit_bodies, client, signer)
     length = sum(file.bytes for file in files)
     plan = PushPlan(
         client,
@@ -201,7 +207,7 @@ def _push(
     if kind.needs_approval:  # whoever publishes it here wants it to run here
         client.post("/1/code/approve", {"digest": digest})
     changed = plan.changed()
-    results = submit_bodies(client, signer, changed) if changed else []
+    results = publish(changed) if changed else []
     if not args.json:
         _print_published(plan, length)
     _warn_of_absent_sites(client, plan, [*expected, *selected.get("lacking", ())])

@@ -49,6 +49,7 @@ def make_key(args: argparse.Namespace) -> int:
     print(
         f"           or, for training jobs only, have an admin run: atoll submitter add NAME {text}"
     )
+    print(f"           or, for reviews of code only: atoll reviewer add NAME {text}")
     return 0
 
 

@@ -121,7 +121,7 @@ class AdminEgressAudit:
              "entries": one.total.entries, "bytes": one.total.bytes, "answered": one.total.answered,
              "bytes_back": one.total.bytes_back, "is_within": one.is_within}
             for one in lines
-        ], "relayed": report.relayed.rows(claims.name, claims.jurisdiction)}  # fmt: skip
+        ], "relayed": report.relayed.rows(claims.name, claims.jurisdiction), "reviews": [*report.reviews]}  # fmt: skip
 
     async def flows(self, selection: Selection) -> Json:
         """See ``AuditOperations.flows``. A repeated call reads only the new entries."""

@@ -33,6 +33,7 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
         datasets={name: part.jobs for name, part in settings.datasets.items()},
         dataset_code={name: part.code for name, part in settings.datasets.items()},
         code_of_models=settings.serving.code.allowed,
+        reviewers=settings.review.reviewers_by_key, reviews_needed=settings.review.needed,
         why_no_code="" if landlock_abi() else NO_CODE,
         package_version=version_of, wheel_tags=wheel_tags(),
         jobs_kept=settings.training.jobs_kept,

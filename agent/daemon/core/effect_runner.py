@@ -38,6 +38,7 @@ from agent.site.site_events_and_effects import (
     Persist,
     ReportHealth,
     Resolved,
+    ReviewsChanged,
     SendReply,
     SettingsArrived,
     SiteEffect,
@@ -116,6 +117,7 @@ class EffectRunner:
         """``InstallerLink.tell``, set later."""
         self.on_settings: Callable[[], None] = lambda: None
         """Called when a new document with settings is on disk; set later."""
+        self.on_reviews: Callable[[], None] = lambda: None
         self.on_trust: list[Callable[[], object]] = []
         """Called when new trust log entries are on disk."""
         self._model_watchers: set[Callable[[], object]] = set()
@@ -202,6 +204,8 @@ class EffectRunner:
             case TrustChanged():
                 for trusted in self.on_trust:
                     trusted()
+            case ReviewsChanged():
+                self.on_reviews()
             case Noted(text, is_warning):
                 _log.log(logging.WARNING if is_warning else logging.INFO, "%s", text)
             case Persist() | job.StoreBytes():

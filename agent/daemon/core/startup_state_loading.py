@@ -28,7 +28,7 @@ from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import AtollError, Malformed
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.membership.coordinates import Coordinate
-from agent.site.code_permission import APPROVED_KEY
+from agent.site.code_permission import APPROVED_KEY, REFUSED_KEY
 from agent.site.mesh.duplicate_identities import COPIED, DUPLICATE, MEND
 from agent.site.model_load_overrides import ModelOverride
 from agent.site.restored_state import COORDINATE_KEY, VOTING_BARRED_KEY, StoredState
@@ -161,7 +161,8 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
         coordinate=await _coordinate(store),
         upgrade=bytes(await read_meta(store, UPGRADE_KEY) or b""),
         barred_because=await barred_because(store, me),
-        approved_code=await _approved_code(store),
+        approved_code=await _decided_code(store, APPROVED_KEY),
+        refused_code=frozenset(await _decided_code(store, REFUSED_KEY)),
     )
 
 
@@ -188,13 +189,10 @@ async def _history(store: Store) -> tuple[tuple[Key, int, Stamp], ...]:
     )
 
 
-async def _approved_code(store: Store) -> dict[Digest, float]:
-    rows = await read_rows(
-        store, "SELECT key, value FROM meta WHERE key LIKE ?", f"{APPROVED_KEY}%"
-    )
+async def _decided_code(store: Store, key: str) -> dict[Digest, float]:
+    rows = await read_rows(store, "SELECT key, value FROM meta WHERE key LIKE ?", f"{key}%")
     return {
-        Digest(bytes.fromhex(row["key"].removeprefix(APPROVED_KEY))): float(row["value"])
-        for row in rows
+        Digest(bytes.fromhex(row["key"].removeprefix(key))): float(row["value"]) for row in rows
     }
 
 

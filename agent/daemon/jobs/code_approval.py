@@ -15,17 +15,22 @@ from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.models.loading import shown
 from agent.drivers.blobs.blob_store import BlobStore
+from agent.drivers.mesh.client import MeshClient, RemoteBlobs
 from agent.federation.job_state_machine import JobMachine
-from agent.foundation.errors import Busy, NotFound, Unreachable, UsageError
+from agent.foundation.errors import Busy, NotFound, Refused, Unreachable, UsageError
 from agent.foundation.ids import ID_BYTES, Digest
+from agent.identity.reviews import id_of, signatures
 from agent.identity.submitters import author_of
 from agent.site.code_permission import SHOWN_CHARS
 from agent.site.jobs import JOBS_MAX
-from agent.site.site_events_and_effects import CodeDecided
-from agent.wire.catalog_documents import Key, ModelVersion, Submitter
+from agent.site.site_events_and_effects import BlobStored, CodeDecided
+from agent.wire.catalog_documents import Job, Key, ModelVersion, Review, Submitter
 from agent.wire.gateway_control_messages import model_key
+from agent.wire.residency_matching import is_within
 
 DIGEST = re.compile(r"[0-9a-f]{4,64}")
+FETCH_S = 20.0
+"""For 4 MiB at most, while a person waits."""
 
 
 @dataclass(slots=True)
@@ -43,29 +48,48 @@ class AdminCode:
     driver: Driver
     effect_runner: EffectRunner
     blobs: BlobStore
+    mesh: MeshClient
 
     def code(self) -> list[Json]:
-        """The code of every job and model, and code that is approved without one.
+        """The code of every job and model, and code that is approved or signed without one.
 
         Keys: digest, author (a submitter's name, or the id of an admin's key), approved_at (Unix time or None),
-        is_here (bool), jobs [{id, dataset, state (``allowed`` | ``refused`` | ``over``), reason (why this site takes
+        approved_by [names of this site's reviewers, if there are enough], refused (bool: by the operator), reviews [{name, key (its id),
+        counts (bool: here)}], is_here (bool), jobs [{id, dataset, state (``allowed`` | ``refused`` | ``over``), reason (why this site takes
         no part)}], models [{name, version, state (as in ``atoll status``, or ``elsewhere``), reason}].
         """
-        approved = self.driver.site.code_permission.approved
+        return self._rows(self._known())
+
+    def row(self, digest: Digest) -> Json:
+        """One row of ``code``."""
+        return self._rows({digest: self._known().get(digest, _Users())})[0]
+
+    def _rows(self, known: dict[Digest, _Users]) -> list[Json]:
+        site = self.driver.site
+        permission, named = site.code_permission, site.settings.reviewers
+        owners = site.state_sync.review_keys().counting()
+        signed = signatures(site.catalog.of_kind(Review), owners)
         return [
             {
                 "digest": digest.hex(),
                 "author": self._author(users),
-                "approved_at": approved.get(digest),
+                "approved_at": permission.approved.get(digest),
+                "approved_by": sorted(permission.reviewed.get(digest, {}).values()),
+                "refused": digest in permission.refused,
+                "reviews": [
+                    {"name": named.get(one.key) or owners[author], "key": author.hex(), "counts": one.key in named}
+                    for one in signed.get(digest, ())
+                    for author in (id_of(one.key),)
+                ],
                 "is_here": self.blobs.is_held(digest),
                 "jobs": self._jobs(users.jobs),
                 "models": self._models(users.models),
             }
-            for digest, users in self._known().items()
-        ]
+            for digest, users in known.items()
+        ]  # fmt: skip
 
     def _known(self) -> dict[Digest, _Users]:
-        """Jobs and models by the digest of their code, and the digests that are approved without one."""
+        """Jobs and models by the digest of their code, and the digests that are approved or signed without one."""
         site = self.driver.site
         found: defaultdict[Digest, _Users] = defaultdict(_Users)
         for name, machine in site.site_jobs.machines.items():
@@ -74,7 +98,8 @@ class AdminCode:
         for version in site.versions.all_versions().values():
             if version.kind.needs_approval and not version.is_retired:
                 found[version.manifest].models.append(version)
-        for digest in site.code_permission.approved:
+        signed = (one.code for one in site.catalog.of_kind(Review) if one.is_approved)
+        for digest in (*site.code_permission.approved, *signed):
             found[digest]  # adds an empty one
         return found
 
@@ -118,14 +143,11 @@ class AdminCode:
         wheels [{file, bytes, sha256}], files [{path, content (base64)}].
 
         Raises:
-            NotFound: no job or model has such code. Unreachable: it is not here yet.
+            NotFound: no job or model has such code. Refused: it may not be here. Unreachable: no site gives it.
         """
-        found = self._find(digest)
+        found = self.find(digest)
         if not self.blobs.is_held(found):
-            raise Unreachable(
-                f"code {digest[:SHOWN_CHARS]} is not here yet",
-                why="this site still looks for another one that has it, or may not hold it",
-            )
+            await self._fetch(found)
         if self.blobs.size(found) > BUNDLE_BYTES_MAX:
             raise UsageError(f"{digest[:SHOWN_CHARS]} is not the code of a job or model")
         path = await self.blobs.verified_path(found)
@@ -145,8 +167,42 @@ class AdminCode:
             ],
         }  # fmt: skip
 
+    async def _fetch(self, digest: Digest) -> None:
+        """Fetch code that does not run here, so that a person can read it; its holders check the residency again."""
+        site, short = self.driver.site, digest.hex()[:SHOWN_CHARS]
+        models = site.catalog.of_kind(ModelVersion)
+        users: list[Job | ModelVersion] = [
+            *(one for one in site.catalog.of_kind(Job) if one.code == digest),
+            *(one for one in models if one.kind.needs_approval and one.manifest == digest),
+        ]
+        if not users:
+            raise NotFound(f"no job or model has code {short}", mend="atoll code list shows all")
+        here, groups = site.identity.claims.jurisdiction, site.identities.groups
+        user = next((one for one in users if is_within(here, one.residency, groups)), None)
+        if user is None:
+            raise Refused(
+                f"code {short} may not be at this site",
+                why=f"its residency is {', '.join(users[0].residency)}, this site is in {here}",
+                mend="read it at a site that is there",
+            )
+        leads, members = site.site_blobs.leads, site.swim.members()
+        holders = site.site_blobs.search.likely_holders(
+            leads.of_job(user) if isinstance(user, Job) else leads.of_model(user)
+        )
+        sources = [RemoteBlobs(self.mesh, one, members[one].record.endpoint) for one in holders]
+        try:
+            async with asyncio.timeout(FETCH_S):
+                await self.blobs.fetch(digest, sources, BUNDLE_BYTES_MAX)
+        except (TimeoutError, Unreachable):
+            raise Unreachable(
+                f"code {short} is not here yet",
+                why="no site that was asked has it",
+                mend="try again when the site where it was submitted is back",
+            ) from None
+        self.driver.feed(BlobStored(digest))
+
     async def decide(self, digest: str, *, is_approved: bool) -> Json:
-        """Approve code for this site, or revoke that; durable when it returns.
+        """Approve code for this site, or refuse it; durable when it returns.
 
         Returns:
             Keys: digest, approved (bool), jobs and models as in ``code``.
@@ -154,7 +210,7 @@ class AdminCode:
         Raises:
             NotFound: the digest is shortened, and no job or model has such code.
         """
-        found = self._find(digest)
+        found = self.find(digest)
         if is_approved and len(self.driver.site.code_permission.approved) >= JOBS_MAX:
             raise Busy(
                 f"{JOBS_MAX} code bundles are approved here already",
@@ -169,7 +225,7 @@ class AdminCode:
             "models": self._models(users.models),
         }  # fmt: skip
 
-    def _find(self, digest: str) -> Digest:
+    def find(self, digest: str) -> Digest:
         """The code whose digest begins like that; a whole digest may be approved before its job comes."""
         if len(digest) == 2 * ID_BYTES:
             return Digest(bytes.fromhex(digest))
@@ -189,11 +245,11 @@ class AdminCode:
             return answer({"code": self.code()})
 
         async def bundle(request: web.Request) -> web.Response:
-            return answer(await self.bundle(_digest(request.match_info["digest"])))
+            return answer(await self.bundle(checked_digest(request.match_info["digest"])))
 
         async def decide(request: web.Request, *, is_approved: bool) -> web.Response:
             body = await read_object(request, {"digest"})
-            digest = _digest(body.get("digest"))
+            digest = checked_digest(body.get("digest"))
             return answer(await self.decide(digest, is_approved=is_approved))
 
         return [
@@ -204,7 +260,8 @@ class AdminCode:
         ]
 
 
-def _digest(given: object) -> str:
+def checked_digest(given: object) -> str:
+    """A digest or its start, from a request; raises ``UsageError`` for anything else."""
     if not isinstance(given, str) or not DIGEST.fullmatch(given):
         raise UsageError("digest: expected 4 to 64 hexadecimal digits")
     return given

@@ -6,11 +6,13 @@ from agent.config.settings import SiteSettings
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.jobs import result_routes
 from agent.daemon.jobs.code_approval import AdminCode
+from agent.daemon.jobs.code_reviews import QUESTION, AdminReviews
 from agent.daemon.jobs.committees import AdminCommittees
 from agent.daemon.jobs.inclusion_audit import AdminInclusionAudit
 from agent.daemon.jobs.jobs import AdminJobs
 from agent.daemon.jobs.output import AdminJobLog
 from agent.daemon.jobs.results import AdminJobResults
+from agent.daemon.jobs.review_log import ReviewLog
 from agent.daemon.jobs.statistics_collection import AdminStatistics
 from agent.daemon.jobs.statistics_contribution import StatisticsContribution
 from agent.daemon.jobs.trainer_settings import limit_trainers
@@ -35,6 +37,10 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     jobs = AdminJobs(site, driver, store, blobs, core.mesh, results, core.obstacles)
     sums = StatisticsContribution(core.settings, driver, audit)
     statistics = AdminStatistics(site, core.mesh, sums, lambda: (one for one, _ in core.away()))
+    code = AdminCode(driver, core.effect_runner, blobs, core.mesh)
+    reviews, review_log = AdminReviews(site, code, core.questions), ReviewLog(site, store, audit)
+    await review_log.open()
+    core.effect_runner.on_reviews = review_log.changed
 
     def reconfigure(settings: SiteSettings) -> None:
         datasets.clear()
@@ -44,13 +50,16 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     return JobsFeature(
         routes=[
             *jobs.routes(),
-            *AdminCode(driver, core.effect_runner, blobs).routes(),
+            *code.routes(),
+            *reviews.routes(),
             *AdminCommittees(driver, audit).routes(),
             *AdminInclusionAudit(driver, store, blobs).routes(),
             *AdminJobLog(driver, core.trainers.logs).routes(),
             *result_routes.routes(results),
             *statistics.routes(),
         ],
+        member_questions={QUESTION: reviews.answer},
+        tasks=[review_log.run],
         calls=[sums.wrap],
         reconfigure=[reconfigure, sums.reconfigure],
         jobs=jobs,

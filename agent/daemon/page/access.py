@@ -135,7 +135,7 @@ class PageAuthentication:
         if key is None:
             raise Refused(
                 f"the key {short(admin)} is not an admin key",
-                why="the cluster's trust log does not name it, or it was removed; nor is it among [page] viewers",
+                why="the cluster's trust log does not name it, or it was removed; nor is it a reviewer's, or among [page] viewers",
                 mend="choose the file admin.key, or have this key added: atoll admin add PUBLIC",
             )
         try:

@@ -8,10 +8,12 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from agent.daemon.admin_context import AdminContext
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.health.commands import AdminCommands
+from agent.daemon.page.deployment import PageDeployments
 from agent.daemon.page.on_demand_server import AdminPage
 from agent.daemon.page.roles import Role
 from agent.daemon.page.routes import view_routes
 from agent.identity.certificates import key_id
+from agent.wire.catalog_documents import Reviewer
 
 
 @dataclass(kw_only=True, eq=False, repr=False)
@@ -24,17 +26,27 @@ class PageFeature(Feature):
 
 def wire_page(core: Core, parts: AdminContext, commands: AdminCommands) -> PageFeature:
     """The web UI can use the routes of the features that were added before it."""
+    deployments = PageDeployments(lambda: core.settings)
+    core.lifecycle.close_later(deployments.close)
     page = AdminPage(
         core.settings, core.site, core.questions, core.store, commands=commands, members=parts.members,
-        admin_routes=core.routes(), views=lambda: view_routes(parts, core.questions),
+        admin_routes=core.routes(), views=lambda: [*view_routes(parts, core.questions), *deployments.routes()],
         others=lambda: _others(core),
     )  # fmt: skip
     core.lifecycle.close_later(page.stop)
-    return PageFeature(routes=page.routes(), start=lambda: page.start(core.driver.spawn))
+    return PageFeature(
+        routes=page.routes(),
+        tasks=[deployments.remove_files],
+        start=lambda: page.start(core.driver.spawn),
+    )
 
 
 def _others(core: Core) -> dict[bytes, tuple[Ed25519PublicKey, Role]]:
     """Who may sign in besides admins, by the id of their key."""
     roles: dict[bytes, Role] = dict.fromkeys(core.settings.page.viewers_by_key, "viewer")
+    counting = core.site.state_sync.review_keys().counting()
+    for one in core.site.catalog.of_kind(Reviewer):
+        if bytes.fromhex(one.name) in counting:
+            roles[one.key] = "reviewer"
     keys = ((Ed25519PublicKey.from_public_bytes(raw), role) for raw, role in roles.items())
     return {key_id(key): (key, role) for key, role in keys}

@@ -2,7 +2,7 @@
 
 from typing import Literal, TypeAlias
 
-Role: TypeAlias = Literal["viewer", "admin"]
+Role: TypeAlias = Literal["viewer", "reviewer", "admin"]
 
 FOR_VIEWERS = frozenset(
     {
@@ -16,6 +16,8 @@ FOR_VIEWERS = frozenset(
         "GET /1/route/explain",
         "GET /1/upgrade",
         "GET /1/audit/flows",
+        "GET /1/reviews",
+        "GET /1/reviews/{digest}",
         "GET /data/sites",
         "GET /data/sites/{name}",
         "GET /data/site-names",
@@ -29,8 +31,15 @@ FOR_VIEWERS = frozenset(
     }
 )
 """They change nothing, run no model, and give out no secret, log, setting, code or trained parameter."""
+FOR_REVIEWERS = FOR_VIEWERS | {
+    "GET /1/code/{digest}",
+    "POST /1/reviews",
+    "POST /sign/prepare",
+    "POST /sign/submit",
+}
+"""The site takes only the documents that the browser's key may sign."""
 
 
 def may_use(role: Role, route: str) -> bool:
     """``route``: the method and the path as it was registered, such as ``GET /1/jobs/{job}``."""
-    return role == "admin" or route in FOR_VIEWERS
+    return role == "admin" or route in (FOR_REVIEWERS if role == "reviewer" else FOR_VIEWERS)

@@ -10,7 +10,15 @@ from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.core.store_queries import read_rows
 from agent.drivers.database.store import Store
 from agent.foundation.errors import NotFound, UsageError
-from agent.wire.catalog_documents import ENROLMENT, KINDS, RELEASE, Document, Key, key_of
+from agent.wire.catalog_documents import (
+    ENROLMENT,
+    KINDS,
+    RELEASE,
+    REVIEW_KINDS,
+    Document,
+    Key,
+    key_of,
+)
 from agent.wire.messagepack_codec import unpack
 
 
@@ -49,7 +57,7 @@ class AdminCatalog:
 
         async def show(request: web.Request) -> web.Response:
             kind = request.query.get("kind", "")
-            _check_kind(kind, "", *KINDS, RELEASE, ENROLMENT)
+            _check_kind(kind, "", *KINDS, RELEASE, ENROLMENT, *REVIEW_KINDS)
             return answer({"documents": self.documents(kind, request.query.get("name", ""))})
 
         async def history(request: web.Request) -> web.Response:

@@ -22,13 +22,14 @@ from agent.foundation.ids import SiteId, short
 from agent.identity.certificates import Identity
 from agent.identity.document_signing import check_document
 from agent.identity.known_identities import KnownIdentities
+from agent.identity.reviews import ReviewKeys, check_review
 from agent.identity.trust_log import TrustLog
 from agent.membership.events import CATALOG_DIFFERS, PERIODIC, VIEWS_DIFFER
 from agent.membership.swim import Swim
 from agent.site.long_site_lists import reads_long_lists
 from agent.site.mesh.member_sync import MemberSync
 from agent.site.site_events_and_effects import Noted, Persist, SiteEffect
-from agent.wire.catalog_documents import Body, Document, Submitter, key_of
+from agent.wire.catalog_documents import BODIES, Body, Document, Review, Reviewer, Submitter, key_of
 from agent.wire.limits import HEADS_MAX
 from agent.wire.membership_records import Passport
 from agent.wire.mesh_calls import (
@@ -209,11 +210,17 @@ class StateSync:
     def _readable(
         self, documents: tuple[Document, ...], site: SiteId | None
     ) -> tuple[Document, ...]:
-        """Leave out what an older site cannot read; it would drop the whole message."""
+        """Leave out what an older site cannot read, for which it would drop the whole message, and what it would refuse."""
         member = None if site is None else self._swim.members().get(site)
         if member is not None and reads_long_lists(member.record):
             return documents
-        return tuple(one for one in documents if one.signature not in self._catalog.long)
+        catalog, admins = self._catalog, self._trust.admins()
+        return tuple(
+            one
+            for one in documents
+            if one.signature not in catalog.long
+            and (one.signature not in catalog.reviews or one.author in admins)
+        )
 
     def _trust_lacking(self, theirs: TrustHeads | None) -> tuple[tuple[bytes, ...], bool]:
         if theirs is None:
@@ -299,7 +306,8 @@ class StateSync:
         taken: list[tuple[Document, Body]] = []
         for _, document in self._admins_first(documents):
             try:
-                body = self.check(document)
+                # A withdrawal must outlive its key's place in the catalog, which may come back.
+                body = _review_in(document) or self.check(document)
                 if self._catalog.merge(document, body):
                     taken.append((document, body))
             except AtollError:
@@ -310,10 +318,18 @@ class StateSync:
 
     def check(self, document: Document) -> Body:
         """The body of a document, if its author may sign it; errors as ``check_document``."""
+        if (review := _review_in(document)) is not None:
+            self.review_keys().require_known(document.author)
+            return review
         return check_document(document, self._trust.admins(), self._catalog.of_kind(Submitter))
 
+    def review_keys(self) -> ReviewKeys:
+        """Who may review code."""
+        trust = self._trust
+        return ReviewKeys(trust.admins(), trust.removed_admins(), self._catalog.of_kind(Reviewer))
+
     def _admins_first(self, documents: Sequence[Document]) -> list[tuple[int, Document]]:
-        """Documents with their indices; admins' first, because they say who else may submit jobs."""
+        """Documents with their indices; admins' first, because they say who else may sign."""
         admins = self._trust.admins()
         return sorted(enumerate(documents), key=lambda one: one[1].author not in admins)
 
@@ -328,7 +344,7 @@ class StateSync:
     def merge(
         self, documents: tuple[Document, ...], wall_s: float, *, is_submitted: bool = False
     ) -> tuple[list[tuple[Document, Body]], list[SiteEffect], list[str]]:
-        """Take documents that are newer than the known ones and signed by an admin or submitter.
+        """Take documents that are newer than the known ones and signed by somebody who may.
 
         ``is_submitted``: they come from an admin here, and are refused if the catalog is full.
 
@@ -352,6 +368,8 @@ class StateSync:
                     continue
                 if is_submitted:
                     self._catalog.require_room(body)
+                    if isinstance(body, Review) and body.is_approved:
+                        self.review_keys().require_counting(document.author)
                 former = self._catalog.get(key_of(body))
                 is_new = self._catalog.merge(document, body)
             except AtollError as error:
@@ -370,3 +388,10 @@ class StateSync:
                 self._warned.add(text)
         # One commit for all, because each waits for the disk.
         return changed, [Persist(tuple(writes)), *notes] if writes else notes, errors
+
+
+def _review_in(document: Document) -> Review | None:
+    """The verified body of a review; None for other kinds, which are not decoded before their signature is checked."""
+    if not BODIES.has_tag(document.body, Review):
+        return None
+    return check_review(document, BODIES.unpack(document.body))

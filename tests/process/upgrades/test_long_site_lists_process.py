@@ -1,4 +1,4 @@
-"""A deployment that names more sites than a released site can read, with such a site in the cluster."""
+"""Documents that a released site cannot take, with such a site in the cluster: a deployment that names too many sites, and a review."""
 
 import pytest
 from daemon_cluster import admit, found, running, scratch, wait_for
@@ -31,14 +31,20 @@ def test_a_released_site_is_named_as_the_obstacle_and_keeps_working() -> None:
             refused = new.cli(*push, "late", "--sites", f"@{listed}", ok=False)
             assert refused.returncode == 1
             assert "upgrade those sites first" in refused.stderr
+            key, digest = str(folder / "alice"), "c0de" * 16
+            new.cli("reviewer", "add", "alice", new.json("admin", "key", "--out", key)["public"])
+            new.cli("code", "approve", digest, "--fleet", "--key", key)
+            assert new.get("/1/reviews")["silent"] == ["old"]
             new.cli(*push, "short", "--sites", "old")
             wait_for(lambda: serves("short"), 60, "the released site follows other documents", both)
             assert not serves("early")
+            assert "# reviewer " in old.cli("get").stdout
 
             old.stop()
             old.program = own_program
             old.start().wait_ready()
             wait_for(lambda: serves("early"), 60, "it follows after its upgrade", both)
+            wait_for(lambda: old.get(f"/1/reviews/{digest}")["reviews"], 60, "and has the review", both)  # fmt: skip
             assert "too many sites" not in new.cli("status").stdout
             printed = old.cli("get", "deployment", "early").stdout
             assert old.cli("diff", "-", text=printed).stdout == ""

@@ -4,6 +4,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from operator import attrgetter
 from random import Random
+from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
@@ -147,10 +148,11 @@ class World:
         offset_s: float = OFFSET_S,
         code: str = "none",
         program: Program | None = None,
+        **abilities: Any,
     ) -> Node:
         """A new site, or ``again`` with its keys and what it had ``stored``.
 
-        ``code``: whose own code may use its data.
+        ``code``: whose own code may use its data. ``abilities``: further ones of ``SiteCapabilities``.
         """
         entropy, keys = self.keys.entropy, self.keys
         number = again.number if again else len(self.nodes) + 1
@@ -173,7 +175,7 @@ class World:
             identity=identity, passport=passport,
             endpoint=Endpoint(f"127.0.0.{number}", 7411, 7412),
             boot_epoch=len(self.nodes) + 1 + self._restarts, settings=SiteCapabilities({"d": ("*",)}, True, "", 1.0, dataset_code={"d": code},
-                unnamed_s=self.unnamed_s, program=program or Program()),
+                unnamed_s=self.unnamed_s, program=program or Program(), **abilities),
             swim_settings=Settings.lan(), signer=SiteSigner(private, identities), identities=identities,
             trust=trust, stored=stored or StoredState(), rng=self.rng, now=self.now,
             wall_offset_s=offset_s,

@@ -35,10 +35,18 @@ def test_an_approval_is_stored_and_can_be_revoked():
     code = CodePermission({}, {}.get)
     code.read(CODE, bundle())
     key = f"code_approved {CODE.hex()}"
-    assert code.decide(CODE, 7.0, is_approved=True) == Put("meta", {"key": key, "value": 7.0})
+    refused = f"code_refused {CODE.hex()}"
+    assert code.decide(CODE, 7.0, is_approved=True) == (
+        Delete("meta", (refused,)),
+        Put("meta", {"key": key, "value": 7.0}),
+    )
     assert code.refusal(JOB, "approved") == ""
-    assert code.decide(CODE, 8.0, is_approved=False) == Delete("meta", (key,))
+    assert code.decide(CODE, 8.0, is_approved=False) == (
+        Delete("meta", (key,)),
+        Put("meta", {"key": refused, "value": 8.0}),
+    )
     assert "is not approved" in code.refusal(JOB, "approved")
+    assert "has revoked it" in code.refusal(JOB, "signers")
 
 
 def test_the_site_needs_the_code_and_its_packages():

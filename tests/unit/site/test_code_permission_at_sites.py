@@ -3,11 +3,23 @@
 from dataclasses import replace
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.bundles.code_bundle import CodeBundle, SourceFile
 from agent.federation.state import events as job
 from agent.foundation.ids import Digest
-from agent.site.site_events_and_effects import BlobLoaded, BlobStored, CodeDecided
+from agent.identity.document_signing import sign_document, sign_packed
+from agent.identity.reviews import ReviewKeys, review, reviewer
+from agent.site.site_events_and_effects import (
+    BlobLoaded,
+    BlobStored,
+    CallReceived,
+    CodeDecided,
+    ReviewsChanged,
+    Submitted,
+)
+from agent.wire.catalog_documents import BODIES
+from agent.wire.mesh_calls import Push
 from tests.unit.site.sites_of_one_cluster import World, a_job, deployment, model, remembered
 
 CODE = Digest(bytes(range(32)))
@@ -83,3 +95,148 @@ def test_approved_code_of_a_model_serves_until_newer_code_is_approved_also_after
     world.feed(again, CodeDecided(2, newer.manifest, is_approved=True))
     world.run(2)
     assert (again.stage("1"), again.stage("2")) == ("", "ready")
+
+
+# --- reviewers -----------------------------------------------------------------------------------
+ALICE, BOB, EVE = (Ed25519PrivateKey.from_private_bytes(bytes([one]) * 32) for one in b"abe")
+
+
+def raw(key):
+    return key.public_key().public_bytes_raw()
+
+
+NAMED = {"reviewers": {raw(ALICE): "alice", raw(BOB): "bob"}, "reviews_needed": 2}
+
+
+def signed(world, key, *, is_approved=True, of=None):
+    """A review, newer than all before it; ``of``: the key whose review it claims to be."""
+    body = review(CODE, raw(of or key), is_approved=is_approved)
+    return sign_document(key, world.keys.document(body).stamp, body)
+
+
+def give(world, site, *documents):
+    """Submit documents at the site; returns why the first is refused."""
+    world.feed(site, Submitted(1, documents))
+    return site.resolved[1][0]
+
+
+def relay(world, site, *documents):
+    """The same from a member."""
+    world.feed(site, CallReceived(0, site.site.me, Push((), documents)))
+
+
+def may_run(site):
+    return not site.site.code_permission.lacks_approval(CODE, "approved")
+
+
+@pytest.fixture
+def reviewed():
+    """A site with a job whose code alice and bob have signed, and bob's document."""
+    world = World()
+    site = world.add(code="approved", **NAMED)
+    people = {"alice": ALICE, "bob": BOB, "eve": EVE}
+    world.submit(site, *(reviewer(name, raw(key)) for name, key in people.items()))
+    world.feed(site, BlobStored(CODE))
+    world.submit(site, replace(a_job("j-1", site.site.me), recipe="code", code=CODE))
+    world.feed(site, BlobLoaded(CODE, BUNDLE))
+    for key in (ALICE, ALICE, EVE, world.keys.admin):  # the site names neither of the last two
+        assert give(world, site, signed(world, key)) == ""
+    world.run(5)
+    assert not of(site, job.Initialise)
+    give(world, site, second := signed(world, BOB))
+    world.run(5)
+    return world, site, second
+
+
+def test_a_job_begins_when_enough_of_the_site_s_reviewers_have_signed(reviewed):
+    _, site, _ = reviewed
+    assert of(site, job.Initialise)
+    assert of(site, ReviewsChanged)
+    assert f"code {CODE.hex()} is signed by the reviewers alice, bob" in site.noted
+
+
+def test_a_withdrawal_stops_the_code_and_the_signature_cannot_be_replayed(reviewed):
+    world, site, approval = reviewed
+    give(world, site, signed(world, BOB, is_approved=False))
+    assert [one.job.id for one in of(site, job.ReleaseTrainer)] == ["j-1"]
+    relay(world, site, approval)
+    assert not may_run(site)
+    again = world.add(stored=remembered(site), again=site, code="approved", **NAMED)
+    relay(world, again, approval)
+    assert not may_run(again)
+    give(world, again, signed(world, BOB))
+    assert may_run(again)
+
+
+def test_a_withdrawal_outlives_the_reviewer_s_place_in_the_catalog(reviewed):
+    """As when the admin who added the reviewers is removed, and another adds them again."""
+    world, site, approval = reviewed
+    give(world, site, signed(world, BOB, is_approved=False))
+    site.persisted = [one for one in site.persisted if one.row.get("kind") != "reviewer"]
+    again = world.add(stored=remembered(site), again=site, code="approved", **NAMED)
+    world.submit(again, reviewer("alice", raw(ALICE)), reviewer("bob", raw(BOB)))
+    relay(world, again, approval, signed(world, ALICE))
+    assert not may_run(again)
+
+
+def test_the_operator_s_refusal_wins_over_all_signatures(reviewed):
+    world, site, _ = reviewed
+    world.feed(site, CodeDecided(2, CODE, is_approved=False))
+    give(world, site, signed(world, BOB))
+    assert of(site, job.ReleaseTrainer)
+    assert not may_run(site)
+    stored = remembered(site)
+    again = world.add(stored=stored, again=site, **NAMED)
+    assert may_run(again)
+    stored = replace(stored, refused_code=frozenset({CODE}))
+    assert not may_run(world.add(stored=stored, again=again, **NAMED))
+
+
+def test_a_removed_reviewer_counts_no_more_and_can_still_withdraw(reviewed):
+    world, site, _ = reviewed
+    bob = reviewer("bob", raw(BOB))
+    world.submit(site, replace(bob, is_active=False))
+    assert of(site, job.ReleaseTrainer)
+    assert "may no longer review" in give(world, site, signed(world, BOB))
+    assert give(world, site, signed(world, BOB, is_approved=False)) == ""
+    world.submit(site, bob)
+    assert not may_run(site)
+
+
+def test_nobody_signs_for_a_reviewer_and_a_reviewer_signs_nothing_else(reviewed):
+    world, site, approval = reviewed
+    admin = world.keys.admin
+    give(world, site, signed(world, BOB, is_approved=False))
+    for key in (admin, EVE):
+        assert "not signed by its reviewer" in give(world, site, signed(world, key, of=BOB))
+    stamp = signed(world, admin).stamp
+    long_tag = b"\x92\xcc" + approval.body[1:]  # the same tag, written in two bytes
+    assert "not signed by its reviewer" in give(world, site, sign_packed(admin, stamp, long_tag))
+    in_bob_s_place = replace(BODIES.unpack(approval.body), key=raw(EVE))
+    document = sign_packed(EVE, stamp, BODIES.pack(in_bob_s_place))
+    assert "does not belong to its key" in give(world, site, document)
+    stranger = Ed25519PrivateKey.from_private_bytes(b"s" * 32)
+    assert "neither a reviewer nor an admin" in give(world, site, signed(world, stranger))
+    world.submit(site, reviewer("bob", raw(stranger)))  # the site goes by keys, not by names
+    assert give(world, site, signed(world, stranger)) == ""
+    assert not may_run(site)
+    for body in (deployment(), reviewer("eve", raw(EVE))):
+        assert "is not an admin" in give(world, site, sign_document(ALICE, stamp, body))
+
+
+def test_a_site_that_joins_later_gets_the_signatures(reviewed):
+    world, site, _ = reviewed
+    late, plain = world.add(**NAMED), world.add()
+    for one in (late, plain):
+        world.meet(one, site)
+    world.run(20)
+    assert may_run(late)
+    assert plain.site.catalog.digest8 == site.site.catalog.digest8
+    assert not may_run(plain)
+
+
+def test_a_removed_admin_is_no_reviewer_either():
+    alice = reviewer("alice", raw(ALICE))
+    author = bytes.fromhex(alice.name)
+    assert ReviewKeys({author}, (), ()).counting().keys() == {author}
+    assert ReviewKeys((), {author}, [alice]).counting() == {}

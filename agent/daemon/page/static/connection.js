@@ -32,6 +32,17 @@ async function answerOf(response) {
 
 export const request = async (method, path, body, timeoutMs) => answerOf(await send(method, path, body, timeoutMs));
 
+/** Sends a file; `sent(bytes)` learns how far it is, which fetch does not tell. */
+export const upload = (path, file, sent) =>
+  new Promise((resolve, reject) => {
+    const sending = new XMLHttpRequest();
+    sending.upload.onprogress = (event) => sent(event.loaded);
+    sending.onload = () => resolve(answerOf(new Response(sending.responseText, { status: sending.status })));
+    sending.onerror = () => reject(new SiteError(0, { what: `${file.name} was not sent`, why: "The site does not answer, or the file cannot be read", mend: "" }));
+    sending.open("PUT", path);
+    sending.send(file);
+  });
+
 /** A POST whose answer has an object in each line. */
 export async function requestLines(path, body) {
   const response = await send("POST", path, body);

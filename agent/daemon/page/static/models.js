@@ -1,17 +1,19 @@
 // Models: where each is served, how often it is asked, rollouts, and a form to try one.
 
+import { deployment } from "./deploy.js";
 import { badge, byName, bytes, choice, element, explanation, inPlace, mountItems, number, plural, searchField, setChildren, setText, table, withQuery } from "./elements.js";
 import { trial } from "./model_trial.js";
 import { lineChart, sparkline } from "./plots.js";
 import { progress, rolloutPanel } from "./rollouts.js";
 import { legend, siteMap } from "./site_map.js";
 
+const DEPLOY = "-deploy"; // no model can have this name
 const ROWS = 60;
 const LINES = 8;
 const KINDS = { onnx: "ONNX", code: "Python", language: "language model", upstream: "other server", gguf: "GGUF", pipeline: "pipeline" };
 const STATES = { ready: "good", loading: "off", fetching: "off", waiting: "off", unloaded: "off", refused: "bad" };
 
-export const mount = (root, site) => mountItems(root, site, showAll, showModel);
+export const mount = (root, site) => mountItems(root, site, showAll, (place, _, name) => (name === DEPLOY && site.isAdmin() ? deployment(place, site) : showModel(place, site, name)));
 
 // --- all models --------------------------------------------------------------------------------
 const ORDERS = {
@@ -40,9 +42,10 @@ function showAll(place, site) {
   );
   const nothing = element("p", { class: "empty" }, "Reading …");
   const more = element("button", { type: "button", hidden: true, onclick: () => ((count += ROWS), draw(true)) });
+  const deploy = element("span", { class: "actions for-admins" }, element("a", { class: "button", href: `#/models/${DEPLOY}` }, "Deploy a model"));
   const orders = [["busy", "Busiest"], ["name", "Name"], ["trouble", "In trouble"], ["rollouts", "Rollouts"]];
   const list = element("section", { class: "panel" }, key, element("div", { class: "scrolling", tabindex: "0", role: "region", "aria-label": "Models" }, all), nothing, more);
-  place.append(element("div", { class: "bar" }, find, choice("Show", orders, order, (one) => ((order = one), draw(true))), summary), list, rollouts);
+  place.append(element("div", { class: "bar" }, find, choice("Show", orders, order, (one) => ((order = one), draw(true))), summary, deploy), list, rollouts);
   find.addEventListener("input", () => {
     found = find.value.trim().toLowerCase();
     count = ROWS;

@@ -12,6 +12,8 @@
 //                               none answers; goesOn(count) learns how many are done, and ends it by returning false
 //   statistics(asked)           the statistics of {dataset, columns, classes} over all sites; an admin's key signs the request
 //   sign(draft)                 has an admin's key sign the documents of {bodies: [base64]}, and submits them
+//   mayReview()                 whether the session may read code and sign it
+//   review(digest, isApproved)  signs code with the key of a reviewer or an admin, or withdraws that
 //   item, onItem(handler)       what follows the view's name in the address: #/sites/shop-7
 //   show(item)                  changes it
 //   tell(text, kind)            a message; kind "bad" for a failure
@@ -21,6 +23,7 @@
 //   open(title, read, isLog)    a window with the text that the async function read() returns
 
 import { fromBase64, keyId, readKey, signBytes } from "./admin_key.js";
+import * as code from "./code.js";
 import { SiteError, connect, request, requestLines } from "./connection.js";
 import * as datasets from "./datasets.js";
 import * as enrolment from "./enrolment.js";
@@ -38,12 +41,13 @@ const VIEWS = [
   ["history", "History", curves],
   ["datasets", "Data sets", datasets],
   ["training", "Training", training],
+  ["code", "Code", code],
   ["flows", "Data flows", flows],
   ["upgrades", "Upgrades", upgrades],
   ["add", "Add a site", enrolment],
 ];
 const FOR_ADMINS = ["datasets", "add"]; // views of which nothing is left for others
-const ROLES = { admin: "", viewer: "read-only " };
+const ROLES = { admin: "", reviewer: "reviewer ", viewer: "read-only " };
 const MESSAGE_MS = 8_000;
 const RETRY_MS = 3_000;
 
@@ -250,6 +254,8 @@ function siteFor(mine) {
     askAll,
     statistics,
     sign,
+    mayReview: () => session.role !== "viewer",
+    review,
     get item() {
       return address().item;
     },
@@ -331,6 +337,17 @@ async function statistics(asked) {
 async function sign(draft) {
   if (signsHere()) return request("POST", "/sign", draft);
   await haveKey();
+  return signWithKey(draft);
+}
+
+/** A review is a person's, so it is never signed with the site's own key. */
+async function review(digest, approved) {
+  await haveKey();
+  await signWithKey(await request("POST", "/1/reviews", { digest, key: keyId(), approved }));
+  connection?.refreshAll();
+}
+
+async function signWithKey(draft) {
   const { unsigned } = await request("POST", "/sign/prepare", { ...draft, admin: keyId() });
   const documents = [];
   for (const text of unsigned) documents.push({ unsigned: text, signature: await signBytes(fromBase64(text)) });
@@ -348,13 +365,13 @@ function chooseKey() {
   return new Promise((resolve, reject) => {
     const dialog = openDialog(
       [
-        element("h2", {}, "An admin must sign this"),
-        element("label", { for: "signing-key" }, "Your admin key"),
+        element("h2", {}, "This needs your signature"),
+        element("label", { for: "signing-key" }, "Your key file"),
         file,
         told,
         element("p", { class: "hint" }, "The key is used only in this browser and is never sent anywhere."),
       ],
-      [["Cancel", () => reject(new Error("Nothing was done: an admin's signature is missing"))]],
+      [["Cancel", () => reject(new Error("Nothing was done: your signature is missing"))]],
     );
     file.addEventListener("change", async () => {
       try {

@@ -9,7 +9,7 @@ from agent.bundles.code_bundle import CodeBundle, SourceFile
 from agent.catalog.catalog import Catalog
 from agent.daemon.jobs.code_approval import AdminCode
 from agent.drivers.blobs.blob_store import BlobStore
-from agent.foundation.errors import Malformed, NotFound, Unreachable, UsageError
+from agent.foundation.errors import Malformed, NotFound, UsageError
 
 BUNDLE = CodeBundle("a.py", (SourceFile("a.py", b"x = 1\n"),), ("numpy",), arguments='{"n": 1}')
 
@@ -24,7 +24,7 @@ def admin(tmp_path):
         site = SimpleNamespace(
             site_jobs=jobs, code_permission=permission, catalog=catalog, versions=versions
         )
-        return AdminCode(SimpleNamespace(site=site), None, blobs)
+        return AdminCode(SimpleNamespace(site=site), None, blobs, None)
 
     blobs = BlobStore(tmp_path / "blobs", reserve_bytes=0)
     made.blobs = blobs
@@ -47,7 +47,7 @@ async def test_digits_that_name_no_code_or_two_are_refused(admin):
         await admin(one, other).bundle("3fa9")
     with pytest.raises(NotFound, match="no job or model has code 77aa"):
         await admin(one).bundle("77aa")
-    with pytest.raises(Unreachable, match="is not here yet"):
+    with pytest.raises(NotFound, match="no job or model has code 3fa900"):
         await admin(one).bundle("3fa900")
 
 

@@ -1,0 +1,273 @@
+"""Tells a reviewer what there is to review: who has signed code, which sites wait for it, and what was approved before it.
+
+======  =====================  ===========================================================================
+GET     /1/reviews             ``AdminReviews.overview``
+GET     /1/reviews/{digest}    ``AdminReviews.review``
+POST    /1/reviews             ``{"digest", "key": id, "approved": bool}`` -> ``AdminReviews.draft``
+======  =====================  ===========================================================================
+"""
+
+import asyncio
+import base64
+import contextlib
+import heapq
+import re
+import zlib
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+
+from aiohttp import web
+
+from agent.daemon.api.json_bodies import Json, answer, read_digest, read_hex, read_object
+from agent.daemon.api.many_sites import ask_sites
+from agent.daemon.api.site_listing import LISTED_MAX
+from agent.daemon.core.site_names import living_names
+from agent.daemon.core.site_questions import SiteQuestions
+from agent.daemon.jobs.code_approval import AdminCode, checked_digest
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.errors import AtollError, NotFound, UsageError
+from agent.foundation.ids import ID_BYTES, Digest
+from agent.identity.reviews import id_of, review, signatures
+from agent.site.code_permission import SHOWN_CHARS
+from agent.site.site import Site
+from agent.wire.catalog_documents import BODIES, Job, Key, ModelVersion, Review, Reviewer
+
+QUESTION = "code-waiting"
+DIGESTS_MAX = 100
+"""In a site's answer; nobody has more code to review at once."""
+NAMES_MAX = 8
+"""Reviewers in a site's answer, for each digest."""
+NAME_CHARS_MAX = 64
+ASKED_AT_ONCE = 16
+WAIT_S = 5.0
+"""A person is waiting; a site that answers later is shown the next time."""
+FRESH_S = 5.0
+"""The sites are not asked more often, however many people look."""
+_JOB_SUFFIX = re.compile(r"(-[0-9a-f]{8}){1,2}$")
+"""What a job's id adds to its name: a hash, and a submitter's key."""
+
+
+class _Use(NamedTuple):
+    """A job or a model version with code."""
+
+    at_ms: int
+    family: str
+    """The same for all its versions."""
+    name: str
+    code: Digest
+    is_signed_again: bool = False
+    """Then ``at_ms`` is the time of that, and the code may be much older."""
+    is_pushed_here: bool = False
+
+
+class AdminReviews:
+    """Reads the catalog and asks the sites; changes nothing."""
+
+    def __init__(self, site: Site, code: AdminCode, questions: SiteQuestions) -> None:
+        self._site, self._code, self._questions = site, code, questions
+        self._asking: asyncio.Task[dict[str, dict[str, Json] | None]] | None = None
+        self._asked_at = 0.0
+
+    # --- who waits -------------------------------------------------------------------------------
+    async def answer(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - `job show` tells every member as much
+        """The code that only lacks approval here, by digest.
+
+        Keys of each: refused (by the operator), missing (number of signatures; 0: the site has no reviewers), reviewers (some
+        who have not signed).
+        """
+        site, permission = self._site, self._site.code_permission
+        digests = [
+            Digest(one.job.code)
+            for one in site.site_jobs.machines.values()
+            if one.job.code and not one.is_over and site.site_jobs.lacks_approval(one.job)
+        ]
+        versions = (one.version for one in site.site_models.items.values())
+        digests += [one.manifest for one in versions if permission.model_lacks_approval(one)]
+        named, signed, waiting = site.settings.reviewers, self._signatures(), {}
+        for digest in [*dict.fromkeys(digests)][:DIGESTS_MAX]:
+            keys = named.keys() & {one.key for one in signed.get(digest, ())}
+            waiting[digest.hex()] = {
+                "refused": digest in permission.refused,
+                "missing": max(0, site.settings.reviews_needed - len(keys)) if named else 0,
+                "reviewers": [name for key, name in named.items() if key not in keys][:NAMES_MAX],
+            }
+        return {"waiting": waiting}
+
+    async def _waiting(self) -> dict[str, dict[str, Json] | None]:
+        """The answer of each site that was asked, by name; None if it gave none."""
+        is_old = monotonic_s() - self._asked_at >= FRESH_S
+        if self._asking is None or (is_old and self._asking.done()):
+            self._asked_at = monotonic_s()
+            self._asking = asyncio.create_task(self._ask_all(), name="sites that wait for code")
+        found = await asyncio.shield(self._asking)
+        return {**found, self._site.identity.claims.name: _checked(await self.answer({}, ""))}
+
+    async def _ask_all(self) -> dict[str, dict[str, Json] | None]:
+        """Of a large fleet a sample is asked, the same each time."""
+        names = heapq.nsmallest(
+            LISTED_MAX, living_names(self._site), key=lambda one: zlib.crc32(one.encode())
+        )
+        found: dict[str, dict[str, Json] | None] = dict.fromkeys(names)
+
+        async def heard(name: str, reply: Json | AtollError) -> None:
+            if not isinstance(reply, AtollError):
+                found[name] = _checked(reply)
+
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(WAIT_S):
+                await ask_sites(
+                    names, lambda name: self._questions.ask(name, QUESTION), heard, ASKED_AT_ONCE
+                )
+        return found
+
+    # --- what a reviewer sees --------------------------------------------------------------------
+    async def overview(self) -> Json:
+        """All code of jobs and models, at most ``LISTED_MAX``: that for which sites wait first, then the newest.
+
+        Keys: code [as in ``AdminCode.code``, with at (Unix time) and waiting (number of sites)], and those of ``_coverage``.
+        """
+        by_site = await self._waiting()
+        rows = [row for row in self._code.code() if row["jobs"] or row["models"]]
+        for row in rows:
+            row["waiting"] = sum(row["digest"] in one for one in by_site.values() if one)
+            row["at"] = self._first_stamp_ms(row) / 1000
+        rows.sort(key=lambda row: (not row["waiting"], -row["at"]))
+        return {"code": rows[:LISTED_MAX], **self._coverage(by_site)}
+
+    async def review(self, given: str) -> Json:
+        """One digest, without its files.
+
+        Keys: those of a row of ``AdminCode.code``, waiting [{site, and the keys of ``answer``}], previous (see ``_previous``),
+        and those of ``_coverage``.
+        """
+        digest = self._code.find(given)
+        by_site, text = await self._waiting(), digest.hex()
+        waiting = [
+            {"site": name, **one[text]}
+            for name, one in sorted(by_site.items())
+            if one and text in one
+        ]
+        return {
+            **self._code.row(digest), "waiting": waiting, "previous": self._previous(digest),
+            **self._coverage(by_site),
+        }  # fmt: skip
+
+    def _coverage(self, by_site: Mapping[str, object]) -> Json:
+        """Keys: asked and living (numbers of sites), silent [names of those that gave no answer]."""
+        silent = sorted(name for name, one in by_site.items() if one is None)
+        living = 1 + len(living_names(self._site))
+        return {"asked": len(by_site), "living": living, "silent": silent}
+
+    def _first_stamp_ms(self, row: Json) -> int:
+        keys = [Key("job", one["id"]) for one in row["jobs"]]
+        keys += [Key("model", f"{one['name']}:{one['version']}") for one in row["models"]]
+        entries = filter(None, map(self._site.catalog.get, keys))
+        return min((one.document.stamp.wall_ms for one in entries), default=0)
+
+    def _previous(self, digest: Digest) -> Json | None:
+        """The latest earlier code of a job or model of the same name that is approved. Keys: digest, of, by [names].
+
+        Signed code comes before what only the operator here has approved, and a push approves nothing for this purpose:
+        otherwise an author could hide a change in a version that no reviewer has read.
+        """
+        site, permission = self._site, self._site.code_permission
+        uses = sorted(self._uses(), reverse=True)
+        own = [one for one in uses if one.code == digest]
+        first_ms, families = min((one.at_ms for one in own), default=0), {one.family for one in own}
+        earlier = [
+            one
+            for one in uses
+            if one.family in families and one.code != digest and one.code not in permission.refused
+            and (one.at_ms < first_ms or one.is_signed_again)
+        ]  # fmt: skip
+        signed, owners = self._signatures(), site.state_sync.review_keys().counting()
+        for one in earlier:
+            by = [*permission.reviewed.get(one.code, {}).values()]
+            if not site.settings.reviewers:
+                by = [owners[id_of(each.key)] for each in signed.get(one.code, ())]
+            if by:
+                return {"digest": one.code.hex(), "of": one.name, "by": sorted(by)}
+        for one in earlier:
+            if one.code in permission.approved and not one.is_pushed_here:
+                by = [f"the operator of {site.identity.claims.name}"]
+                return {"digest": one.code.hex(), "of": one.name, "by": by}
+        return None
+
+    def _uses(self) -> Iterator[_Use]:
+        catalog = self._site.catalog
+        for one in catalog.of_kind(ModelVersion):
+            if one.kind.needs_approval:
+                yield _Use(
+                    one.published_ms, f"model {one.name}", f"{one.name}:{one.version}", one.manifest,
+                    is_pushed_here=one.origin in (b"", self._site.me),
+                )  # fmt: skip
+        for job in catalog.of_kind(Job):
+            if job.code and (entry := catalog.get(Key("job", job.id))):
+                yield _Use(
+                    entry.document.stamp.wall_ms, f"job {_JOB_SUFFIX.sub('', job.id)}", job.id, Digest(job.code),
+                    is_signed_again=job.is_cancelled or job.is_paused,
+                )  # fmt: skip
+
+    def _signatures(self) -> dict[Digest, list[Review]]:
+        keys = self._site.state_sync.review_keys().counting()
+        return signatures(self._site.catalog.of_kind(Review), keys)
+
+    def draft(self, digest: Digest, author: bytes, *, is_approved: bool) -> Json:
+        """The review for the key with the id ``author`` to sign. Keys: bodies [base64].
+
+        Raises:
+            Refused: it may not review code.
+            NotFound: it has no signature to withdraw, so it is probably the wrong key.
+        """
+        site = self._site
+        if not is_approved:
+            for one in site.catalog.of_kind(Review):
+                if one.code == digest and id_of(one.key) == author:
+                    return _drafted(review(digest, one.key, is_approved=False))
+            raise NotFound(
+                f"this site knows no signature of this key on code {digest.hex()[:SHOWN_CHARS]}",
+                why="a signature is withdrawn with the key that made it",
+                mend="use that key; if it is lost: atoll reviewer remove NAME",
+            )
+        site.state_sync.review_keys().require_counting(author)
+        keys = {bytes.fromhex(one.name): one.key for one in site.catalog.of_kind(Reviewer)}
+        key = keys.get(author) or site.trust.admins()[author].public_bytes_raw()
+        return _drafted(review(digest, key, is_approved=True))
+
+    def routes(self) -> list[web.RouteDef]:
+        """Routes of the admin API, for ``AdminServer.start``."""
+
+        async def overview(_: web.Request) -> web.Response:
+            return answer(await self.overview())
+
+        async def show(request: web.Request) -> web.Response:
+            return answer(await self.review(checked_digest(request.match_info["digest"])))
+
+        async def draft(request: web.Request) -> web.Response:
+            body = await read_object(request, ("digest", "key", "approved"))
+            if not isinstance(is_approved := body.get("approved"), bool):
+                raise UsageError("approved: expected true or false")
+            digest = read_digest(body.get("digest"))
+            author = read_hex(body.get("key"), ID_BYTES, "key")
+            return answer(self.draft(digest, author, is_approved=is_approved))
+
+        return [
+            web.get("/1/reviews", overview),
+            web.get("/1/reviews/{digest}", show),
+            web.post("/1/reviews", draft),
+        ]
+
+
+def _drafted(body: Review) -> Json:
+    return {"bodies": [base64.b64encode(BODIES.pack(body)).decode()]}
+
+
+def _checked(reply: Json) -> dict[str, Json]:
+    """Keep only what ``AdminReviews.answer`` may say: another site can answer anything."""
+    given, found = reply.get("waiting"), {}
+    for digest, one in [*given.items()][:DIGESTS_MAX] if isinstance(given, dict) else ():
+        match one:
+            case {"refused": bool(refused), "missing": int(missing), "reviewers": list(names)}:
+                shown = [str(name)[:NAME_CHARS_MAX] for name in names[:NAMES_MAX]]
+                found[digest] = {"refused": refused, "missing": missing, "reviewers": shown}
+    return found
