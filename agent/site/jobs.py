@@ -394,10 +394,6 @@ class SiteJobs:
         """Why this site does not train for ``job``; empty if it does."""
         return self._context.refusal(job)
 
-    def lacks_approval(self, job: Job) -> bool:
-        """See ``SiteJobContext``."""
-        return self._context.lacks_approval(job)
-
     def needed(self, job: Job) -> tuple[Digest, ...]:
         """See ``effect_queue.JobContext``."""
         return self._context.needed(job)

@@ -628,6 +628,10 @@ class Site:
         self._members.step(swim_events.LocalChanged(catalog=digest), now)
 
     # --- jobs ------------------------------------------------------------------------------------
+    def lacks_approval(self, of: Job) -> bool:
+        """See ``SiteJobContext``."""
+        return self._job_context.lacks_approval(of)
+
     def _code_read(self, digest: Digest, data: bytes, now: float) -> None:
         """If the blob is the code of models or jobs, load the models, and tell the operator which jobs cannot run yet."""
         machines = self.site_jobs.with_code(digest)

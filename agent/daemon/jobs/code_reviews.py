@@ -79,7 +79,7 @@ class AdminReviews:
         digests = [
             Digest(one.job.code)
             for one in site.site_jobs.machines.values()
-            if one.job.code and not one.is_over and site.site_jobs.lacks_approval(one.job)
+            if one.job.code and not one.is_over and site.lacks_approval(one.job)
         ]
         versions = (one.version for one in site.site_models.items.values())
         digests += [one.manifest for one in versions if permission.model_lacks_approval(one)]
@@ -270,4 +270,6 @@ def _checked(reply: Json) -> dict[str, Json]:
             case {"refused": bool(refused), "missing": int(missing), "reviewers": list(names)}:
                 shown = [str(name)[:NAME_CHARS_MAX] for name in names[:NAMES_MAX]]
                 found[digest] = {"refused": refused, "missing": missing, "reviewers": shown}
+            case _:
+                pass
     return found

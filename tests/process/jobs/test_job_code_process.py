@@ -8,6 +8,8 @@ from daemon_cluster import Daemon, that_met, wait_for
 from safetensors.numpy import load_file, save_file
 from wheel_files import OWN_TAG, compiled_module, make_wheel
 
+from agent.drivers.system import keystore
+
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
 JOB = """\
@@ -40,13 +42,18 @@ def load(table):
 
 
 def bind(site: Daemon) -> None:
-    """Rows of its own; paris allows no code."""
+    """Rows of its own; paris allows no code, and berlin has its admin as a reviewer."""
     rows = "".join(f"{n % 50},{(n * 7 + len(site.name)) % 90}\n" for n in range(200))
     (site.folder / "patients.csv").write_text("size,age\n" + rows)
     allowed = "none" if site.name == "paris" else "approved"
     site.configure(
         f'[datasets.patients]\npath = "{site.folder / "patients.csv"}"\ncode = "{allowed}"'
     )
+    if site.name == "berlin":
+        key = keystore.load_admin(site.identity_dir / "admin.key").public_key().public_bytes_raw()
+        site.config.write_text(
+            f'{site.config.read_text()}[review]\nreviewers = ["root={key.hex()}"]\n'
+        )
 
 
 def told(site: Daemon, job: str) -> dict[str, str]:
@@ -84,9 +91,10 @@ def test_code_runs_where_it_is_approved() -> None:
         shown = rome.cli("code", "show", digest[:8]).stdout
         assert SOURCE.splitlines()[-1] in shown
         assert f"wheel      {wheel.name} (" in shown
-        for site in (berlin, rome):
-            (row,) = site.json("code", "approve", digest[:8])["jobs"]
-            assert row["state"] == "allowed" or "still fetches the " in row["reason"]
+        signed = berlin.cli("code", "approve", digest[:8], "--fleet").stdout
+        assert "whose operators name no reviewers: rome" in signed
+        (row,) = rome.json("code", "approve", digest[:8])["jobs"]
+        assert row["state"] == "allowed" or "still fetches the " in row["reason"]
         wait_for(lambda: berlin.get(f"/1/jobs/{job}")["aggregator"], 20.0, "it begins")
 
         def ended() -> dict[str, Any]:

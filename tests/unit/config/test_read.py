@@ -195,3 +195,18 @@ def test_alerts_need_a_way_that_is_safe(keys: str, expected: str) -> None:
 def test_mails_are_encrypted_unless_the_server_is_here(server: str, expected: str) -> None:
     alerts = parse(f'[alerts]\nmail_to = ["a@b.c"]\nmail_server = "{server}"').alerts
     assert alerts.mail_security == expected
+
+
+@pytest.mark.parametrize(
+    ("entries", "needed", "said"),
+    [
+        (["alice"], 1, "is not NAME=PUBLIC"),
+        ([f"alice={'a' * 63}"], 1, "is not NAME=PUBLIC"),
+        ([f"alice={'a' * 64}", f"bob={'A' * 64}"], 2, "has a name or a key twice"),
+        ([f"alice={'a' * 64}", f"alice={'b' * 64}"], 2, "has a name or a key twice"),
+        ([f"alice={'a' * 64}"], 2, "names only 1"),
+    ],
+)
+def test_one_reviewer_cannot_count_twice(entries: list[str], needed: int, said: str) -> None:
+    with pytest.raises(ConfigError, match=said):
+        parse(f"[review]\nreviewers = {entries}\nneeded = {needed}")
