@@ -5,7 +5,7 @@ Run: make bench-history
 The client sends 1,000 requests for magika, one after the other and each with one to four rows, to a real site, and times them itself. Its
 times include its own work and the way to the site. The costs are those of the history's own code in one process, with a full month
 in the file. Written bytes are what the process passed to the kernel for the file and its journal. The largest file has every
-bucket of both histograms filled for 100 models, in every step, with as many requests as 20,000 a second give in four hours.
+bucket of both histograms filled for 100 models, with 100 million requests each in four hours.
 """
 
 import asyncio
@@ -111,7 +111,7 @@ def main() -> None:
     for title, models, requests in (
         ("idle site", 0, NO_REQUESTS),
         ("5 busy models", 5, Requests(1, 9, 20, (100,) * 24)),
-        ("largest", STEP_MODELS_MAX, Requests(15_000, 15_000, 0, (15_000,) * len(BOUNDS_S))),
+        ("largest", STEP_MODELS_MAX, Requests(1 << 20, 1 << 20, 0, (1 << 20,) * len(BOUNDS_S))),
     ):
         with tempfile.TemporaryDirectory() as folder:
             rows += asyncio.run(costs(title, Path(folder, "history.db"), models, requests))
