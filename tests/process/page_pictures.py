@@ -9,9 +9,12 @@ import argparse
 import asyncio
 import contextlib
 import math
+import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -22,13 +25,13 @@ import aiohttp  # noqa: E402 - after the path
 import orjson  # noqa: E402
 from chromium import Chromium  # noqa: E402
 from daemon_cluster import (  # noqa: E402
+    ATOLL,
     Daemon,
     make_founder,
     make_member,
     running,
     scratch,
     start_together,
-    submit_job,
     wait_for,
     write_digits,
 )
@@ -51,12 +54,17 @@ MODELS = {
     "double": (ROOT / "examples/double.onnx", ",".join(PLACES), "x", "FP32", [1, 2]),
 }
 """The file, its sites, and its input."""
+CODE = ROOT / "agent/workers/training/recipes/mnist_2nn.py"
+JOB = 'name = "digits"\ncode = "digits.py"\ndataset = "digits"\nrounds = 12\nlearning_rate = 0.1\nsites_min = 3\n'
 VIEWS = {
     "sites": ("sites", ".in-trouble td"),
     "history": ("history", ".curves path.series"),
     "models": ("models", ".models-table tbody tr"),
     "training": ("training/{job}", ".rounds"),
     "flows": ("flows", ".band"),
+    "code": ("code/{code}", ".source"),
+    "deploy": ("models/-deploy", "#deploy-name"),
+    "add": ("add", "[data-issuer]"),
 }
 """The address of each, and an element that is there once it is drawn."""
 
@@ -73,7 +81,7 @@ def make_sites(folder: Path) -> list[Daemon]:
                 write_digits(data, part=part, samples=900 + 300 * part)
                 for same_at_all_sites in data.glob("t10k-*"):
                     same_at_all_sites.unlink()
-            settings += f'[datasets.digits]\npath = "{data}"\nholdout = 0.2\n'
+            settings += f'[datasets.digits]\npath = "{data}"\nholdout = 0.2\ncode = "approved"\n'
         site.configure(settings)
         if not site.identity_dir.exists():
             if part:
@@ -83,13 +91,47 @@ def make_sites(folder: Path) -> list[Daemon]:
     return sites
 
 
-def deploy_and_train(hub: Daemon) -> str:
-    """Return the id of the job."""
-    if jobs := hub.get("/1/jobs")["jobs"]:
-        return jobs[0]["id"]
-    for name, (file, sites, *_) in MODELS.items():
-        hub.cli("model", "push", str(file), "--name", name, "--version", "1", "--sites", sites)
-    return submit_job(hub, rounds=12, sites_min=len(TRAINING), publish="digits")
+def deploy_and_train(sites: list[Daemon]) -> str:
+    """Return the id of a job. A second one, with changed code, waits for approval."""
+    hub = sites[0]
+    if (kept := hub.folder / "job").exists():
+        return kept.read_text()
+    for name, (file, places, *_) in MODELS.items():
+        hub.cli("model", "push", str(file), "--name", name, "--version", "1", "--sites", places)
+    source = CODE.read_text()
+    first = submit(hub, source)
+    for site in sites:
+        if site.name in TRAINING:
+            wait_for(partial(site.cli, "code", "approve", first["code"]))
+    submit(
+        hub, source.replace("nn.ReLU()", "nn.GELU()").replace("return table[", "return 2 * table[")
+    )
+    kept.write_text(first["id"])
+    return first["id"]
+
+
+def submit(hub: Daemon, source: str) -> dict[str, str]:
+    (hub.folder / "digits.py").write_text(source)
+    (hub.folder / "job.toml").write_text(JOB)
+    return hub.json("job", "submit", str(hub.folder / "job.toml"))
+
+
+@contextlib.contextmanager
+def waiting_machines(hub: Daemon) -> Iterator[None]:
+    """Two machines that ask to be enrolled."""
+    if not (kept := hub.folder / "enrolment.key").exists():
+        place = ("--names", "shop-*", "--region", "south", "--tier", "edge", "--jurisdiction", "FR")
+        kept.write_text(hub.cli("enrol", "key", "create", "shops", *place, "--limit", "200").stdout)
+    with contextlib.ExitStack() as stack:
+        for number in (1, 2):
+            machine = Daemon(hub.folder.parent, f"new-{number}")
+            words = [*ATOLL, "join", kept.read_text().strip(), "--config", str(machine.config)]
+            process = subprocess.Popen(
+                words, cwd=ROOT, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+            )
+            stack.enter_context(process)
+            stack.callback(process.terminate)
+        yield
 
 
 async def send_requests(http: aiohttp.ClientSession, sites: list[Daemon]) -> None:
@@ -109,6 +151,7 @@ async def send_requests(http: aiohttp.ClientSession, sites: list[Daemon]) -> Non
 
 
 async def take_pictures(http: aiohttp.ClientSession, hub: Daemon, job: str) -> None:
+    code = max(hub.get("/1/reviews")["code"], key=lambda one: one["at"])["digest"]
     with tempfile.TemporaryDirectory() as profile:
         browser = await Chromium.start(http, Path(profile))
         try:
@@ -116,7 +159,7 @@ async def take_pictures(http: aiohttp.ClientSession, hub: Daemon, job: str) -> N
             await browser.go(hub.json("ui")["url"])
             await browser.until("!!document.querySelector('.mark')")
             for name, (address, drawn) in VIEWS.items():
-                await browser.run(f"location.hash = '#/{address.format(job=job)}'")
+                await browser.run(f"location.hash = '#/{address.format(job=job, code=code)}'")
                 await browser.until(f"!!document.querySelector('{drawn}')")
                 await asyncio.sleep(2)  # the map and figures arrive
                 await browser.picture(OUT / f"{name}.webp", "webp", QUALITY)
@@ -149,7 +192,9 @@ def main() -> None:
         sites = make_sites(folder)
         with running(*sites):
             start_together(*sites)
-            asyncio.run(serve_and_show(sites, deploy_and_train(sites[0]), args.minutes))
+            job = deploy_and_train(sites)
+            with waiting_machines(sites[0]):
+                asyncio.run(serve_and_show(sites, job, args.minutes))
 
 
 if __name__ == "__main__":
