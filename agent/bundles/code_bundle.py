@@ -125,7 +125,11 @@ def parse_bundle(content: bytes) -> CodeBundle:
         raise Malformed(f"the code has a file {bad!r}", why="paths are relative and printable")
     if paths != sorted(set(paths)) or bundle.main not in paths:
         raise Malformed("the code's files are not sorted, or its main file is missing")
-    if any(not _is_utf8(one) for one in bundle.files if one.path.endswith(".py")):
+    if any(
+        not _is_utf8(one)
+        for one in bundle.files
+        if one.path.endswith(".py") or one.path == bundle.main
+    ):
         raise Malformed(
             "the code has a file in another encoding than UTF-8",
             why="it would not run as it is shown",

@@ -5,12 +5,10 @@ a line on standard input says that they are submitted; and ``{"error": {"what", 
 """
 
 import base64
-import contextlib
 import json
 import os
 import sys
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Any
 
 from agent.cli import parser
@@ -20,15 +18,9 @@ from agent.foundation.errors import AtollError
 from agent.identity.document_signing import check_names
 from agent.wire.catalog_documents import BODIES, Body
 
-NICENESS = 10
-"""A conversion takes all cores for minutes, while the site serves."""
-
 
 def main(arguments: Sequence[str]) -> int:
     """Push with the command's own options, and return its exit code."""
-    os.nice(NICENESS)
-    with contextlib.suppress(OSError):  # if memory runs out, this ends before any part of the site
-        Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")
     channel = os.fdopen(os.dup(sys.stdout.fileno()), "w", encoding="ascii")
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
 

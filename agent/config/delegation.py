@@ -46,6 +46,7 @@ PROTECTING = _keys({
     # Data, and the code that may see them.
     "datasets.*": "path query holdout code jobs residency models statistics",
     "serving.code": "allowed",
+    "review": "reviewers needed",
     # How much may leave in an update; what the sandbox lets code use; how long jobs can be audited.
     "training.code": "update_mib processes",
     "training": "gpu jobs_kept",

@@ -358,6 +358,7 @@ class JobMachine:
             if failed.cause and self.aggregation.phase == "initialising":
                 self._claims.unable(failed.reason, now, is_of_code=failed.cause == "code")
                 self.participant.trouble = f"cannot begin the job: {failed.text or failed.reason}"
+                self.participant.trouble_summary = f"cannot begin the job: {failed.reason}"
             self.aggregation.work_failed(
                 failed.token, failed.reason, failed.culprits, now, failed.cause
             )

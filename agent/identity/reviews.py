@@ -19,6 +19,8 @@ from agent.identity.certificates import is_signed_with, key_id
 from agent.wire.catalog_documents import Document, Review, Reviewer, Unsigned
 from agent.wire.messagepack_codec import pack
 
+REVIEWS_MAX = 5000
+"""Digests of one key: four a working day for five years. They stay in the catalog, which one key must not fill."""
 _MEND = "an admin can let this key review code: atoll reviewer add NAME PUBLIC"
 
 
@@ -96,6 +98,25 @@ class ReviewKeys:
         self.require_known(author)
         if author not in self.counting():
             raise Refused(f"{short(author)} may no longer review code", mend=_MEND)
+
+    def require_allowed(self, body: Review, known: Iterable[Review]) -> None:
+        """Check a review that a person submits here; those from other sites are merged without this check.
+
+        Raises:
+            Refused: the key was removed, has reached ``REVIEWS_MAX``, or has nothing to withdraw.
+        """
+        own = {one.code for one in known if one.key == body.key}
+        if body.is_approved:
+            self.require_counting(id_of(body.key))
+        if body.code in own:
+            return
+        if not body.is_approved:
+            raise Refused("this key has no signature on that code to withdraw")
+        if len(own) >= REVIEWS_MAX:
+            raise Refused(
+                f"this key has signed {REVIEWS_MAX:,} digests, which is the limit",
+                mend="use a new key",
+            )
 
 
 def signatures(reviews: Iterable[Review], keys: Collection[bytes]) -> dict[Digest, list[Review]]:

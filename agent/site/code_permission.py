@@ -126,8 +126,11 @@ class CodePermission:
 
     def model_lacks_approval(self, version: ModelVersion) -> bool:
         """As ``lacks_approval``; False for a model that is no code."""
-        is_code = version.kind.needs_approval
-        return is_code and self.lacks_approval(version.manifest, self.of_models)
+        allowed = self.of_models
+        # Only admins sign models, but a job's code may be a submitter's.
+        if allowed == "signers" and version.kind.is_attached:
+            allowed = "approved"
+        return version.kind.needs_approval and self.lacks_approval(version.manifest, allowed)
 
     def _how_to_approve(self, digest: Digest, operator: str) -> str:
         short = digest.hex()[:SHOWN_CHARS]

@@ -674,6 +674,7 @@ class Site:
         before = [context.permissions(one) for one in whole]
         self.settings = context.settings = settings
         self.code_permission.of_models = settings.code_of_models
+        self._reviews_changed(now)
         self.blob_retention.keep_unnamed_for(settings.unnamed_s)
         self._members.step(swim_events.LocalChanged(sends_alerts=settings.sends_alerts), now)
         self.site_blobs.reconfigured(settings.abilities.upstreams, now)
@@ -719,8 +720,10 @@ class Site:
         self.site_blobs.code_decided(digest, now)
         for machine in self.site_jobs.with_code(digest):
             if not machine.is_over:
-                if self.site_jobs.refusal(machine.job):
-                    self._outbox.append(job.ReleaseTrainer(machine.job))
+                if not self._job_context.may_run(machine.job):
+                    # Signatures may come back, so only the operator's refusal deletes the trainer's files.
+                    is_paused = digest not in self.code_permission.refused
+                    self._outbox.append(job.ReleaseTrainer(machine.job, is_paused=is_paused))
                 effects = self.site_jobs.step(machine.job.id, job.LookAgain(), now)
                 self._job_effects(effects, now)
 

@@ -107,7 +107,7 @@ def _print(bundle: dict[str, Any], files: dict[str, bytes]) -> None:
         print(f"wheel      {clean(one['file'])} ({size(one['bytes'])}, SHA-256 {one['sha256']})")
     for name, content in files.items():
         print(f"\n{clean(name)} ({size(len(content))})")
-        if name.endswith(".safetensors"):
+        if name.endswith(".safetensors") and name != bundle["main"]:
             continue
         # Where Python begins a new line, this does, so that no statement hides behind a comment.
         text = content.decode(errors="replace").removesuffix("\n")

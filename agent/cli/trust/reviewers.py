@@ -23,8 +23,7 @@ def add(args: argparse.Namespace) -> int:
             f"{args.name} reviews code with another key already",
             mend=f"remove that key first: atoll reviewer remove {args.name}; or choose another name",
         )
-    if wanted not in known:
-        submit_bodies(client, signer, [wanted])
+    submit_bodies(client, signer, [wanted])  # also again: the admin who added it may be gone
     if args.json:
         print_json(_row(wanted))
         return 0

@@ -129,13 +129,17 @@ class JobCohorts:
         ]  # fmt: skip
 
     def _own(self, machine: JobMachine) -> Json:
-        """This site's own row, with details that others do not get: they only see an exception's type."""
+        """This site's own row, with details that others do not get: they only see an exception's type, as in ``summary``."""
         me, part = self._site.me, machine.participant
         refusal = "" if machine.is_over else self._site.site_jobs.refusal(machine.job)
         reasons = [refusal] if refusal else [*own_reasons(self._site), part.trouble]
+        summaries = (
+            reasons if refusal or not part.trouble else [*reasons[:-1], part.trouble_summary]
+        )
         return {
             "site": me.hex(), "name": name_of(self._site, me),
             "state": "out" if refusal else part.activity, "reason": "; ".join(filter(None, reasons)),
+            "summary": "; ".join(filter(None, summaries)),
         }  # fmt: skip
 
 

@@ -8,7 +8,7 @@ POST    /data/deploy/signed    ``{"id"}``: its ``bodies`` are signed and submitt
 POST    /data/deploy/cancel    ``{"id"}``
 ======  =====================  ==========================================================================
 
-The command gets no key. It hands over its documents (``agent.cli.push_for_page.py``), and the page signs them like all others.
+The command can open none of the site's files, and gets no key. It hands over its documents (``agent.cli.push_for_page.py``), and the page signs them like all others.
 """
 
 import asyncio
@@ -28,11 +28,11 @@ from aiohttp import web
 from agent.config.settings import SiteSettings
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.page.deployment_order import KEYS, SITES_FILE, UPLOADS, Order, read_order
-from agent.drivers.system.python_command import module_command, without_python_settings
+from agent.drivers.system.python_command import code_path, module_command
 from agent.foundation.errors import AtollError, Busy, NotFound, UsageError
 from agent.wire.limits import REQUEST_DOCUMENTS_BYTES_MAX
 
-COMMAND = "agent.cli.push_for_page"
+COMMAND = "agent.workers.sandbox.confined_command", "agent.cli.push_for_page"
 PAUSE_S_MAX = 120.0
 """In an upload: the browser is gone then."""
 SIGNING_S_MAX = 3600.0
@@ -44,6 +44,11 @@ LINE_CHARS_MAX = 500
 PIECE_BYTES = 1 << 20
 COPIES = 2
 """Of an upload on the disk: as it came, and in the blob store."""
+_PASSED = re.compile(
+    r"PATH|LANG|LD_LIBRARY_PATH|(OMP|OPENBLAS|ORT)_\w+|HF_(TOKEN|ENDPOINT|HUB_\w+_TIMEOUT|HUB_DISABLE_\w+)"
+    r"|SSL_CERT_(FILE|DIR)|REQUESTS_CA_BUNDLE|(?i:(https?|all|no)_proxy)"
+)
+"""The variables that the command gets; others may hold the keys of upstreams."""
 _UP = b"\x1b[A"
 _ESCAPE = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")
 
@@ -152,14 +157,13 @@ class Deployment:
     async def _push(self) -> None:
         temporary = str(self._folder / "temporary")
         environment = {
-            "HF_HOME": temporary,  # the service has no home folder
-            **without_python_settings(),
-            "TMPDIR": temporary, "PYTHONUNBUFFERED": "1", "PYTHONIOENCODING": "utf-8:replace",
+            **{name: text for name, text in os.environ.items() if _PASSED.fullmatch(name)}, **code_path(),
+            "HF_HOME": temporary, "HOME": temporary, "TMPDIR": temporary, "PYTHONUNBUFFERED": "1", "PYTHONIOENCODING": "utf-8:replace",
             "TQDM_POSITION": "-1",  # downloads show their progress without a terminal
         }  # fmt: skip
         pipe = asyncio.subprocess.PIPE
         process = await asyncio.create_subprocess_exec(
-            *module_command(COMMAND, *self._order.arguments, f"--socket={self._socket}"),
+            *module_command(*COMMAND, *self._order.arguments, f"--socket={self._socket}"),
             stdin=pipe, stdout=pipe, stderr=pipe, cwd=self._folder, env=environment,
             start_new_session=True, limit=2 * REQUEST_DOCUMENTS_BYTES_MAX,
         )  # fmt: skip

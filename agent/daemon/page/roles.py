@@ -11,7 +11,6 @@ FOR_VIEWERS = frozenset(
         "GET /1/members",
         "GET /1/models",
         "GET /1/jobs",
-        "GET /1/jobs/{job}",
         "GET /1/rollouts",
         "GET /1/route/explain",
         "GET /1/upgrade",
@@ -25,7 +24,7 @@ FOR_VIEWERS = frozenset(
         "GET /data/models/requests",
         "GET /data/model",
         "GET /data/history",
-        "GET /data/job",
+        "GET /data/job/summary",
         "GET /data/upgrade",
         "GET /data/upgrade/release",
     }
@@ -41,5 +40,5 @@ FOR_REVIEWERS = FOR_VIEWERS | {
 
 
 def may_use(role: Role, route: str) -> bool:
-    """``route``: the method and the path as it was registered, such as ``GET /1/jobs/{job}``."""
+    """``route``: the method and the path as it was registered, such as ``GET /data/sites/{name}``."""
     return role == "admin" or route in (FOR_REVIEWERS if role == "reviewer" else FOR_VIEWERS)

@@ -2,6 +2,7 @@
 
 ======  ==========================  =================================================================
 GET     /data/job                   ``?job=ID``: as ``/1/jobs/ID``, with the last rounds only
+GET     /data/job/summary           the same without what could tell of this site's data, for people who are not admins
 GET     /data/job/result/{part}     ``?job=ID``: a file, as of ``/1/jobs/ID/result/{part}``
 POST    /data/job/cancel            ``{"job": ID}`` -> ``{"bodies": [base64]}``, the document for an admin to sign
 ======  ==========================  =================================================================
@@ -25,6 +26,16 @@ ROUNDS_MAX = 100
 ENDINGS = {"model": "onnx", "final": "safetensors", "best": "safetensors"}
 
 
+def summarized(job: Json) -> Json:
+    """A job without the messages of exceptions at this site, and without warnings about columns."""
+
+    def told(part: Json) -> Json:
+        rows = [one | {"reason": one.get("summary", one["reason"])} for one in part["participants"]]
+        return part | {"participants": rows}
+
+    return told(job) | {"region": job["region"] and told(job["region"]), "warnings": []}
+
+
 def routes(
     show_job: Callable[[str, int], Awaitable[Json]], catalog: Catalog, results: ResultOperations
 ) -> list[web.RouteDef]:
@@ -32,6 +43,9 @@ def routes(
 
     async def show(request: web.Request) -> web.Response:
         return answer(await show_job(_job(request.query.get("job")).id, ROUNDS_MAX))
+
+    async def summary(request: web.Request) -> web.Response:
+        return answer(summarized(await show_job(_job(request.query.get("job")).id, ROUNDS_MAX)))
 
     async def cancel(request: web.Request) -> web.Response:
         wanted = _job((await read_object(request, ("job",))).get("job"))
@@ -58,6 +72,7 @@ def routes(
 
     return [
         web.get("/data/job", show),
+        web.get("/data/job/summary", summary),
         web.get("/data/job/result/{part}", result),
         web.post("/data/job/cancel", cancel),
     ]

@@ -105,6 +105,8 @@ class Participant:
         """Of the last failed attempt that had one."""
         self._is_final = False
         """True if further attempts would fail too (``Withdraw``)."""
+        self.trouble_summary = ""
+        """``trouble`` as other sites get it: without an exception's message, which may hold data."""
         self.trouble = ""
         """The last error, for people at this site; it stays when the job is over."""
         self._withdrawn: tuple[int, int] | None = None
@@ -342,6 +344,7 @@ class Participant:
             self._data = event.data or self._data
             self._reason, self._summary = reason, event.summary or "the attempt failed"
             self.trouble = f"no update for round {round_}: {reason}"
+            self.trouble_summary = f"no update for round {round_}: {self._summary}"
             self._activity = f"attempt failed: {reason}"[:400]
             self._outbox.emit(Progressed())
             if self._failures < ATTEMPTS_MAX:

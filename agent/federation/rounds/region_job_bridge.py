@@ -149,7 +149,7 @@ class RegionDelegate:
     kept: frozenset[Digest] = frozenset()
     """Empty, as the region's own machine keeps its blobs."""
     is_paused = False
-    trouble = ""
+    trouble = trouble_summary = ""
     progress: Advanced | None = None
 
     def __init__(

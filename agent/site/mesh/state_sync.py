@@ -368,8 +368,8 @@ class StateSync:
                     continue
                 if is_submitted:
                     self._catalog.require_room(body)
-                    if isinstance(body, Review) and body.is_approved:
-                        self.review_keys().require_counting(document.author)
+                    if isinstance(body, Review):
+                        self.review_keys().require_allowed(body, self._catalog.of_kind(Review))
                 former = self._catalog.get(key_of(body))
                 is_new = self._catalog.merge(document, body)
             except AtollError as error:

@@ -444,6 +444,6 @@ class SiteBlobs:
         load = loads.get((version.name, version.version))
         return Judged(
             terms.holdout, terms.accuracy_min, terms.target, terms.inputs, terms.classes,
-            (load or version).manifest in permission.approved, load,
+            not permission.lacks_approval((load or version).manifest, "approved"), load,
             "" if load is None else permission.refusal_of_model(load), terms.attempt,
         )  # fmt: skip

@@ -56,7 +56,7 @@ _LANDLOCK_RULE_PATH_BENEATH = 1
 _WRITE_FILE, _READ_FILE, _READ_DIR = 1 << 1, 1 << 2, 1 << 3
 _REMOVE_DIR, _REMOVE_FILE, _MAKE_DIR, _MAKE_REG = 1 << 4, 1 << 5, 1 << 7, 1 << 8
 _REFER, _TRUNCATE, _IOCTL_DEV = 1 << 13, 1 << 14, 1 << 15
-_EXECUTE, _MAKE_SOCK = 1 << 0, 1 << 9
+_EXECUTE, _MAKE_SOCK, _MAKE_SYM = 1 << 0, 1 << 9, 1 << 12
 
 _FILESYSTEM_RIGHTS = {1: 13, 2: 14, 3: 15, 4: 15}
 """Number of file-system rights by Landlock ABI (16 from ABI 5 on)."""
@@ -179,6 +179,23 @@ def confine_server(
         gaps, denied, has_devices=bool(devices), has_cuda_socket=bool(devices), is_server=True
     )
     return Confinement(landlock, is_filtered, tuple(gaps)).describe()
+
+
+def confine_files(folder: Path, *, read: Sequence[Path], listed: Path) -> str:
+    """Limit only the files of this process, which may still use the network and start this Python.
+
+    It may write and link in ``folder``, read those of ``read`` that exist, and see the names in ``listed``.
+
+    Returns:
+        Why other files can still be opened; empty if they cannot.
+    """
+    gaps = _no_new_privileges()
+    wanted = _rights([one for one in read if one.exists()], (), ())
+    wanted += [(folder, _WRITE | _MAKE_SYM), (listed, _READ_DIR)]
+    programs = (Path(sys.executable), *Path("/").glob("lib*/ld-linux*"))
+    wanted += [(one, _READ_FILE | _EXECUTE) for one in programs if one.exists()]
+    _restrict(wanted, gaps, has_own_network=True)
+    return "; ".join(gaps)
 
 
 def confine_child(memory_bytes: int) -> None:

@@ -8,6 +8,7 @@ from daemon_cluster import Daemon, that_met, wait_for
 from safetensors.numpy import load_file, save_file
 from wheel_files import OWN_TAG, compiled_module, make_wheel
 
+from agent.daemon.page.training import summarized
 from agent.drivers.system import keystore
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
@@ -128,6 +129,7 @@ def test_code_runs_where_it_is_approved() -> None:
         shown = failed_job(SOURCE, berlin, rome)
         assert "no site can begin the job: the site's data set " in shown["reason"]
         assert str(rome.folder / "patients.csv") in str(shown["participants"]), "rome's own error"
+        assert str(rome.folder) not in str(summarized(shown)), "viewers of the web UI do not get it"
 
 
 def failed_job(source: str, berlin: Daemon, rome: Daemon) -> dict[str, Any]:

@@ -71,3 +71,9 @@ def test_a_version_that_ignores_types_lacks_what_such_a_bundle_needs() -> None:
     assert "knows types" in lacking(as_older_versions_read_it.needs, lambda _: "1")
     with pytest.raises(Malformed, match="the type 'int128'"):
         parse_bundle(replace(bundle, types=(("id", "int128"),)).packed())
+
+
+def test_the_main_file_is_utf_8_whatever_its_name():
+    bundle = CodeBundle("train.txt", (SourceFile("train.txt", b"# coding: utf-7\n"),))
+    with pytest.raises(Malformed, match="another encoding"):
+        parse_bundle(bundle.packed())

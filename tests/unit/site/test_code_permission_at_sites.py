@@ -8,6 +8,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from agent.bundles.code_bundle import CodeBundle, SourceFile
 from agent.federation.state import events as job
 from agent.foundation.ids import Digest
+from agent.identity import reviews
 from agent.identity.document_signing import sign_document, sign_packed
 from agent.identity.reviews import ReviewKeys, review, reviewer
 from agent.site.site_events_and_effects import (
@@ -15,10 +16,12 @@ from agent.site.site_events_and_effects import (
     BlobStored,
     CallReceived,
     CodeDecided,
+    DrainRequested,
+    Reconfigured,
     ReviewsChanged,
     Submitted,
 )
-from agent.wire.catalog_documents import BODIES
+from agent.wire.catalog_documents import BODIES, Rollout
 from agent.wire.mesh_calls import Push
 from tests.unit.site.sites_of_one_cluster import World, a_job, deployment, model, remembered
 
@@ -240,3 +243,41 @@ def test_a_removed_admin_is_no_reviewer_either():
     author = bytes.fromhex(alice.name)
     assert ReviewKeys({author}, (), ()).counting().keys() == {author}
     assert ReviewKeys((), {author}, [alice]).counting() == {}
+
+
+def test_a_reload_counts_the_signatures_again(reviewed):
+    world, site, _ = reviewed
+    before = site.site.settings
+    world.feed(site, Reconfigured(replace(before, reviewers={raw(ALICE): "alice"})))
+    assert not may_run(site)
+    assert {one.is_paused for one in of(site, job.ReleaseTrainer)} == {True}, "its files stay"
+    world.feed(site, Reconfigured(before))
+    assert may_run(site)
+
+
+def test_a_further_signature_does_not_end_the_trainer_of_a_draining_site(reviewed):
+    world, site, _ = reviewed
+    world.feed(site, DrainRequested(is_draining=True))
+    reviewers = NAMED["reviewers"] | {raw(EVE): "eve"}
+    world.feed(site, Reconfigured(replace(site.site.settings, reviewers=reviewers)))
+    assert len(site.site.code_permission.reviewed[CODE]) == 3
+    assert not of(site, job.ReleaseTrainer)
+
+
+def test_one_key_cannot_fill_the_catalog(reviewed, monkeypatch):
+    world, site, _ = reviewed
+    monkeypatch.setattr(reviews, "REVIEWS_MAX", 1)
+    for is_approved, said in ((False, "no signature on that code"), (True, "which is the limit")):
+        body = review(Digest(bytes(32)), raw(BOB), is_approved=is_approved)
+        assert said in give(world, site, sign_document(BOB, signed(world, BOB).stamp, body))
+    assert give(world, site, signed(world, BOB, is_approved=False)) == ""
+
+
+def test_signed_code_of_a_model_may_be_judged_on_a_data_set(reviewed):
+    world, site, _ = reviewed
+    terms = Rollout(accuracy_min=0.5, holdout="d", target="y")
+    version = replace(model(), manifest=CODE, is_code=True)
+    world.submit(site, version, replace(deployment(), rollout=terms))
+    world.feed(site, BlobLoaded(CODE, BUNDLE))
+    world.run(2)
+    assert site.loaded[-1].judged.is_approved

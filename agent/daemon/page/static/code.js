@@ -136,7 +136,7 @@ function filesOf({ digest, files, wheels, ...settings }) {
   const found = new Map([["", { content: JSON.stringify([settings, wheels]), lines }]]);
   for (const { path, content } of files) {
     const data = fromBase64(content);
-    found.set(path, { content, size: data.length, lines: linesOf(path, data) });
+    found.set(path, { content, size: data.length, lines: linesOf(path, data, path === settings.main) });
   }
   return found;
 }

@@ -29,10 +29,11 @@ export function visible(text) {
 export const hasInvisible = (line) => INVISIBLE.test(line.replace(/[ \t]/g, ""));
 
 /** The lines of a file; null if it is no text. Python files always have lines, so that no invalid byte can hide one. */
-export function linesOf(path, data) {
+export function linesOf(path, data, isMain) {
+  const isPython = isMain || path.endsWith(".py");
   try {
-    const text = new TextDecoder("utf-8", { fatal: !path.endsWith(".py"), ignoreBOM: true }).decode(data);
-    return path.endsWith(".safetensors") ? null : text.replace(/(\r\n|\r|\n)$/, "").split(/\r\n|\r|\n/);
+    const text = new TextDecoder("utf-8", { fatal: !isPython, ignoreBOM: true }).decode(data);
+    return !isPython && path.endsWith(".safetensors") ? null : text.replace(/(\r\n|\r|\n)$/, "").split(/\r\n|\r|\n/);
   } catch {
     return null;
   }

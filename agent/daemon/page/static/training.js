@@ -116,7 +116,7 @@ function showJob(place, site, id) {
     curve.update(curves(job, which.value, whose.value));
   }
 
-  return site.follow(`/data/job?job=${encodeURIComponent(id)}`, (answer, error) => {
+  return site.follow(`/data/job${site.isAdmin() ? "" : "/summary"}?job=${encodeURIComponent(id)}`, (answer, error) => {
     setText(problem, explanation(error));
     if (!answer) return;
     job = answer;
