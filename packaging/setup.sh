@@ -86,15 +86,16 @@ install_system_packages() {
   done
 }
 
-# Only the checker of alert rules: the whole package would start a server.
-fetch_promtool() {
-  if has promtool || [ -x .cache/promtool ] || ! has apt-get; then return 0; fi
+# Puts a part of a package into .cache: installing the package would start a server.
+fetch_part() { # program, package, part, why
+  local program=$1 package=$2 part=$3 why=$4
+  if has "$program" || [ -e ".cache/$program" ] || ! has apt-get; then return 0; fi
   local folder
   folder=$(mktemp -d)
-  (cd "$folder" && { apt-get -q download prometheus || { apt-get -q update && apt-get -q download prometheus; }; } &&
-    dpkg-deb --fsys-tarfile prometheus_*.deb | tar --extract ./usr/bin/promtool) &&
-    mkdir -p .cache && mv "$folder/usr/bin/promtool" .cache/ ||
-    say "  missing: promtool (tests only: alert rules); Debian's package prometheus has it"
+  (cd "$folder" && { apt-get -q download "$package" || { apt-get -q update && apt-get -q download "$package"; }; } &&
+    dpkg-deb --fsys-tarfile "$package"_*.deb | tar --extract "./$part") &&
+    mkdir -p .cache && mv "$folder/$part" ".cache/$program" ||
+    say "  missing: $program (tests only: $why); Debian's package $package has it"
   rm -rf "$folder"
 }
 
@@ -208,7 +209,8 @@ main() {
       need_for_demo
       need_for_tests
       install_system_packages
-      fetch_promtool
+      fetch_part promtool prometheus usr/bin/promtool "alert rules"
+      fetch_part prometheus-alertmanager prometheus-alertmanager usr "a receiver of alerts"
     fi
     make_venv
     install_everything

@@ -46,10 +46,14 @@ from agent.drivers.network.virtual_interfaces import BRIDGES
 from agent.foundation.toml_reading import Between, Each, Keys, LengthLimit
 from agent.serving.fair_queue import APPLICATIONS_MAX
 from agent.serving.model_worker_assignment import WORKERS_MAX
-from agent.site.alerts.messages import RECEIVERS_MAX
 from agent.training.data_statistics.request import Columns
 from agent.training.trainer_messages import LocalData
-from agent.wire.limits import ADDRESSES_MAX, RELAY_PLACE_CHARS_MAX, RELAY_PLACES_MAX
+from agent.wire.limits import (
+    ADDRESSES_MAX,
+    ALERT_RECEIVERS_MAX,
+    RELAY_PLACE_CHARS_MAX,
+    RELAY_PLACES_MAX,
+)
 
 STATE_DIR = Path("/var/lib/atoll")
 RUNTIME_DIR = Path("/run/atoll")
@@ -360,9 +364,9 @@ class AlertsPart:
     mail_user: Annotated[str, LengthLimit(256)] = ""
     mail_password_file: Annotated[Path | None, absolute_path] = None
     after_s: Annotated[float, Between(0.0, 86_400.0)] = 60.0
-    receivers: Annotated[Mapping[str, ReceiverPart], LengthLimit(RECEIVERS_MAX), Keys(IS_NAME)] = (
-        field(default_factory=lambda: MappingProxyType({}))
-    )
+    receivers: Annotated[
+        Mapping[str, ReceiverPart], LengthLimit(ALERT_RECEIVERS_MAX), Keys(IS_NAME)
+    ] = field(default_factory=lambda: MappingProxyType({}))
 
     @property
     def is_on(self) -> bool:

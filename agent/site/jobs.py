@@ -134,14 +134,10 @@ class SiteJobContext:
             reason = f"this site still fetches {what}"
         return reason or ("this site is draining" if self.is_draining else self.resting_because)
 
-    def data_refusal(self, job: Job) -> str:
-        """Why the job may not use its data set here, whatever its code; empty if it may."""
-        return self._access_refusal(job) or self._label_refusal(job)
-
     def permissions(self, job: Job) -> set[str]:
         """What the operator allows the job here: ``training``, ``data`` and ``code``."""
         allowed = {
-            "training": self.settings.can_train, "data": not self.data_refusal(job), "code": self.may_run(job),
+            "training": self.settings.can_train, "data": not (self._access_refusal(job) or self._label_refusal(job)), "code": self.may_run(job),
         }  # fmt: skip
         return {name for name, is_allowed in allowed.items() if is_allowed}
 
@@ -347,6 +343,11 @@ class SiteJobs:
     def region(self, job: JobId) -> JobMachine | None:
         """The machine of the region's job at this site; None if the job has no such region."""
         return self.machines.get(self._regions[job]) if job in self._regions else None
+
+    def whole_of(self, job: Job) -> Job:
+        """The job from the catalog of which this is a region's part; any other job itself."""
+        whole = next((one for one, part in self._regions.items() if part == job.id), None)
+        return job if whole is None else self.machines[whole].job
 
     def is_whole(self, job: JobId) -> bool:
         """Whether this is a job from the catalog and not a region's part of one."""

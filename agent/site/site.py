@@ -727,13 +727,9 @@ class Site:
                 effects = self.site_jobs.step(machine.job.id, job.LookAgain(), now)
                 self._job_effects(effects, now)
 
-    def _may_do(
-        self, work: job.Train | job.Evaluate | job.Check | job.Initialise | job.Export
-    ) -> bool:
-        # An evaluation may have waited for its files; training begins in the step that checks for a refusal.
-        has_waited = isinstance(work, job.Evaluate | job.Check)
-        context = self._job_context
-        return context.may_run(work.job) and not (has_waited and context.data_refusal(work.job))
+    def permissions(self, of: Job) -> set[str]:
+        """See ``SiteJobContext.permissions``. The driver asks just before work starts, as that may wait for its files."""
+        return self._job_context.permissions(self.site_jobs.whole_of(of))
 
     def _job_effects(self, effects: Sequence[JobEffect], now: float) -> None:  # noqa: C901, PLR0912 - one case an effect
         """Carry out what needs this site's knowledge, and leave all other effects of jobs to the driver."""
@@ -743,8 +739,8 @@ class Site:
             match effect:
                 case (
                     job.Train() | job.Evaluate() | job.Check() | job.Initialise() | job.Export()
-                ) if not self._may_do(effect):
-                    # The operator has taken the approval or the data away since the job asked for this work.
+                ) if not self._job_context.may_run(effect.job):
+                    # The operator has revoked the code's approval since the job asked for this work.
                     refused = not_run(effect)
                     queue.extend(self.site_jobs.step(effect.job.id, refused, now))
                 case job.Ask(call, site, message, timeout_s):

@@ -108,6 +108,8 @@ GOLDEN_CHARS_MAX = 24 << 10
 UPSTREAM_CHARS_MAX = 256
 """Names of an upstream and its model; Hugging Face's have at most 96 letters."""
 
+ALERT_RECEIVERS_MAX = 8
+"""Of one site; each alert starts a process for each."""
 QUESTION_BYTES_MAX = 16 << 10
 """Arguments of a question to another site: a few names and numbers."""
 

@@ -28,7 +28,7 @@ def checkout(tmp_path: Path) -> Path:
         shutil.copy(ROOT / name, tmp_path / name)
     for name in TOOLS:
         (tmp_path / "bin" / name).symlink_to(shutil.which(name) or name)
-    for name in ("apt-get", "id", "python", "promtool"):
+    for name in ("apt-get", "id", "python", "promtool", "prometheus-alertmanager"):
         (tmp_path / "bin" / name).write_text(NOTING)
         (tmp_path / "bin" / name).chmod(0o755)
     return tmp_path

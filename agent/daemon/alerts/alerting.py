@@ -329,12 +329,13 @@ class Alerting:
             if is_repeated(one, wall_s()) and (self._is_first or one.cause.group not in SHARED)
         ]
         events = [as_event(self._cluster, *one) for one in (*own, *self._lasting.current(now))]
-        self._repeat_problems.pop(channel, None)
         if events:
             self._repeat_at[channel] = now + REPEAT_S
             outcome = await send(self._settings, channel, {}, events)
             if not outcome["is_delivered"] and channel in self._channels:
                 self._repeat_problems[channel] = outcome["problem"]
+                return
+        self._repeat_problems.pop(channel, None)
 
     async def _confirm(self) -> None:
         """Tell the site that passes this one's messages on what is still wrong here."""
@@ -372,6 +373,12 @@ class Alerting:
 
     async def _hand_over(self, message: Message) -> Json:
         """Let the first site that sends alerts tell the operator."""
+        if message.site != self._site.identity.claims.name:
+            # It was taken while this site sent alerts itself; the next one would count it as this site's.
+            _log.warning(
+                "an alert is dropped, as this site has no receivers any more: %s", message.title
+            )
+            return {"is_delivered": True}
         others = senders(self._site.swim.members().values())
         if not others:
             return failed("no site that sends alerts is heard")

@@ -19,6 +19,7 @@ from agent.federation.state import events as job
 from agent.foundation.errors import AtollError, Corruption, OutcomeUnknown, Unreachable
 from agent.foundation.ids import Digest, SiteId
 from agent.membership.events import SendGossip
+from agent.site.code_permission import NOT_ALLOWED
 from agent.site.site_events_and_effects import (
     Ask,
     BlobDamaged,
@@ -113,6 +114,8 @@ class EffectRunner:
         self._me, self._gossip, self._mesh = me, gossip, mesh
         self._blobs, self._trainers, self.datasets = blobs, trainers, datasets
         self.inference: Serving | None = None
+        self.permissions: Callable[[Job], Container[str]] = lambda _: ("code", "data")
+        """``Site.permissions``, set later."""
         self.tell_installer: Callable[[OrderInstaller | ReportHealth], None] = lambda _: None
         """``InstallerLink.tell``, set later."""
         self.on_settings: Callable[[], None] = lambda: None
@@ -377,13 +380,19 @@ class EffectRunner:
         )  # in the trainer's folder it would count against the code's limit
 
     def _data(self, the_job: Job) -> LocalData | None:
-        """The job's data here. Look it up after the last ``await``: a reload may take it away."""
-        bound = self.datasets.get(the_job.dataset)
-        return None if bound is None else bound.local_data()
+        """The data that the job may use here. Call it after the last ``await``: the operator may take them away.
+
+        Raises:
+            AttemptFailed: its code may not run here any more.
+        """
+        allowed, bound = self.permissions(the_job), self.datasets.get(the_job.dataset)
+        if "code" not in allowed:
+            raise AttemptFailed(NOT_ALLOWED, summary=NOT_ALLOWED)
+        return bound.local_data() if bound is not None and "data" in allowed else None
 
     def _required_data(self, the_job: Job) -> LocalData:
         if (data := self._data(the_job)) is None:
-            raise AttemptFailed(f"the site no longer has the data set {the_job.dataset!r}")
+            raise AttemptFailed(f"the job may no longer use the data set {the_job.dataset!r}")
         return data
 
     async def _train(self, effect: job.Train) -> None:

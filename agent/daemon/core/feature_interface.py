@@ -95,6 +95,7 @@ class Core:
     def __post_init__(self) -> None:
         """Begin without features."""
         self.features: list[Feature] = []
+        self.effect_runner.permissions = self.site.permissions
         self.reloading = Reloading(self.settings, self.config, self._reconfigure)
         self.away: Callable[[], list[tuple[Identity, Endpoint]]] = list
         """Sites that are no members now because their certificates have expired; set by the feature ``trust``."""

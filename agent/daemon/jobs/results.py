@@ -1,7 +1,7 @@
 """Finds the result files of a finished job (implements ``agent.daemon.jobs.result_routes``)."""
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import replace
 from pathlib import Path
 
@@ -28,6 +28,8 @@ from agent.federation.state.job_register_transitions import NO_FINDINGS, JobValu
 from agent.foundation.errors import AtollError, Corruption, NotFound, Refused, Unreachable
 from agent.foundation.ids import Digest, JobId
 from agent.site.site_events_and_effects import BlobDamaged, BlobStored
+from agent.training.trainer_messages import LocalData
+from agent.wire.catalog_documents import Job
 from agent.wire.messagepack_codec import unpack
 
 SMALL_BLOB_S = 5.0
@@ -58,6 +60,21 @@ class AdminJobResults:
         self._driver, self._blobs, self._mesh, self._trainers = driver, blobs, mesh, trainers
         self._exporting = asyncio.Lock()
         """One export at a time, because each needs a process with PyTorch and ONNX Runtime."""
+        self._exported_job: Job | None = None
+
+    def stop_using(self, datasets: Container[str]) -> None:
+        """End the export that is under way if its code reads one of these data sets."""
+        job = self._exported_job
+        if job is not None and job.code and job.dataset in datasets:
+            self._driver.spawn(self._trainers.release(job.id, is_paused=True))
+
+    def _data(self, job: Job) -> LocalData | None:
+        """The data for an export of the job's own code. Call it after the last ``await``: the operator may take them away."""
+        if not job.code:
+            return None
+        if not self._driver.site.permissions(job) >= {"code", "data"}:
+            raise Refused(f"the job may no longer use the data set {job.dataset!r} here")
+        return self._datasets[job.dataset].local_data()
 
     async def result(self, job: str, part: Part) -> Path:
         """See ``ResultOperations.result``."""
@@ -163,7 +180,7 @@ class AdminJobResults:
 
     async def _exported(self, machine: JobMachine, parameters: Digest, part: Part) -> Path:
         """Export the parameters, and evaluate an ONNX file here; the blob is kept like any that nothing refers to."""
-        path, code, data = await self._here(machine, parameters), None, None
+        path, code = await self._here(machine, parameters), None
         if machine.job.code:
             site_jobs, whole = self._driver.site.site_jobs, replace(machine.job, start=b"")
             # Other files than the code are fetched below.
@@ -177,11 +194,9 @@ class AdminJobResults:
                 for one in (Digest(whole.code), *site_jobs.needed(whole))
             }
             code = JobFiles(files[whole.code], files.get(whole.base), files.get(whole.wheels))
-            if (bound := self._datasets.get(machine.job.dataset)) is None:
-                raise Refused(f"this site no longer has the data set {machine.job.dataset!r}")
-            data = bound.local_data()
         job = replace(machine.job, id=export_id(machine.job.id))
         async with self._exporting:
+            data, self._exported_job = self._data(machine.job), job
             try:
                 if part == "folder" and code is not None:
                     return await self._stored(
@@ -189,12 +204,14 @@ class AdminJobResults:
                     )
                 exported = await self._trainers.export(job, path, data, code)
                 model = await self._stored(exported.path)
+                data = self._data(machine.job)
                 if data and (found := await self._trainers.check(job, data, path, model, code)):
                     raise Refused(
                         f"a model of {machine.job.id} would not reach the job's metrics",
                         why=not_reached(found, is_personal=False),
                     )
             finally:
+                self._exported_job = None
                 await self._trainers.release(job.id)
         return model
 

@@ -42,6 +42,8 @@ LOGS_EVERY_S = 1.0
 RETIRE_LOOK_S = 0.2
 SUCCESSOR_S_MAX = 60.0
 """How long a worker that is being replaced takes new requests while the next one starts."""
+ANSWER_S_MAX = 86_400.0
+"""The largest ``serving.text_max_s``."""
 
 
 class Workers:
@@ -133,15 +135,17 @@ class Workers:
             self._site.spawn(self._retire(worker, key))
 
     async def _retire(self, worker: WorkerProcess, key: bytes) -> None:
-        until = monotonic_s() + SUCCESSOR_S_MAX
+        pid, until = worker.child.pid, monotonic_s() + SUCCESSOR_S_MAX
         while self._is_starting(key) and monotonic_s() < until:  # noqa: ASYNC110 - rare and short
             await asyncio.sleep(RETIRE_LOOK_S)
         if key not in self._dedicated:  # until the gateway has learned that it is not served here
             await asyncio.sleep(self.unloads.after_s)
         worker.links.hold(())
         await asyncio.sleep(self.unloads.after_s)
-        # The gateway limits the time of each request.
-        while worker.child.pid is not None and worker.links.running():  # noqa: ASYNC110 - shared memory
+        until = monotonic_s() + ANSWER_S_MAX
+        while worker.links.running() and monotonic_s() < until:
+            if pid is None or worker.child.pid != pid:
+                break  # it has ended, and left its marks in the shared memory
             await asyncio.sleep(RETIRE_LOOK_S)
         await worker.stop()
         self._retiring.discard(worker)

@@ -164,6 +164,8 @@ class Trainers:
         self.aggregation = AggregationProcess(self._start_aggregation, self._folder)
         self._single_use: dict[WorkerProcess, str] = {}
         """Trainers for a single request, with their job."""
+        self._starting: dict[object, str] = {}
+        """The same, until their process is there; ``release`` removes them."""
         self._uses = 0
         self._freed = asyncio.Event()
         """Set when a trainer becomes idle or ends."""
@@ -381,6 +383,7 @@ class Trainers:
     async def release(self, job_id: str, *, is_paused: bool = False) -> None:
         """End the job's trainers; delete its folder unless the job is paused."""
         folder = self._path(job_id)
+        self._starting = {one: job for one, job in self._starting.items() if job != job_id}
         workers = [worker for worker, job in self._single_use.items() if job == job_id]
         if (slot := self._slots.pop(job_id, None)) is not None and slot.trainer is not None:
             workers += slot.trainer.workers
@@ -480,15 +483,21 @@ class Trainers:
     ) -> AsyncIterator[JobTrainer]:
         """Start a trainer for one request; ``is_loaded``: see ``JobTrainer.prepare``."""
         self._check_open()
-        own = await self._own_code(code)
-        if own is not None and own.files.base is not None:
-            with opened(own.files.base) as base:
-                own = replace(own, limits=own.limits.with_model(os.fstat(base).st_size))
-        trainer = await self._start(job, data, own, is_alone=True)
+        self._starting[start := object()] = job.id
+        try:
+            own = await self._own_code(code)
+            if own is not None and own.files.base is not None:
+                with opened(own.files.base) as base:
+                    own = replace(own, limits=own.limits.with_model(os.fstat(base).st_size))
+            trainer = await self._start(job, data, own, is_alone=True)
+        finally:
+            is_released = self._starting.pop(start, None) is None
         (worker,) = trainer.workers
         self._single_use[worker] = job.id
         try:
             self._check_open()
+            if is_released:
+                raise AttemptFailed("the job was released while its trainer started")
             await trainer.prepare(job, self._secret, is_loaded=is_loaded)
             yield trainer
         except OutOfMemory as error:

@@ -1,7 +1,7 @@
 """Counts trainers that ran out of memory, informs the operator, and stops restarting them.
 
 When memory runs out the kernel usually kills the trainer, and a restarted one needs as much. So after several
-failures in a row this site leaves the job to others until it restarts.
+failures in a row this site leaves the job to others until it restarts or its limits change.
 """
 
 from dataclasses import dataclass

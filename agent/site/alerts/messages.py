@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from typing import Annotated, Final
 
 from agent.site.alerts.alerts import Alert, Cause
+from agent.wire.limits import ALERT_RECEIVERS_MAX
 from agent.wire.messagepack_codec import AtMost
 
 MESSAGES_MAX: Final = 200
@@ -19,9 +20,7 @@ KEPT_S: Final = 3 * 86_400.0
 """A receiver that is away for a long weekend gets everything afterwards."""
 RETRY_S, RETRY_S_MAX = 10.0, 900.0
 CAUSES_SHOWN: Final = 50
-RECEIVERS_MAX: Final = 8
-"""Each message starts a process for each."""
-CHANNELS_MAX: Final = RECEIVERS_MAX + 2
+CHANNELS_MAX: Final = ALERT_RECEIVERS_MAX + 2
 """With the webhook and e-mail."""
 
 

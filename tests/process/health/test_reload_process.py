@@ -3,6 +3,7 @@
 import argparse
 import http.client
 import json
+import select
 import socket
 import threading
 from collections import Counter
@@ -67,6 +68,8 @@ def load(*sites: Daemon) -> Iterator[Counter[object]]:
     def ask(site: Daemon, keeps: bool) -> None:  # noqa: FBT001
         with closing(http.client.HTTPConnection(site.http, timeout=180)) as connection:
             while not is_over.wait(0.02):
+                if connection.sock is not None and select.select([connection.sock], [], [], 0)[0]:
+                    connection.close()  # the site has closed it; HTTP libraries look for that, too
                 try:
                     status, text = post(connection, "/v2/models/double/infer", QUESTION)
                     outcomes[status if status == 200 else f"{site.name}: {text}"] += 1

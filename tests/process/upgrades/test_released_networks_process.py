@@ -4,6 +4,7 @@ The released sites call only public ones and their neighbours, and may suspect a
 """
 
 import pytest
+from daemon_cluster import wait_for
 from nat_networks import NEEDS_ROUTERS, internet
 from network_scenarios import all_train, answers, push_doubling, with_data
 from released_sites import ReleasedSite, released_program
@@ -54,3 +55,14 @@ def test_an_upgraded_hub_reaches_a_released_shop_and_a_new_one(sites):
         answers(hub, sites[name])
     answers(sites["new"], sites["old"])
     all_train(list(sites.values()))
+
+
+def test_a_shop_behind_a_router_is_restarted_and_a_released_one_says_that_it_cannot(sites):
+    hub = sites["hub"].upgrade() if sites["hub"].program else sites["hub"]
+    wait_for(lambda: all(hub.admin.post(f"/1/sites/{name}/report") for name in ("old", "new")), 60)
+    for command in ("reload", "restart"):
+        refused = hub.cli(command, "old", ok=False)
+        assert refused.returncode == 1
+        assert f"old cannot {command} on request" in refused.stderr
+    assert "new is ready again" in hub.cli("restart", "new", "--force").stdout
+    answers(hub, sites["new"])

@@ -276,3 +276,15 @@ def test_varying_run_times_at_most_halve_the_wait_that_a_deadline_allows():
     with pytest.raises(Busy):
         admit(admission, left_s=2.9 * run_s, is_patient=True)
     admit(admission, left_s=3.1 * run_s, is_patient=True)
+
+
+def test_weights_change_while_requests_are_admitted() -> None:
+    admission = Admission(queue_max_s=60, waiting_max=1000, weights={"camera": 4})
+    names = ["camera", *(f"a{number}" for number in range(APPLICATIONS_MAX - 1))]
+    tickets = [admit(admission, name) for name in names]
+    admission.set_weights({"a0": 2, "till": 3})
+    assert [admit(admission, name).turn.weight for name in ("camera", "a0")] == [1, 2]
+    assert admit(admission, "till").application == OTHERS, "all places are in use"
+    for ticket in tickets:
+        admission.release(ticket)
+    assert admit(admission, "till").turn.weight == 3

@@ -57,6 +57,7 @@ def test_a_job_stops_when_its_data_are_taken_away_and_goes_on_when_they_are_back
     before = site.site.settings
     change(world, site, **taken)
     assert [one.job.id for one in of(site, job.ReleaseTrainer)] == ["j-1"]
+    assert "data" not in site.site.permissions(a_job("j-1", site.site.me))
     assert any(one.startswith("job j-1 stops here: ") for one in site.noted)
     world.feed(site, JobEventReceived("j-1", job.AttemptEnded(1, "its trainer was ended", "")))
     world.run(10)
@@ -70,6 +71,16 @@ def test_a_job_is_not_disturbed_by_settings_that_do_not_concern_it(world):
     (site,) = world.nodes
     change(world, site, "e", datasets={"d": ("j-*",), "e": ("*",)})
     assert (of(site, job.ReleaseTrainer), len(of(site, job.Train))) == ([], 1)
+
+
+def test_training_that_has_failed_is_tried_again_with_new_settings(world):
+    site = world.nodes[0]
+    failed = job.AttemptEnded(1, "it takes too long", "it takes too long", is_final=True)
+    world.feed(site, JobEventReceived("j-1", failed))
+    change(world, site, "other")
+    assert len(of(site, job.Train)) == 1
+    change(world, site, "d")
+    assert len(of(site, job.Train)) == 2
 
 
 def test_a_model_is_served_while_the_site_has_its_upstream():

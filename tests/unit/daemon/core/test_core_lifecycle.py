@@ -6,6 +6,7 @@ from functools import partial
 import pytest
 
 from agent.daemon.core.lifecycle import Lifecycle
+from agent.drivers.system.systemd import Notifier
 from agent.foundation.errors import ConfigError
 
 
@@ -46,3 +47,20 @@ async def test_a_defect_in_a_callback_stops_the_site_with_code_1() -> None:
         asyncio.get_running_loop().call_soon({}.pop, "missing")
         assert not await lifecycle.wait_for_stop()
     assert lifecycle.exit_code == 1
+
+
+async def test_systemd_is_not_told_of_a_restart_and_a_stop_overrides_it(monkeypatch) -> None:
+    sent = []
+    monkeypatch.setattr(Notifier, "_send", lambda _, *fields: sent.extend(fields))
+    async with Lifecycle() as lifecycle:
+        lifecycle.restart()
+        assert await lifecycle.wait_for_stop()
+        await lifecycle.complete(asyncio.sleep(0))
+    assert lifecycle.is_restarting
+    assert "STOPPING=1" not in sent, "it would kill the new agent when the time to stop is over"
+    assert sent[-1] == "EXTEND_TIMEOUT_USEC=120000000"
+    for order in (("restart", "stop"), ("stop", "restart")):
+        async with Lifecycle() as lifecycle:
+            for name in order:
+                getattr(lifecycle, name)()
+        assert not lifecycle.is_restarting

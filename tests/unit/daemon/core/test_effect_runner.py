@@ -169,6 +169,27 @@ async def test_a_blob_that_has_served_may_be_gone_already(rig: Rig) -> None:
     assert not rig.blobs.is_held(digest)
 
 
+@pytest.mark.parametrize(
+    ("left", "has_data"), [({"code", "data"}, [True]), ({"code"}, [False]), ({"data"}, [])]
+)
+async def test_work_gets_only_what_the_operator_allows_when_it_starts(
+    rig: Rig, left, has_data
+) -> None:
+    given = []
+
+    async def work(_job: object, data: object, *_: object) -> Path:
+        given.append(data is not None)
+        raise AttemptFailed("enough")
+
+    rig.trainers.initialise = rig.trainers.train = work
+    base = await rig.blobs.put_bytes(b"parameters")
+    rig.effect_runner.perform(job.Initialise(5, JOB))
+    rig.effect_runner.perform(job.Train(JOB, 1, base))
+    rig.effect_runner.permissions = lambda _: left
+    await rig.settled()
+    assert given == has_data + [True] * (left == {"code", "data"}), "training needs both"
+
+
 async def test_work_ends_in_a_blob_or_a_reason(rig: Rig) -> None:
     rig.effect_runner.perform(job.Initialise(5, JOB))
     stored, done = await rig.settled()

@@ -5,7 +5,7 @@ import socket
 import pytest
 
 from agent.config.settings import ListenPart
-from agent.daemon.core.listen_checks import host_port, require_free
+from agent.daemon.core.listen_checks import host_port, require_certificate, require_free
 from agent.foundation.errors import ConfigError
 
 
@@ -56,3 +56,9 @@ def test_an_address_of_another_machine_is_refused() -> None:
     listen = ListenPart("127.0.0.1", "auto", None, None, 0, (), 0, 0, "127.0.0.1", 0, 0)
     with pytest.raises(ConfigError, match=r"192\.0\.2\.1:0 .*mesh_port"):
         require_free(listen, ("192.0.2.1",))
+
+
+def test_a_certificate_that_cannot_be_used_stops_the_start(tmp_path) -> None:
+    listen = ListenPart(http_certificate=tmp_path / "chain", http_key=tmp_path / "key")
+    with pytest.raises(ConfigError):
+        require_certificate(listen)

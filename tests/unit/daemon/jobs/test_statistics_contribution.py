@@ -43,7 +43,8 @@ class PlayedSite:
         bound = DatasetPart(Path("/d"), residency=("EU",), statistics=("*",))
         settings = SimpleNamespace(datasets={"d": bound}, training=TrainingPart())
         driver = SimpleNamespace(site=site, spawn=asyncio.create_task)
-        self.answer = StatisticsContribution(settings, driver, self).answer
+        self.contribution = StatisticsContribution(settings, driver, self)
+        self.answer = self.contribution.answer
 
     async def read(self, _: object) -> DataSums:
         self.reads += 1
@@ -81,6 +82,20 @@ async def test_a_caller_that_asks_again_gets_the_sums_of_one_reading(
     for one in waiting:
         assert await site.answer(ME, one) == DataSums(20, (), ("EU",))
     assert site.reads == len(site.entries) == REQUESTS_AT_ONCE_MAX
+
+
+async def test_sums_that_are_being_read_stay_here_if_the_operator_forbids_them(
+    site: PlayedSite,
+) -> None:
+    site.has_read.clear()
+    asking = asyncio.create_task(site.answer(ME, wanted()))
+    while not site.reads:  # noqa: ASYNC110
+        await asyncio.sleep(0)
+    site.has_read.set()
+    site.contribution.reconfigure(SimpleNamespace(datasets={"d": DatasetPart(Path("/d"))}))
+    assert await asking == NoSumsYet(has_data=True)
+    assert isinstance(await site.answer(ME, wanted()), Declined)
+    assert site.entries == []
 
 
 async def test_nothing_leaves_without_an_entry_in_the_audit_log(site: PlayedSite) -> None:

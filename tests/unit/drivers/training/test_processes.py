@@ -6,6 +6,7 @@ import signal
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import numpy as np
 import pytest
@@ -290,6 +291,22 @@ async def test_release_removes_the_jobs_folder_and_tidy_those_nobody_keeps(
     await trainers.release(other.id)
     assert workers(trainers) == []
     assert not (tmp_path / "jobs" / other.id).exists()
+
+
+async def test_an_export_that_is_released_while_it_starts_reads_nothing(
+    trainers: Trainers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    trainer = Mock(workers=[AsyncMock()], prepare=AsyncMock())
+
+    async def start(*_: object, **__: object) -> Mock:
+        await trainers.release(JOB.id, is_paused=True)
+        return trainer
+
+    monkeypatch.setattr(trainers, "_start", start)
+    with pytest.raises(AttemptFailed, match="released while"):
+        await trainers.export(JOB, tmp_path / "parameters")
+    trainer.prepare.assert_not_called()
+    trainer.workers[0].end.assert_awaited()
 
 
 async def test_nothing_starts_once_closed(tmp_path: Path) -> None:

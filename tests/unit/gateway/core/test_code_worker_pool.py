@@ -309,6 +309,19 @@ async def test_the_models_of_a_server_share_its_places() -> None:
             rig.pool._restart.cancel()
 
 
+async def test_a_server_has_as_many_places_as_the_worker_that_replaces_another(rig: Rig) -> None:
+    metadata = language_signature("smol", "1", ((UPSTREAM, "big"),)).metadata().decode()
+    old = [rig.start() for _ in range(4)]
+    rig.pool.describe(LocalModel(KEY, "smol", "1", True, "", (), metadata, 1000))
+    new = [rig.start() for _ in range(2)]
+    for script in old:
+        rig.pool.retire(script.process)
+    asked = rig.ask(b"a")
+    new[0].answer(await new[0].heard())
+    await asked
+    assert len(rig.pool._servers["big"]) == 2
+
+
 async def test_a_text_for_which_there_is_no_memory_goes_to_another_site_first(rig: Rig) -> None:
     script = rig.start()
     metadata = language_signature("smol", "1", ()).metadata().decode()
