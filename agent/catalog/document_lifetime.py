@@ -32,7 +32,15 @@ def is_in_use(body: Body) -> bool:
     match body:
         case ModelVersion():
             return not body.is_retired
-        case Deployment() | Policy() | Scope() | Submitter() | Reviewer() | EnrolmentKey() | FleetSettings():
+        case (
+            Deployment()
+            | Policy()
+            | Scope()
+            | Submitter()
+            | Reviewer()
+            | EnrolmentKey()
+            | FleetSettings()
+        ):
             return body.is_active
         case Review():
             return body.is_approved

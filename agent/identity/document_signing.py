@@ -131,7 +131,7 @@ def labels_of(body: Body) -> tuple[str, ...]:
     return _names_of(body)[2]
 
 
-def _names_of(  # noqa: C901, PLR0911 - one case for each kind
+def _names_of(  # noqa: C901, PLR0911, PLR0912 - one case for each kind
     body: Body,
 ) -> tuple[tuple[str, ...], tuple[str, ...], tuple[str, ...]]:
     """Names, names of models and versions, and jurisdictions."""
