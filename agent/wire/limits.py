@@ -33,9 +33,10 @@ INVENTORIES_PER_CALL_MAX = 256
 TRIALS_PER_RECORD_MAX = 6
 """Rollouts that a record can contain, so that it stays below RUMOR_BYTES_MAX."""
 
-SETTINGS_PER_SITE_MAX, SETTINGS_PROGRESS_BYTES = 12, 5
-"""Documents with settings that apply to one site, and what each takes in its record, which must stay below
-RUMOR_BYTES_MAX."""
+SETTINGS_PER_SITE_MAX = 12
+"""Documents with settings that apply to one site; its record must stay below RUMOR_BYTES_MAX."""
+SETTINGS_PROGRESS_BYTES = 5
+"""What each of them takes in that record."""
 
 SETTINGS_CHARS_MAX = 24 << 10
 """The settings of one document as JSON: some hundred data sets. Older sites pass on documents of 32 KiB."""

@@ -28,8 +28,8 @@ PLACEHOLDERS = {
     "CASES.toml": "cases.toml", "CLUSTER": "0" * 64, "DATE": "2026-01-01", "DIGEST": "0" * 64, "DIR": "results",
     "FILE": "new.file",
     "ID": "digits-0123abcd", "JOB.toml": "job.toml", "KIND": "deployment", "M": "double", "MODEL": "double",
-    "NAME": "double", "NUMBER": "1", "OTHER": "shop-7", "POLICIES.toml": "policies.toml", "S": "read", "STAMP": "1.0",
-    "TOKEN": "atoll-token", "V": "1", "VERSION": "1",
+    "NAME": "double", "NUMBER": "1", "OTHER": "shop-7", "POLICIES.toml": "policies.toml", "S": "read", "SITE": "shop-7",
+    "STAMP": "1.0", "TOKEN": "atoll-token", "V": "1", "VERSION": "1",
 }  # fmt: skip
 """Values for words in capitals of a command."""
 _PLACEHOLDER = re.compile(rf"(?<![\w./$-])({'|'.join(map(re.escape, PLACEHOLDERS))})(?![\w.=-])")

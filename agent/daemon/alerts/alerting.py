@@ -346,7 +346,7 @@ class Alerting:
         last_to, last_at = self._confirmed
         if not others or (others[0] == last_to and monotonic_s() < last_at + CONFIRM_S):
             return
-        self._confirmed = others[0], monotonic_s()
+        self._confirmed, body = (others[0], monotonic_s()), ""
         for count in range(min(len(lasting), CAUSES_SHOWN), 0, -1):  # as many as fit
             body = json.dumps({"alerts": pack(_StillWrong(tuple(lasting[:count]))).hex()})
             if len(body) <= QUESTION_BYTES_MAX:

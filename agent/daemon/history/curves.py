@@ -1,7 +1,7 @@
 """Adds up the histories of sites, and computes the figures that are drawn."""
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import reduce
 
 from agent.daemon.api.json_bodies import Json
@@ -87,7 +87,7 @@ class Curves:
         Keys: first_at, step_s, curves {name: [a value for each step]}, total (of the applications' requests in the whole
         period), by_site [the same for each, with name, received and clock_ahead_s].
         """
-        figures = {**self._figures, "sites": self._recording}
+        figures: dict[str, Mapping[int, float | None]] = {**self._figures, "sites": self._recording}
         for origin, requests in (("own", self._own), ("received", self._received)):
             for key, figure in _OF_REQUESTS.items():
                 figures[f"{origin}_{key}"] = {at: figure(one) for at, one in requests.items()}

@@ -96,7 +96,7 @@ class PageHistory:
             if oldest is None:
                 raise Busy("too many curves are being asked for", mend="wait a moment")
             del self._kept[oldest]
-        kept = self._kept[key] = self._kept.pop(key, None) or _Selection()
+        kept = self._kept[key] = self._kept.pop(key, _Selection())
         if kept.asking is None and monotonic_s() > kept.fresh_until + FOLLOWED_S:
             kept.body = b""  # nobody has looked for a while, and old curves would pass for new ones
         return kept

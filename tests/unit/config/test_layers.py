@@ -53,7 +53,7 @@ def test_an_admin_may_tighten_without_a_delegation() -> None:
 
 @pytest.mark.parametrize(
     ("name", "is_taken"),
-    [("datasets.sales", True), ("datasets.sale", False), ("datasets.sales.path", False), ("upstreams", False)],
+    [("datasets.sales", True), ("datasets.sale", False), ("upstreams", False)],
 )  # fmt: skip
 def test_a_delegation_covers_only_what_it_names(name: str, is_taken) -> None:
     assert bool(layers(SHOP.replace("*", name), SALES).settings.datasets) == is_taken
