@@ -100,7 +100,7 @@ class Participant:
         self._training: tuple[int, frozenset[Digest]] | None = None
         self._awaiting: Digest | None = None
         self._failures = 0
-        self._reason = self._summary = ""
+        self._summary = ""
         self._data: DataReport | None = None
         """Of the last failed attempt that had one."""
         self._is_final = False
@@ -124,7 +124,7 @@ class Participant:
 
     @property
     def activity(self) -> str:
-        """What this site does for the job, for people."""
+        """What this site does for the job, for people; viewers of the web UI see it, so it has no exception's message."""
         update, value = self.update, self._value
         is_taken = update and value and self._update_offer.is_taken(update.digest, value)
         return "offered" if is_taken and self._activity == "offering" else self._activity
@@ -342,10 +342,10 @@ class Participant:
             is_last = event.is_final or has_code_failed
             self._failures = ATTEMPTS_MAX if is_last else self._failures + 1
             self._data = event.data or self._data
-            self._reason, self._summary = reason, event.summary or "the attempt failed"
+            self._summary = event.summary or "the attempt failed"
             self.trouble = f"no update for round {round_}: {reason}"
             self.trouble_summary = f"no update for round {round_}: {self._summary}"
-            self._activity = f"attempt failed: {reason}"[:400]
+            self._activity = f"attempt failed: {self._summary}"[:400]
             self._outbox.emit(Progressed())
             if self._failures < ATTEMPTS_MAX:
                 self._again_at = now + RETRY_AFTER_S * 2**self._failures
@@ -357,7 +357,7 @@ class Participant:
         key = (value.epoch, value.round)
         if self._withdrawn == key or self._is_withdrawing:
             return
-        self._activity = f"gave up: {self._reason}"[:400]
+        self._activity = f"gave up: {self._summary}"[:400]
         message = Withdraw(
             self._job.id,
             value.epoch,

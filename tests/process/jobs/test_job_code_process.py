@@ -1,14 +1,16 @@
 """A job with its own code on real sites: who may run it, and who says no before the first round."""
 
 from typing import Any
+from urllib.error import HTTPError
 
 import numpy as np
 import pytest
 from daemon_cluster import Daemon, that_met, wait_for
+from page_client import page_data, viewer
 from safetensors.numpy import load_file, save_file
 from wheel_files import OWN_TAG, compiled_module, make_wheel
 
-from agent.daemon.page.training import summarized
+from agent.daemon.page.roles import FOR_VIEWERS
 from agent.drivers.system import keystore
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
@@ -40,6 +42,15 @@ def load(table):
     print("rows:", len(inputs), _json.__name__)
     return inputs / 50, (table["size"] > 25).long()
 """
+QUOTING = SOURCE.replace(
+    "Linear(2, 2))\n",
+    """Linear(2, 2))
+    def forward(self, inputs):
+        if self.training: raise ValueError("could not convert 'Anna'")
+        return super().forward(inputs)
+""",
+)
+"""Fails in its first round, with a message such as those that quote a row."""
 
 
 def bind(site: Daemon) -> None:
@@ -122,6 +133,7 @@ def test_code_runs_where_it_is_approved() -> None:
         rome.cli("code", "revoke", digest[:8])
         rome.wait_for_log(f"code {digest} is revoked by the operator")
 
+        check_that_viewers_get_no_message(berlin, rome)
         wrong_column = SOURCE.replace('table["age"]', 'table["Alter"]')
         assert "KeyError 'Alter' at wrong.py:11" in failed_job(wrong_column, berlin, rome)["reason"]
         for site in (berlin, rome):
@@ -129,11 +141,33 @@ def test_code_runs_where_it_is_approved() -> None:
         shown = failed_job(SOURCE, berlin, rome)
         assert "no site can begin the job: the site's data set " in shown["reason"]
         assert str(rome.folder / "patients.csv") in str(shown["participants"]), "rome's own error"
-        assert str(rome.folder) not in str(summarized(shown)), "viewers of the web UI do not get it"
+        assert str(rome.folder) not in str(page_data(rome, f"/data/job/summary?job={shown['id']}"))
 
 
-def failed_job(source: str, berlin: Daemon, rome: Daemon) -> dict[str, Any]:
-    """Submit a job that neither site can begin; return what rome says of it at the end."""
+def check_that_viewers_get_no_message(berlin: Daemon, rome: Daemon) -> None:
+    job = approved_job(QUOTING, berlin, rome)
+    wait_for(lambda: "Anna" in told(rome, job)["rome"], 60.0, "rome's own error", [rome])
+    seen = seen_by_viewers(rome, job)
+    assert "ValueError at wrong.py:9" in seen
+    assert "Anna" not in seen
+    berlin.cli("job", "cancel", job)
+
+
+def seen_by_viewers(site: Daemon, job: str) -> str:
+    """The answers of all routes that the web UI's read-only role may use; those that need more arguments refuse."""
+    get, answers = viewer(site), []
+    for route in sorted(FOR_VIEWERS - {"GET /events"}):
+        path = route.split()[1].format(name=site.name, digest=site.get(f"/1/jobs/{job}")["code"])
+        try:
+            answers.append(get(f"{path}?job={job}"))
+        except HTTPError as error:
+            with error:
+                answers.append(error.read())
+    return str(answers)
+
+
+def approved_job(source: str, berlin: Daemon, rome: Daemon) -> str:
+    """Submit a job whose code both sites approve; return its id."""
     (berlin.folder / "wrong.toml").write_text(JOB.replace("cancer", "wrong"))
     (berlin.folder / "wrong.py").write_text(source)
     job = str(berlin.json("job", "submit", str(berlin.folder / "wrong.toml"))["id"])
@@ -141,6 +175,12 @@ def failed_job(source: str, berlin: Daemon, rome: Daemon) -> dict[str, Any]:
     for site in (berlin, rome):
         wait_for(lambda site=site: code in str(site.json("code", "list")), 20.0, "the code arrives")
         site.cli("code", "approve", code)
+    return job
+
+
+def failed_job(source: str, berlin: Daemon, rome: Daemon) -> dict[str, Any]:
+    """Submit a job that neither site can begin; return what rome says of it at the end."""
+    job = approved_job(source, berlin, rome)
 
     def failed() -> dict[str, Any]:
         shown = rome.get(f"/1/jobs/{job}")

@@ -252,7 +252,8 @@ def test_a_site_that_gives_up_tells_every_aggregator_until_it_has_understood() -
     (withdraw,) = asked(bench.outbox.take(), Withdraw)
     assert isinstance(withdraw.message, Withdraw)
     assert withdraw.message.reason == "ValueError at data.py:3"  # the text can hold data
-    assert bench.participant.activity == "gave up: patient 7 is bad"
+    assert bench.participant.activity == "gave up: ValueError at data.py:3"
+    assert bench.participant.trouble == "no update for round 1: patient 7 is bad"
     bench.outbox.replied(withdraw.call, Declined("not the aggregator"), now)
     now = bench.participant.wake_at()
     bench.participant.woke(now)
