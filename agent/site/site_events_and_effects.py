@@ -347,7 +347,7 @@ class Judged:
     classes: tuple[str, ...] = ()
     """These three are as in ``Rollout``."""
     is_approved: bool = False
-    """The operator has approved the code of the version, or that of ``load``."""
+    """The operator or the site's reviewers have approved the code of the version, or that of ``load``."""
     load: ModelVersion | None = None
     """For a job's model, the version with the job's code."""
     load_refusal: str = ""

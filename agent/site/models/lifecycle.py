@@ -254,6 +254,9 @@ class SiteModels:
         """The operator has approved or revoked code, or this site has read it: load or unload its models."""
         effects: list[SiteEffect] = []
         for key, item in self.items.items():
+            if self._is_measured_without_approval(item):
+                effects.append(UnloadModel(key, is_at_once=True))
+                item.stage = "held"
             if not item.version.kind.needs_approval or item.version.manifest != digest:
                 continue
             is_refused = bool(self.permission.refusal_of_model(item.version))
@@ -263,6 +266,13 @@ class SiteModels:
             elif item.is_forbidden and not is_refused:
                 item.stage, item.reason = "held", ""
         return [*effects, *self.advance(now)]
+
+    def _is_measured_without_approval(self, item: ModelState) -> bool:
+        """Whether held-out rows may be going to code that has lost its approval, although the site may still serve the model."""
+        if item.stage != "loading" or item.judged is None or not item.judged.is_approved:
+            return False
+        wanted = self._accuracy_required(item.version)
+        return wanted is not None and not wanted.is_approved
 
     def _is_complete(self, version: ModelVersion) -> bool:
         return all(map(self._is_held, self.needed(version)))

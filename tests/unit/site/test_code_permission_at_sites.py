@@ -273,11 +273,17 @@ def test_one_key_cannot_fill_the_catalog(reviewed, monkeypatch):
     assert give(world, site, signed(world, BOB, is_approved=False)) == ""
 
 
-def test_signed_code_of_a_model_may_be_judged_on_a_data_set(reviewed):
+def test_the_code_of_a_model_may_be_judged_on_a_data_set_while_it_is_signed(reviewed):
     world, site, _ = reviewed
+    world.feed(site, Reconfigured(replace(site.site.settings, code_of_models="signers")))
     terms = Rollout(accuracy_min=0.5, holdout="d", target="y")
     version = replace(model(), manifest=CODE, is_code=True)
     world.submit(site, version, replace(deployment(), rollout=terms))
     world.feed(site, BlobLoaded(CODE, BUNDLE))
     world.run(2)
     assert site.loaded[-1].judged.is_approved
+    key = site.loaded[-1].key
+    site.site.site_models.items[key].stage = "loading"  # this world's workers load at once
+    assert give(world, site, signed(world, BOB, is_approved=False)) == ""
+    world.run(2)
+    assert not site.loaded[-1].judged.is_approved, "the measurement has begun anew, without rows"
