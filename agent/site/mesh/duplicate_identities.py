@@ -30,6 +30,9 @@ RESTORED_STARTS = 1 << 15
 """A start count that is so much higher comes from ``atoll restore``, which adds twice as much."""
 OVERTAKEN_MIN = 3
 """Records that show a living original. This process outbids each, so a dead one leaves one, or two if members lag."""
+CONTEST_S, LOOK_AGAIN_S = 60.0, 3.0
+"""For how long, and how often, a process that was outbid asks members whether that has happened again. Gossip reaches
+only one of two hidden copies, and the regular syncs are too rare."""
 COPIED = "copied"
 """Reason for barring an identity from voting, as stored in the row ``VOTING_BARRED_KEY``."""
 DUPLICATE = "duplicate identity"
@@ -86,6 +89,7 @@ class DuplicateIdentities:
         self._reports: dict[SiteId, _Report] = {}
         self._called_at = float("-inf")
         self._overtaken = 0
+        self._contested_until = self._looks_at = float("-inf")
         self.state: Literal["", "suspected", "left"] = ""
         """State of this site's own key."""
         self.text = ""
@@ -110,6 +114,8 @@ class DuplicateIdentities:
         is_comparable = len(record.mark) == len(self._mark) == MARK_BYTES
         has_moved = is_comparable and self._mark[0] > record.mark[0]
         self._overtaken += has_moved
+        if is_comparable and self._mark[0] != record.mark[0]:
+            self._contested_until = now + CONTEST_S
         if is_live or (has_moved and self._overtaken >= OVERTAKEN_MIN):
             must_leave = (
                 self._must_leave(record)
@@ -144,6 +150,13 @@ class DuplicateIdentities:
         if is_elsewhere and now - self._called_at >= CALL_AGAIN_S:
             self._called_at, call = now, record.endpoint
         return DuplicateFinding(self.text, self.text != former, must_leave, call)
+
+    def take_look(self, now: float) -> bool:
+        """Whether to sync with members now, to see if the other process has outbid this one again."""
+        if self.state == "left" or not self._looks_at <= now < self._contested_until:
+            return False
+        self._looks_at = now + LOOK_AGAIN_S
+        return True
 
     def _must_leave(self, other: SiteRecord) -> bool:
         ahead = other.boot_epoch - self._boot_epoch

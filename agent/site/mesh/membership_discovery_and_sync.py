@@ -24,7 +24,6 @@ from agent.identity.known_identities import KnownIdentities
 from agent.identity.trust_log import TrustLog
 from agent.membership import events as swim_events
 from agent.membership.gossip_paths import GossipPaths
-from agent.membership.member import Member
 from agent.membership.member_addresses import addresses_of, is_hidden
 from agent.membership.records_and_accusations import Read
 from agent.membership.settings import Settings as SwimSettings
@@ -76,7 +75,7 @@ PAGE_S_MAX = 3.0
 FORGET_EVERY_S = 3600.0
 """How often expired documents are removed from the catalog."""
 WITNESSES = 2
-"""Number of members to which a leaving duplicate sends its record, so that they can report it."""
+"""Number of members with which a duplicate syncs: to see the other's records, or so that they can report it."""
 _REPEATED_REASONS = (swim_events.CATALOG_DIFFERS, swim_events.VIEWS_DIFFER)
 """Syncs that may be skipped, because the next probe asks for them again."""
 
@@ -201,6 +200,8 @@ class SiteMembership:
             if writes := self.state_sync.forget(self._host.wall_s(now)):
                 self._emit(Persist(tuple(writes)))
                 self._host.catalog_changed(now)
+        if self.duplicates.take_look(now):
+            self._sync_with_witnesses()
         self.contact_candidates(now)
 
     def _inbound_changed(self, closed: Closed, now: float) -> None:
@@ -329,10 +330,11 @@ class SiteMembership:
         elif text := self.duplicates.check_other(record, now):
             self._emit(Noted(f"{text} ({self._name(record.site)})", is_warning=True))
 
-    def _witnesses(self) -> list[Member]:
-        """Members that may answer. Suspects are included: while two copies use one key, packets reach the wrong one."""
+    def _sync_with_witnesses(self) -> None:
+        """Sync with a few members. Suspects are included: while two copies use one key, packets reach the wrong one."""
         there = [one for one in self.swim.members().values() if one.state in ("alive", "suspect")]
-        return self._rng.sample(there, min(WITNESSES, len(there)))
+        for member in self._rng.sample(there, min(WITNESSES, len(there))):
+            self._sync(member.site, member.record.endpoint)
 
     def _own_key_duplicated(self, record: SiteRecord, now: float, *, is_live: bool) -> None:
         """Another process signed a record with this site's key: never vote again, and leave if told to."""
@@ -347,8 +349,7 @@ class SiteMembership:
         if finding.call is not None:
             self._sync(self.me, finding.call)
         if finding.must_leave:
-            for member in self._witnesses():
-                self._sync(member.site, member.record.endpoint)
+            self._sync_with_witnesses()
             self._emit(MeshLeft(finding.text), GatewayChanged())
 
     def _store_peer(self, site: SiteId, record: bytes, signature: bytes) -> None:

@@ -13,8 +13,8 @@ __test__ = PROVES
 pytestmark = [*NEEDS_ROUTERS, pytest.mark.timeout(400)]
 
 
-@pytest.mark.parametrize("starts_first", ["original", "copy"])
-def test_the_original_stays_and_the_copy_is_enrolled(starts_first):
+@pytest.mark.parametrize("original_is", ["running", "off", "unplugged"])
+def test_the_original_stays_and_the_copy_is_enrolled(original_is):
     with internet() as net:
         cloud, firewall = net.cloud("hub"), Firewall(tcp_ports=(443,))
         net.name("hub.example.org", cloud)
@@ -32,13 +32,21 @@ def test_the_original_stays_and_the_copy_is_enrolled(starts_first):
         original.stop()
         shutil.copytree(original.state_dir, copy.state_dir)
         copy.name = "shop"
-        first, second = (original, copy) if starts_first == "original" else (copy, original)
-        first.start().wait_ready()
-        wait_for(lambda: is_at(first), 60, "the first is the member", every)
-        second.start().wait_ready()
+        if original_is != "off":
+            original.start().wait_ready()
+            wait_for(lambda: is_at(original), 60, "it is back", every)
+        if original_is == "unplugged":
+            original.machine.cable("down")
+        copy.start().wait_ready()
+        if original_is != "running":
+            wait_for(lambda: is_at(copy), 60, "the copy takes its place", every)
+        if original_is == "off":
+            original.start().wait_ready()
+        elif original_is == "unplugged":
+            original.machine.cable("up")
         (row,) = wait_for(lambda: hub.admin.post("/1/sites/-/waiting")["machines"], 90, "one asks", every)  # fmt: skip
         assert (row["key"], row["address"]) == ("copy of shop", copy.machine.public)
         hub.cli("enrol", "accept", row["machine"], "--name", "shop-2")
         copy.name = "shop-2"
         wait_for(lambda: is_at(copy) and is_at(original), 90, "both are members", every)
-        assert ("duplicate identity" in original.log()) == (starts_first == "copy")
+        assert ("duplicate identity" in original.log()) == (original_is != "running")

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from agent.cli import parser
-from agent.cli.main import verb_of
+from agent.cli.main import main, verb_of
 from agent.cli.shared import argument_types
 from agent.identity.claims import TIERS
 
@@ -126,7 +126,7 @@ def test_a_wrong_argument_is_told_before_anything_happens(
         [],
         ["nonsense"],
         ["model"],
-        ["token", "create"],
+        ["token", "create", "--name"],
         ["init", *CLAIMS[:-2]],
         ["init", *CLAIMS[:-2], "--jurisdiction", "F R"],
         ["model", "push", "f", "--name", "a", "--version", "1", "--sites", "a", "--everywhere"],
@@ -139,6 +139,11 @@ def test_wrong_usage_ends_with_code_2(words: list[str], capsys: pytest.CaptureFi
         parsed(*words)
     assert caught.value.code == 2
     assert "usage: atoll" in capsys.readouterr().err
+
+
+def test_a_token_without_a_table_needs_its_whole_place(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["token", "create", *CLAIMS[:-2]]) == 2
+    assert "required: --jurisdiction" in capsys.readouterr().err
 
 
 def test_tiers_are_those_that_can_be_certified() -> None:

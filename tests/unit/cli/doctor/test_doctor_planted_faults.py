@@ -108,7 +108,7 @@ def operations_of(node: Node, listen: ListenPart) -> AdminDoctor:
         gateway=SimpleNamespace(state="running", unsteady=lambda _: ""),
     )
     parts: Any = SimpleNamespace(
-        site=site, driver=driver, inference=inference, store_troubles=list,
+        site=site, driver=driver, inference=inference, store_troubles=list, settings_reasons=list, needs_restart=tuple,
         obstacles=lambda: obstacles(site, None, doctor.monotonic_s()), hardware=SimpleNamespace(findings=()),
         network=AdminNetwork(site, SimpleNamespace(homes=HomeConnections(set(), 1), places=RelayPlaces(site.planner, 4), home_failures={}, proxy=None)),
         sensors=SimpleNamespace(reasons=list), witnessing=SimpleNamespace(reasons=list),
@@ -318,7 +318,7 @@ FAULTS: dict[str, tuple[Callable[[Bench], object], str, str]] = {
     "mistyped setting": (partial(settings, text="[serving]\nslot = 4\n"), "unknown key 'serving.slot'", "did you mean 'slots'"),
     "data set gone": (partial(settings, text='[datasets.scans]\npath = "FOLDER/scans"\n'), "scans", "path in [datasets.scans]"),
     "model server down": (model_server, "127.0.0.1", "start"),
-    "copied state folder": (copied_folder, "duplicate identity", "stop one of the two copies"),
+    "copied state folder": (copied_folder, "duplicate identity", "atoll enrol list"),
     "revoked site": (revoked, "it is revoked", "join again"),
     "no memory left": (no_memory, "40.0 MiB of", "stop other programs"),
     "read-only file system": (read_only, "read-only", "dmesg"),

@@ -7,7 +7,9 @@ import pytest
 from agent.foundation.ids import SiteId
 from agent.site.mesh.duplicate_identities import (
     CALL_AGAIN_S,
+    CONTEST_S,
     FORGET_S,
+    LOOK_AGAIN_S,
     REPORTED_MAX,
     DuplicateFinding,
     DuplicateIdentities,
@@ -164,3 +166,13 @@ def test_a_copy_on_another_machine_leaves_for_an_original_that_keeps_answering()
     assert verdicts(copy, original) == [False, False, True], "the first may be of a dead one"
     assert not any(verdicts(original, copy))
     assert not any(verdicts(started(4, 1, 300), copy)), "they may be its own past"
+
+
+def test_both_look_for_the_others_records_for_a_while() -> None:
+    original, copy = started(12, 0, 200), started(11, 1, 100)
+    for own, other in ((original, copy), (copy, original)):
+        mine = DuplicateIdentities(ME, own.boot_epoch, own.mark)
+        assert not mine.take_look(0.0)
+        mine.check_own(other, 0.0, HERE, is_live=False)
+        looks = [mine.take_look(now) for now in (0.0, 1.0, LOOK_AGAIN_S, CONTEST_S)]
+        assert looks == [True, False, True, False]
