@@ -9,7 +9,7 @@ import re
 from pathlib import Path
 from typing import Any
 
-from agent.cli.shared.catalog_document_submission import load_signer, submit_bodies
+from agent.cli.shared.catalog_document_submission import admin_key_path, load_signer, submit_bodies
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_table, size
 from agent.foundation.errors import UsageError
@@ -155,6 +155,11 @@ def _decide(args: argparse.Namespace, word: str) -> int:
 
 def _sign(args: argparse.Namespace, *, is_approved: bool) -> int:
     args.admin_key = args.key
+    if not (path := admin_key_path(args)).exists():
+        raise UsageError(
+            f"there is no key at {path}",
+            mend="give the key of a reviewer or an admin with --key FILE",
+        )
     signer, client = load_signer(args), admin_client(args)
     before = client.get(f"/1/reviews/{args.digest}")
     digest, key = before["digest"], signer.public_key().public_bytes_raw()

@@ -51,6 +51,8 @@ def _ask(args: argparse.Namespace, question: str, **arguments: Any) -> dict[str,
         return SiteAsker(args, args.site).ask(question, **arguments)
     except AtollError as error:
         if not any(words in str(error) for words in _OLDER):
+            if error.what.endswith("declines to answer"):
+                raise Refused(f"{args.site} does not {question}", why=error.why) from None
             raise
         raise Refused(
             f"{args.site or 'the agent'} cannot {question} on request",

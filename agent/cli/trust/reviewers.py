@@ -23,6 +23,12 @@ def add(args: argparse.Namespace) -> int:
             f"{args.name} reviews code with another key already",
             mend=f"remove that key first: atoll reviewer remove {args.name}; or choose another name",
         )
+    for one in known:
+        if one.is_active and one.key == wanted.key and one.owner != args.name:
+            raise UsageError(
+                f"this is the key of {one.owner}",
+                mend=f"give the key of {args.name}; to change the name, first run atoll reviewer remove {one.owner}",
+            )
     submit_bodies(client, signer, [wanted])  # also again: the admin who added it may be gone
     if args.json:
         print_json(_row(wanted))

@@ -12,7 +12,17 @@ import aiohttp
 import pytest
 import pytest_asyncio
 from chromium import Chromium
-from daemon_cluster import ROOT, Daemon, admit, found, running, scratch, start_together, wait_for
+from daemon_cluster import (
+    ROOT,
+    Daemon,
+    admit,
+    found,
+    running,
+    scratch,
+    start_together,
+    submit_job,
+    wait_for,
+)
 from serving_site import MAGIKA
 
 from agent.drivers.system import keystore
@@ -57,6 +67,8 @@ def sites() -> Iterator[tuple[Daemon, Daemon]]:
             start_together(berlin, paris)
             for name in ("alice", "bob"):
                 berlin.cli("reviewer", "add", name, keys[name])
+            mistaken = berlin.cli("reviewer", "add", "dana", keys["bob"], ok=False)
+            assert "this is the key of bob" in mistaken.stderr
             yield berlin, paris
 
 
@@ -133,6 +145,7 @@ async def test_two_signatures_approve_code_and_the_audit_log_names_them(sites) -
     wait_for_state(paris, digest, "refused")
     assert "2 of this site's reviewers must" in code_at(paris, digest)["models"][0]["reason"]
     assert "neither a reviewer nor an admin" in sign(berlin, "approve", digest, "dana", ok=False)
+    assert "the key of a reviewer or an admin" in sign(berlin, "approve", digest, "eve", ok=False)
     assert "knows no signature of this key" in sign(berlin, "revoke", digest, "bob", ok=False)
     for name in ("alice", "bob"):
         sign(berlin, "approve", digest, name)
@@ -214,9 +227,11 @@ async def test_a_viewer_sees_every_view_and_can_change_nothing(sites, browser) -
     assert await status_of(browser, "POST /sign") == 403, "although this site has an admin key"
     await open_page(browser, berlin, "upgrades", key="dana")
     browser.errors.clear()
+    job = submit_job(berlin)
     for view, text in (
         ("sites/paris", "Models"), ("models", "greeter"), ("models/greeter", "Served at"),
-        ("flows", "What left"), (f"code/{digest}", "Signed by"),
+        ("flows", "What left"), (f"code/{digest}", "Signed by"), ("history", "Requests, per second"),
+        ("training", job), (f"training/{job}", "takes no part"),
     ):  # fmt: skip
         await browser.run(f"location.hash = '#/{view}'")
         await shows(browser, text)
