@@ -126,6 +126,8 @@ class _Attempt:
     known_at: float
     overtaking: Overtaking = field(default_factory=Overtaking)
     unhealthy_s: float = 0.0
+    awaits_reports: bool = False
+    """Whether a site that may take part has not said so yet."""
 
 
 class SettingsRollouts:
@@ -168,6 +170,15 @@ class SettingsRollouts:
         """Return this site's part in an attempt, if it has one."""
         attempt = self._attempts.get(id_)
         return None if attempt is None else attempt.part
+
+    def why_waiting(self, id_: bytes) -> str:
+        """Return what this site waits for in an attempt."""
+        if (attempt := self._attempts.get(id_)) is None:
+            return ""
+        why = attempt.part.why_waiting
+        if why and attempt.awaits_reports:
+            why += f" (a site that is silent for {ANNOUNCED_S:g} s takes no part)"
+        return why
 
     # --- events ----------------------------------------------------------------------------------
     def file_changed(self) -> None:
@@ -321,6 +332,7 @@ class SettingsRollouts:
             if _is_cut_off(change, view):
                 attempt.known_at = now  # alone, every site would be in the first wave
             peers = peers_of(change.body, view, is_new=now <= attempt.known_at + ANNOUNCED_S)
+        attempt.awaits_reports = any(one.trial is None for one in peers.values())
         if part.state.stage is not Stage.WAITING:
             here = self._here(change, attempt, view, now)
             while part.step(terms, peers, here, now):

@@ -21,10 +21,11 @@ def print_progress(
     each wave are counted, and only failed and late ones get a row.
     """
     here, late = rollout["here"], rollout.get("late", [])  # older agents send none
-    why = clean(here["reason"] or here["waiting"])
+    told = here["reason"] or here["waiting"]
+    why = f" - {clean(told)}" if told else ""
     if (left_s := here.get("patience_left_s")) is not None:
         why += f"; slow sites count as late in {span(left_s)}"
-    print(f"  this site: {here['stage']}{f' - {why}' if why else ''}")
+    print(f"  this site: {here['stage']}{why}")
     if late:
         print(f"  late, no longer waited for: {abridged(late, LATE_SHOWN_MAX)}; `atoll status SITE` says why")  # fmt: skip
     waves = list(enumerate(rollout["waves"], start=1))

@@ -54,8 +54,7 @@ class AdminSettings:
         """-> ``reasons``: why this site is where it is, by the document's name."""
         machine, found = self._trials.machine, {}
         for one in machine.state.outcomes:
-            part = machine.part(one.id)
-            waiting = part.why_waiting if part and one.stage is Stage.WAITING else ""
+            waiting = machine.why_waiting(one.id) if one.stage is Stage.WAITING else ""
             trying = machine.why_unhealthy if one.stage is Stage.TRYING else ""
             found[one.name] = redacted(one.reason or waiting or trying)
         return {"reasons": found}
@@ -97,7 +96,7 @@ class AdminSettings:
             peers[me] = RolloutPeer(me, view.claims.name, "alive", trial)
             here = {
                 "stage": stage_word(trial.stage, trial.gate), "reason": part.state.reason,
-                "waiting": part.why_waiting if trial.stage in (Stage.WAITING, Stage.PASSED) else "",
+                "waiting": machine.why_waiting(id_) if trial.stage in (Stage.WAITING, Stage.PASSED) else "",
                 "patience_left_s": part.patience_left_s(monotonic_s()),
             }  # fmt: skip
         able = [site for site, one in peers.items() if one.stage is not Stage.UNABLE]

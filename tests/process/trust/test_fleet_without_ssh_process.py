@@ -194,12 +194,18 @@ def test_one_approval_lets_all_shops_train(fleet):
 
 
 def test_a_setting_that_cuts_the_first_shop_off_reaches_no_other(fleet):
+    def starts() -> dict[str, int]:
+        return {name: one.admin.get("/1/status")["boot_epoch"] for name, one in fleet.sites.items()}
+
+    before = starts()
     fleet.apply(CUTTING_OFF)
     wait_for(lambda: "failed" in fleet.stages("proxy").values(), 240, "one is back")
     stages = fleet.stages("proxy")
     assert sorted(stages[name] for name in SHOPS) == ["failed", "stopped", "stopped"]
     assert stages[CLINIC] == "refuses"
     wait_for(lambda: fleet.alive() == {"hub", *fleet.sites}, 60, "all are members")
+    restarted = [stages[name] for name, now in starts().items() if now != before[name]]
+    assert restarted == ["failed"], "a proxy needs a restart, so no other site has had it"
     for name in SHOPS:
         settings = fleet.settings(name)
         assert not settings["network.proxy"]["value"]

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from agent.catalog.rollout_gates import RequestCounts
+from agent.catalog.settings_documents import attempt_id
 from agent.config.layers import layered, parse_own
 from agent.daemon.fleet_settings.trials import judge, stage_word
 from agent.identity.claims import Claims
@@ -123,6 +124,15 @@ def test_a_change_goes_through_the_waves() -> None:
     fleet.run(60, lambda: seen.append(sum(bool(one.ran_with) for one in fleet.sites)))
     assert sorted(set(seen)) == [0, 1, 3, 6]
     assert (set(fleet.stages()), fleet.slots()) == ({"ended"}, {2})
+
+
+def test_a_site_says_that_it_waits_only_briefly_for_those_without_the_label() -> None:
+    fleet = Fleet(SHOP, *[""] * 8)
+    id_, machine = attempt_id(fleet.publish(f'labels = ["shop"]\n{FEW_SLOTS}')), fleet.sites[0].machine  # fmt: skip
+    fleet.run(10)
+    assert "silent for 30 s takes no part" in machine.why_waiting(id_)
+    fleet.run(40)
+    assert fleet.sites[0].stage == "ended"
 
 
 @pytest.mark.parametrize("selector", ["", 'labels = ["shop"]'])
