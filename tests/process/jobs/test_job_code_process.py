@@ -150,7 +150,6 @@ def check_that_viewers_get_no_message(berlin: Daemon, rome: Daemon) -> None:
     seen = seen_by_viewers(rome, job)
     assert "ValueError at wrong.py:9" in seen
     assert "Anna" not in seen
-    berlin.cli("job", "cancel", job)
 
 
 def seen_by_viewers(site: Daemon, job: str) -> str:
