@@ -6,6 +6,7 @@ within these systems.
 """
 
 import contextlib
+import json
 import os
 import re
 import shutil
@@ -51,6 +52,28 @@ ELSEWHERE = (
     "podman", "atoll model push reader/", "atoll model push llama3.2:3b",
 )  # fmt: skip
 """Beginnings of steps that are not for such systems, or that other tests type."""
+DEPLOYING = """
+import json, sys, time, urllib.request
+page, link = sys.argv[1].split("/#link=")
+browser = urllib.request.build_opener(urllib.request.HTTPCookieProcessor())
+browser.addheaders = [("Origin", page)]
+def ask(path, body=None, method=None):
+    data = json.dumps(body).encode() if isinstance(body, dict) else body
+    return json.load(browser.open(urllib.request.Request(page + path, data, method=method)))
+ask("/session", {"link": link})
+model = open("examples/double.onnx", "rb").read()
+id = ask("/data/deploy", {"name": "uploaded", "files": {"m.onnx": len(model)}, "sites": ["shop-7"]})["id"]
+ask(f"/data/deploy/file?id={id}&path=m.onnx", model, "PUT")
+is_signed = False
+while (shown := ask("/data/deploy")["deployment"])["state"] != "done":
+    assert shown["state"] != "failed", shown
+    if shown["state"] == "signing" and not is_signed:
+        ask("/sign", {"bodies": shown["bodies"]})
+        ask("/data/deploy/signed", {"id": id})
+        is_signed = True
+    time.sleep(0.2)
+"""
+"""The requests of "Deploy a model"; these systems have no browser."""
 
 
 def for_gpus(folder: Path) -> Path:
@@ -254,6 +277,14 @@ def test_settings_are_reloaded_and_a_site_is_restarted_from_another_one(systems)
     config.write_text(before)
     berlin.run("atoll", "restart", "shop-7", "--force")
     wait_for(lambda: serves(shop, "at-berlin") and serves(berlin, "at-shop-7"), 60, "both answer")
+
+
+def test_the_web_ui_deploys_a_model_within_the_unit_s_sandbox(systems):
+    berlin, shop = systems
+    url = json.loads(berlin.run("atoll", "ui", "--json"))["url"]
+    berlin.run("/opt/atoll/bin/python", "-c", DEPLOYING, url)
+    assert serves(shop, "uploaded")
+    berlin.run("atoll", "model", "remove", "uploaded:1", "--yes")
 
 
 def test_others_are_let_in(systems):
