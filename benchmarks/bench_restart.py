@@ -25,7 +25,7 @@ from daemon_cluster import Daemon, that_met, wait_for
 from report import publish, row
 
 PATH = "/v2/models/double/infer"
-BODY = json.dumps({"inputs": [{"name": "x", "shape": [1], "datatype": "FP32", "data": [1.0]}]})
+BODY = json.dumps({"inputs": [{"name": "x", "shape": [1, 2], "datatype": "FP32", "data": [1, 2]}]})
 PAUSE_S = 0.005
 TIMEOUT_S = 60.0
 Client = Callable[[], None]
@@ -59,9 +59,9 @@ def grpc(site: Daemon) -> Client:
     """Triton's gRPC client."""
     client, given = (
         triton.InferenceServerClient(f"{site.host}:8001"),
-        triton.InferInput("x", [1], "FP32"),
+        triton.InferInput("x", [1, 2], "FP32"),
     )
-    given.set_data_from_numpy(np.ones(1, np.float32))
+    given.set_data_from_numpy(np.ones((1, 2), np.float32))
 
     def ask() -> None:
         client.infer("double", [given], client_timeout=TIMEOUT_S)
