@@ -10,6 +10,7 @@ import sys
 import threading
 from pathlib import Path
 
+import agent
 from agent.cli.main import main
 from agent.daemon.core import kept_listener
 from agent.daemon.upgrades import installer_link
@@ -67,5 +68,5 @@ if __name__ == "__main__":
     descriptors = kept(folder)
     kept_listener.kept_descriptors = lambda _: descriptors
     sys.prefix = str(prefix)
-    installer_link.__version__ = prefix.name
+    agent.__version__ = installer_link.__version__ = prefix.name
     sys.exit(main(sys.argv[1:]))

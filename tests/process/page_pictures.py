@@ -3,6 +3,7 @@
 python tests/process/page_pictures.py [--minutes 60] [--folder DIR]
 
 The sites serve three models to a client for so long, and train once. A folder keeps them and their histories for the next run.
+The upgrade is one of eight further sites, to a package that has the same code under another number.
 """
 
 import argparse
@@ -14,7 +15,6 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -32,10 +32,15 @@ from daemon_cluster import (  # noqa: E402
     running,
     scratch,
     start_together,
+    that_met,
     wait_for,
     write_digits,
 )
+from installed_machine import InstalledMachine  # noqa: E402
 from serving_models import CLS, MAGIKA  # noqa: E402
+
+from agent.drivers.system import keystore  # noqa: E402
+from tests.unit.cli.debian_packages import package  # noqa: E402
 
 OUT = ROOT / "docs/pictures"
 SIZE = (1180, 720)
@@ -48,6 +53,7 @@ PLACES = {
 """The last one loses its power."""
 TRAINING = ("mainz", "munich", "lyon")
 """They have data. The others accept no calls."""
+REVIEWERS = ("alice", "bob")
 MODELS = {
     "file-type": (MAGIKA, "mainz,lyon", "bytes", "INT32", [1, 2048]),
     "text-angle": (CLS, "munich,berlin,paris", "x", "FP32", [1, 3, 48, 192]),
@@ -69,9 +75,15 @@ VIEWS = {
 """The address of each, and an element that is there once it is drawn."""
 
 
+def public_key(file: Path) -> str:
+    key = keystore.load_admin(file) if file.exists() else keystore.make_admin(file)
+    return key.public_key().public_bytes_raw().hex()
+
+
 def make_sites(folder: Path) -> list[Daemon]:
     sites = [Daemon(folder, name, host=f"127.0.98.{n}") for n, name in enumerate(PLACES, 1)]
     places = [f"{name}={north},{east}" for name, (_, north, east) in PLACES.items()]
+    reviewers = [f"{name}={public_key(folder / name)}" for name in REVIEWERS]
     for part, site in enumerate(sites):
         settings = f'[discovery]\nmdns = false\nseeds = ["{sites[0].host}:7411"]\n[page]\nplaces = {places}\n'
         if site.name not in TRAINING:
@@ -82,6 +94,7 @@ def make_sites(folder: Path) -> list[Daemon]:
                 for same_at_all_sites in data.glob("t10k-*"):
                     same_at_all_sites.unlink()
             settings += f'[datasets.digits]\npath = "{data}"\nholdout = 0.2\ncode = "approved"\n'
+            settings += f"[review]\nreviewers = {reviewers}\nneeded = 2\n"
         site.configure(settings)
         if not site.identity_dir.exists():
             if part:
@@ -92,28 +105,29 @@ def make_sites(folder: Path) -> list[Daemon]:
 
 
 def deploy_and_train(sites: list[Daemon]) -> str:
-    """Return the id of a job. A second one, with changed code, waits for approval."""
+    """Return the id of a job. A second one, with changed code, waits for its second signature."""
     hub = sites[0]
     if (kept := hub.folder / "job").exists():
         return kept.read_text()
     for name, (file, places, *_) in MODELS.items():
         hub.cli("model", "push", str(file), "--name", name, "--version", "1", "--sites", places)
     source = CODE.read_text()
-    first = submit(hub, source)
-    for site in sites:
-        if site.name in TRAINING:
-            wait_for(partial(site.cli, "code", "approve", first["code"]))
-    submit(
-        hub, source.replace("nn.ReLU()", "nn.GELU()").replace("return table[", "return 2 * table[")
-    )
+    for name in REVIEWERS:
+        hub.cli("reviewer", "add", name, public_key(hub.folder.parent / name))
+    first = submit(hub, source, REVIEWERS)
+    changed = source.replace("nn.ReLU()", "nn.GELU()").replace("return table[", "return 2 * table[")
+    submit(hub, changed, REVIEWERS[:1])
     kept.write_text(first["id"])
     return first["id"]
 
 
-def submit(hub: Daemon, source: str) -> dict[str, str]:
+def submit(hub: Daemon, source: str, signers: tuple[str, ...]) -> dict[str, str]:
     (hub.folder / "digits.py").write_text(source)
     (hub.folder / "job.toml").write_text(JOB)
-    return hub.json("job", "submit", str(hub.folder / "job.toml"))
+    job = hub.json("job", "submit", str(hub.folder / "job.toml"))
+    for name in signers:
+        hub.cli("code", "approve", job["code"], "--fleet", "--key", str(hub.folder.parent / name))
+    return job
 
 
 @contextlib.contextmanager
@@ -150,17 +164,30 @@ async def send_requests(http: aiohttp.ClientSession, sites: list[Daemon]) -> Non
             await response.read()
 
 
-async def take_pictures(http: aiohttp.ClientSession, hub: Daemon, job: str) -> None:
-    code = max(hub.get("/1/reviews")["code"], key=lambda one: one["at"])["digest"]
-    with tempfile.TemporaryDirectory() as profile:
+async def deploy_in_page(browser: Chromium) -> None:
+    await browser.choose_file("#deploy-files", CLS)
+    await browser.run("document.querySelector('#deploy-name').value = 'label-angle'")
+    await browser.click("[aria-label='Serve it at'] :nth-child(3)")
+    for name in ("kiel", "lyon", "utrecht"):
+        await browser.click(f".site-picker [value={name}]")
+    await browser.click(".deploy [type=submit]:enabled")
+    await browser.until("document.querySelector('.deploying .good')?.innerText === 'deployed'")
+    await browser.run("scrollTo(0, 0)")
+
+
+async def take_pictures(hub: Daemon, views: dict[str, tuple[str, str]], **ids: str) -> None:
+    async with aiohttp.ClientSession() as http, contextlib.AsyncExitStack() as stack:
+        profile = stack.enter_context(tempfile.TemporaryDirectory())
         browser = await Chromium.start(http, Path(profile))
         try:
             await browser.show(*SIZE)
             await browser.go(hub.json("ui")["url"])
             await browser.until("!!document.querySelector('.mark')")
-            for name, (address, drawn) in VIEWS.items():
-                await browser.run(f"location.hash = '#/{address.format(job=job, code=code)}'")
+            for name, (address, drawn) in views.items():
+                await browser.run(f"location.hash = '#/{address.format(**ids)}'")
                 await browser.until(f"!!document.querySelector('{drawn}')")
+                if name == "deploy":
+                    await deploy_in_page(browser)
                 await asyncio.sleep(2)  # the map and figures arrive
                 await browser.picture(OUT / f"{name}.webp", "webp", QUALITY)
         finally:
@@ -174,10 +201,33 @@ async def serve_and_show(sites: list[Daemon], job: str, minutes: float) -> None:
         await asyncio.wait([sending], timeout=60 * minutes)
         await asyncio.to_thread(last.crash)
         await asyncio.to_thread(wait_for, lambda: last.name not in hub.alive(), 60)
-        await take_pictures(http, hub, job)
+        code = max(hub.get("/1/reviews")["code"], key=lambda one: one["at"])["digest"]
+        await take_pictures(hub, VIEWS, job=job, code=code)
         sending.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await sending
+
+
+def show_upgrade() -> None:
+    """While the second of three waves is observed."""
+    machines: list[InstalledMachine] = []
+    places = {name: country for name, (country, *_) in PLACES.items()}
+    with (
+        that_met(places, lambda site: machines.append(InstalledMachine(site))) as (hub, *_),
+        contextlib.ExitStack() as stack,
+    ):
+        for machine in machines:
+            machine.begin()
+            stack.callback(machine.end)
+        file = package(hub.folder / "atoll.deb", "0.2.0")
+        hub.cli("upgrade", str(file), "--all", "--waves", "25,60", "--observe", "45s")
+
+        def is_observed() -> bool:
+            second = hub.get("/1/upgrade")["release"]["waves"][1]
+            return all(one["stage"] == "trying" and one["is_up"] for one in second)
+
+        wait_for(is_observed, 300, "the second wave has the version", [hub])
+        asyncio.run(take_pictures(hub, {"upgrades": ("upgrades", "tbody tr")}))
 
 
 def main() -> None:
@@ -195,6 +245,7 @@ def main() -> None:
             job = deploy_and_train(sites)
             with waiting_machines(sites[0]):
                 asyncio.run(serve_and_show(sites, job, args.minutes))
+    show_upgrade()
 
 
 if __name__ == "__main__":

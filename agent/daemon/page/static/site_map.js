@@ -10,7 +10,7 @@ const WORDS = {
   l: ["off", "loading"],
   u: ["off", "unloaded"],
   x: ["bad", "refused"],
-  a: ["bad", "site away"],
+  a: ["bad", "away"],
 };
 const SIZES = [[40, 12], [120, 9], [Infinity, 7]]; // up to so many sites: the size of a cell
 const COLUMNS = 50;
