@@ -203,10 +203,11 @@ def test_a_setting_that_cuts_the_first_shop_off_reaches_no_other(fleet):
     stages = fleet.stages("proxy")
     assert sorted(stages[name] for name in SHOPS) == ["failed", "stopped", "stopped"]
     assert stages[CLINIC] == "refuses"
+    # A proxy needs a restart, and so does its removal; the site reports its failure before the second one.
+    wanted = {name: count + 2 * (stages[name] == "failed") for name, count in before.items()}
+    wait_for(lambda: starts() == wanted, 60, "only that shop has restarted")
     wait_for(lambda: fleet.alive() == {"hub", *fleet.sites}, 60, "all are members")
-    restarted = [stages[name] for name, now in starts().items() if now != before[name]]
-    assert restarted == ["failed"], "a proxy needs a restart, so no other site has had it"
     for name in SHOPS:
-        settings = fleet.settings(name)
+        settings = wait_for(lambda name=name: fleet.settings(name), 60, "the hub can call it")
         assert not settings["network.proxy"]["value"]
         assert "datasets.patients.path" in settings
