@@ -309,7 +309,7 @@ class SiteModels:
         found = [item for item in self.items.values() if digest in item.version.blobs]
         for item in found:
             item.is_damaged, item.retry_at = True, 0.0
-            if item.stage in ("held", "loading"):
+            if item.stage != "ready" and not item.unable:  # the damage may have caused a refusal
                 item.stage = "fetching"
             item.reason = DAMAGED.format(item.version) if item.needs_fetch else item.reason
         return self.is_fetching(digest)

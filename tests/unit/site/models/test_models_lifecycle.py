@@ -201,6 +201,16 @@ def test_a_damaged_file_is_fetched_again_before_it_is_loaded() -> None:
     assert place.site_models.advance(2) == [LoadModel(KEY, version())]
 
 
+def test_a_refused_model_is_tried_again_when_its_damaged_file_is_replaced() -> None:
+    place = loading()
+    place.site_models.failed(KEY, "it cannot be loaded", is_crash=False)
+    place.held.clear()
+    assert place.site_models.damaged(version().manifest)
+    place.site_models.advance(1)
+    place.held.add(version().manifest)
+    assert place.site_models.advance(2) == [LoadModel(KEY, version())]
+
+
 def test_a_model_that_a_worker_has_whole_goes_on_while_its_damaged_file_is_fetched() -> None:
     place = loading()
     place.site_models.ready(KEY, ("CPU",), "{}", 5)
