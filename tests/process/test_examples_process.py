@@ -39,6 +39,8 @@ BLOCKS = [
     for one in EXAMPLES
     if one.language == "sh" and one.is_whole and one.page != FOR_CONTRIBUTORS
 ]
+PROGRAMS = [one for one in EXAMPLES if one.language == "python" and "torchvision" not in one.text]
+"""torchvision comes only with a job: ``jobs/test_image_folders_process.py`` trains with that example."""
 ATOLL = f"{sys.executable} -S -E {ROOT}/tests/process/preloaded_command.py"
 PROLOGUE = """
 set -eu
@@ -233,7 +235,7 @@ def test_the_reader_of_the_training_page_has_a_model(session: Session) -> None:
     assert wait_for(trained, 60, "its job is finished")["auc"] > 0.9
 
 
-@pytest.mark.parametrize("example", [one for one in EXAMPLES if one.language == "python"], ids=str)
+@pytest.mark.parametrize("example", PROGRAMS, ids=str)
 def test_a_program_does_what_it_says(session: Session, example: Example) -> None:
     (session.work / "program.py").write_text(session.own(example.text))
     session.type(f"{ATOLL} program.py")

@@ -9,6 +9,7 @@ from PIL import Image
 from preloaded import preloaded
 
 from tests.effort import PROVES
+from tests.tidy.examples import examples
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]
 
@@ -113,6 +114,13 @@ if PROVES:  # these fetch packages from pip's index
         done = try_job(photos, WITH_TIMM, f'{job}publish = "a"\nneeds = ["timm", "torchvision"]\n')
         assert done.returncode == 0, done.stdout + done.stderr
         assert json.loads(done.stdout)["rounds"][-1]["metrics"]["accuracy"] == 1.0
+
+    def test_the_transforms_of_the_manual_train(photos: Path) -> None:
+        (shown,) = [one for one in examples() if one.language == "python" and "torchvision" in one.text]  # fmt: skip
+        model = "model = lambda: torch.nn.Sequential(torch.nn.Flatten(), torch.nn.Linear(3 * 224 * 224, 2))"
+        done = try_job(photos, f"{shown.text}\n{model}\n", f'{JOB}needs = ["torchvision"]\n')
+        assert done.returncode == 0, done.stdout + done.stderr
+        assert json.loads(done.stdout)["samples"] == [19]
 
     def test_boxes_move_with_the_image_and_a_missing_operator_is_explained(photos: Path) -> None:
         for file in photos.glob("*/*/*.jpg"):

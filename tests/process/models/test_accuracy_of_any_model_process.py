@@ -175,7 +175,8 @@ def test_no_model_gets_the_target_or_a_table_that_its_operator_has_not_opened(si
     push(site, site.folder / "bad.onnx", "nosy")
     assert verdict(site, "nosy", holdout="default", inputs=INPUTS, **terms) == ""
     assert "the setting models of data set 'default' does not list it" in site.log()
-    assert "takes the target" in verdict(site, "nosy", holdout="wines", inputs=["hue", "Wine"], **terms)  # fmt: skip
+    with pytest.raises(AssertionError, match="gives the model its target"):
+        set_terms(site, "nosy", accuracy_min=1.0, holdout="wines", inputs=["hue", "Wine"], **terms)
 
 
 def test_no_row_reaches_a_model_at_another_site(sites: list[Daemon], wines: np.ndarray) -> None:  # noqa: ARG001
