@@ -486,6 +486,11 @@ class SiteSettings:
         return self.state_dir / "deploy"
 
     @property
+    def history_path(self) -> Path:
+        """The database behind the web UI's curves."""
+        return self.state_dir / "history.db"
+
+    @property
     def recent_log(self) -> Path:
         """The latest log records of this site's processes."""
         return self.state_dir / "recent.log"

@@ -10,7 +10,7 @@ from agent.drivers.database.history_file import HistoryFile
 
 def wire_history(core: Core, parts: AdminContext, doctor: AdminDoctor) -> Feature:
     """``doctor`` also checks that the history is written."""
-    history = SiteHistory(HistoryFile(core.settings.state_dir / "history.db", core.site.me))
+    history = SiteHistory(HistoryFile(core.settings.history_path, core.site.me))
     core.lifecycle.close_later(history.close)
     parts.inference.on_requests = history.requests_ended
     doctor.more_checks.append(history.check)
