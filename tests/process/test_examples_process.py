@@ -64,6 +64,7 @@ run() {{
     until atoll status --config "$1" 2> /dev/null | grep -q ' is ready'; do sleep 0.3; done
 }}
 systemctl() {{
+    if [ "$1" = reload ]; then atoll reload; return; fi
     CONFIG={folder}/site2.toml
     if [ "$1" = start ]; then run "$CONFIG"; return; fi
     atoll stop

@@ -34,6 +34,9 @@ def sites() -> Iterator[list[Daemon]]:
             for site in every:
                 site.start()
             wait_for(lambda: len(hub.alive()) == 3, 60, "all meet", every)
+            wait_for(
+                lambda: hub.wait_ready().cli("status", "shop"), 60, "the shop has a home", every
+            )
             model = str(ROOT / "examples/double.onnx")
             hub.wait_ready().cli("model", "push", model, "--name", "double", "--version", "1", "--sites", "shop")  # fmt: skip
             yield every

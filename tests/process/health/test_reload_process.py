@@ -41,6 +41,7 @@ def sites() -> Iterator[list[Daemon]]:
         configure(site)
 
     with that_met({"hub": "DE", "shop": "DE"}, settings) as both:
+        wait_for(lambda: both[0].cli("status", "shop"), 60, "the shop has a home", both)
         yield both
 
 
