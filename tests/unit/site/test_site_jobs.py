@@ -77,7 +77,7 @@ def test_what_is_learned_from_labelled_data_goes_nowhere_else(
     log.append(sign_entry(log, entry, world.keys.root.private_key, NOW))
     site_jobs = one.site.site_jobs
     settings = replace(one.site.settings, dataset_labels={"d": label})
-    one.site._job_context._settings = settings
+    one.site._job_context.settings = settings
     wanted = replace(a_job("j-1", one.site.me), residency=residency)
     refusal = site_jobs.refusal(wanted)
     assert (refusal == "") == is_taken, refusal
