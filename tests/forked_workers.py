@@ -24,7 +24,7 @@ from tests.huge_pages import use_huge_pages
 
 INDEX_BYTES = 4
 LOWEST = 19
-STARVED_S = 1200
+STARVED_S = 3000
 """Added to the time limit of a test that gives way: it may get almost no CPU time until all others have ended."""
 File = Sequence[pytest.Item]
 

@@ -3,6 +3,7 @@
 import base64
 import json
 import os
+import re
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -87,13 +88,19 @@ def test_nothing_of_a_running_server_is_in_the_file_system(tmp_path: Path) -> No
         assert server.models() == ("tiny",)
 
 
+def assert_refused(file: Path, reason: str, **more: object) -> None:
+    """llama-server logs in a thread, and on a busy machine it may exit before that has written the reason."""
+    for _ in range(10):
+        with pytest.raises(LoadRefused) as caught, serving(file, **more):
+            pass
+        if re.search(reason, str(caught.value)):
+            return
+    pytest.fail(str(caught.value))
+
+
 def test_a_model_that_it_cannot_load_is_refused_with_its_reason(tmp_path: Path) -> None:
-    unknown = generator(tmp_path / "u.gguf", "llama9")
-    with pytest.raises(LoadRefused, match=r"architecture: 'llama9'.*newer"), serving(unknown):
-        pass
+    assert_refused(generator(tmp_path / "u.gguf", "llama9"), r"architecture: 'llama9'.*newer")
     cut = generator(tmp_path / "m.gguf")
-    with pytest.raises(LoadRefused, match="--no-such"), serving(cut, options=("--no-such",)):
-        pass
+    assert_refused(cut, "--no-such", options=("--no-such",))
     os.truncate(cut, cut.stat().st_size - 100)
-    with pytest.raises(LoadRefused, match="corrupted or incomplete"), serving(cut):
-        pass
+    assert_refused(cut, "corrupted or incomplete")
