@@ -144,6 +144,8 @@ install_everything() {
   say "setup: installing Python packages for development and tests (minutes the first time)"
   pip_install --editable '.[train,demo,dev]'
   install_models "${MODELS[@]}"
+  # The reference of the accountant's tests. It asks for an attrs of 2023, and works with the pinned one.
+  pip_install --no-deps dp-accounting
 }
 
 # PyPI's PyTorch brings 3 GB of CUDA libraries. uv knows where the build without them is; PIP_FIND_LINKS may have one, too.

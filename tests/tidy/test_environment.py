@@ -17,7 +17,7 @@ MODULES = (
     "PIL", "aiohttp", "av", "arro3", "cryptography", "hypothesis", "langchain_openai", "magika", "msgpack", "onnx", "onnxruntime", "onnxscript",
     "openai", "orjson", "psutil", "pynvml", "rich", "safetensors", "sklearn", "rapidocr_onnxruntime", "schemathesis",
     "sentence_transformers", "sentencepiece", "sqlite_utils", "torch", "transformers",
-    "tritonclient", "uvloop", "zeroconf", "agents", "anthropic", "pydantic_ai",
+    "tritonclient", "uvloop", "zeroconf", "agents", "anthropic", "pydantic_ai", "dp_accounting",
 )  # fmt: skip
 
 
