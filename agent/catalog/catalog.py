@@ -108,6 +108,8 @@ class Catalog:
         """Documents that older sites cannot read, by signature."""
         self.reviews: set[bytes] = set()
         """Signatures of the reviews, which older sites refuse unless they are an admin's."""
+        self.protected: set[bytes] = set()
+        """Signatures of the jobs that only sites with ``Feature.PRIVACY`` can read."""
         self._sum = 0
         self._changes: deque[tuple[bytes, tuple[str, str]]] = deque(maxlen=CHANGES_KEPT)
         """The latest changes: the digest before each, and its key."""
@@ -166,6 +168,8 @@ class Catalog:
             self.long[document.signature] = head.key
         if isinstance(body, Review):
             self.reviews.add(document.signature)
+        if _is_protected(body):
+            self.protected.add(document.signature)
         self._sum = (self._sum + int.from_bytes(hashed, "big")) % _SUM_LIMIT
         return True
 
@@ -217,6 +221,7 @@ class Catalog:
         self._signatures.discard(entry.document.signature)
         self.long.pop(entry.document.signature, None)
         self.reviews.discard(entry.document.signature)
+        self.protected.discard(entry.document.signature)
         self.in_use -= is_in_use(entry.body)
 
     def may_hold(self, document: Document) -> bool:
@@ -396,14 +401,19 @@ def _may_win(mine: CatalogEntry, theirs: Order) -> bool:
     return mine.order < theirs and rank(mine.body) > rank(None)
 
 
+def _is_protected(body: Body) -> bool:
+    return isinstance(body, Job) and body.is_protected
+
+
 def _oldest_that_fit(entries: list[CatalogEntry]) -> tuple[Document, ...]:
     """Return the oldest documents that fit into one reply, since newer ones may build on them.
 
-    Long ones and reviews come last: they are withheld from older sites, and must not take the room of the others.
+    Long ones, reviews and protected jobs come last: they are withheld from older sites, and must not take the room of the others.
     """
 
     def place(one: CatalogEntry) -> tuple[bool, Order]:
-        return is_long(one.document, one.body) or isinstance(one.body, Review), one.order
+        is_new = isinstance(one.body, Review) or _is_protected(one.body)
+        return is_new or is_long(one.document, one.body), one.order
 
     chosen: list[Document] = []
     room = SYNC_BYTES_MAX

@@ -28,7 +28,7 @@ Jobs are not part of it: each is submitted once with its own id (``atoll job sub
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field, fields
+from dataclasses import asdict, dataclass, field, fields
 from types import MappingProxyType
 from typing import Annotated, Any, Literal
 
@@ -62,6 +62,7 @@ from agent.wire.catalog_documents import (
     Key,
     ModelVersion,
     Policy,
+    Privacy,
     Region,
     Rollout,
     Scope,
@@ -262,7 +263,7 @@ CheckSettings = Callable[[Mapping[str, Any]], Iterable[Problem]]
 _JOB_KEYS_ADDED = (
     "is_paused", "begin_by_s", "end_by_s", "code", "best", "proximal", "round_s_max", "base",
     "precision", "wheels", "has_seed_zero", "sites_per_round", "publish_as",
-    "patience", "evaluate_only", "start", "start_job",
+    "patience", "evaluate_only", "start", "start_job", "privacy", "robust_rule", "bad_sites_max", "update_bits",
 )  # fmt: skip
 """Omitted if they have their default, because programs compare the output of `atoll get` with earlier ones."""
 Policies = Annotated[Mapping[str, PolicyTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_NAME)]
@@ -449,7 +450,7 @@ def _text_and_numbers(value: object) -> object:
         return tuple(_text_and_numbers(one) for one in value)
     if isinstance(value, Region):
         return {"name": value.name, "committee": _text_and_numbers(value.committee)}
-    return value
+    return asdict(value) if isinstance(value, Privacy) else value
 
 
 def changes(former: Body | None, body: Body) -> list[str]:

@@ -95,6 +95,7 @@ def _sections(table: type[Any], above: str = "") -> Iterator[tuple[str, type[Any
     for key, declared in keys_of(table).items():
         if get_origin(declared.kind) is Mapping:
             yield f"{above}{key}.NAME", get_args(declared.kind)[1]
+            yield from _sections(get_args(declared.kind)[1], f"{above}{key}.NAME.")
         elif is_dataclass(declared.kind):
             assert isinstance(declared.kind, type)
             yield above + key, declared.kind

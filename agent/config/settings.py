@@ -47,6 +47,7 @@ from agent.foundation.toml_reading import Between, Each, Keys, LengthLimit
 from agent.serving.fair_queue import APPLICATIONS_MAX
 from agent.serving.model_worker_assignment import WORKERS_MAX
 from agent.training.data_statistics.request import Columns
+from agent.training.privacy_floor import PrivacyFloor
 from agent.training.trainer_messages import LocalData
 from agent.wire.limits import (
     ADDRESSES_MAX,
@@ -265,6 +266,7 @@ class DatasetPart:
     residency: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_JURISDICTION)] = ()
     models: Annotated[tuple[str, ...], LengthLimit(256), Each(IS_MODEL_OR_STAR)] = ("*",)
     statistics: Columns = ()
+    privacy: PrivacyFloor = field(default_factory=PrivacyFloor)
 
     def local_data(self) -> LocalData:
         """Return what a trainer reads."""

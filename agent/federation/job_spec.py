@@ -25,6 +25,12 @@ from agent.federation.job_spec_code_keys import (
     package_requirement,
     problems_of_code,
 )
+from agent.federation.job_spec_privacy_keys import (
+    PrivacyTable,
+    fewest_sites,
+    is_update_bits,
+    problems_of_privacy,
+)
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.toml_reading import (
@@ -165,6 +171,20 @@ class JobSpec:
     """A job without a committed round by then fails, so that no forgotten job starts."""
     end_within_days: Annotated[float, Between(0.0, DAYS_MAX)] = 0.0
     """A job that is not over by then fails; 0 = it may take as long as it needs."""
+    rule: Literal["mean", "median", "trimmed"] = "mean"
+    """How a round's updates are combined; the last two withstand bad sites."""
+    bad_sites_max: int = 0
+    """Bad sites that ``rule`` withstands; 0 = a third of a round's."""
+    update_bits: Annotated[int, is_update_bits] = 32
+    """Bits of each value in a site's update: 32, 8 or 4."""
+    privacy: PrivacyTable = field(default_factory=PrivacyTable)
+
+    @property
+    def is_protected(self) -> bool:
+        """See ``Job.is_protected``."""
+        return (
+            self.with_code(Digest(bytes(32))).job(identifier=JobId(""), committee=()).is_protected
+        )
 
     @property
     def controls_rounds(self) -> bool:
@@ -185,6 +205,8 @@ class JobSpec:
         """
         values = {one.name: getattr(self, one.name) for one in fields(Job) if one.name in _KEYS}
         values |= {"code": b"", "seed": self.seed or 0, "has_seed_zero": self.seed == 0}
+        values["privacy"] = self.privacy.document()
+        values["robust_rule"] = "" if self.rule == "mean" else self.rule
         for name, digest in (("base", self.base), ("wheels", self.wheels), ("start", self.start)):
             values[name] = _digest(name, digest) if digest else b""
         if self.code:
@@ -253,7 +275,7 @@ def _digest(key: str, text: str) -> bytes:
 
 _WITHOUT_TRAINING: dict[str, Any] = {
     "rounds": 1, "patience": 0, "staleness_max": 0, "outer": "none", "correction": "none", "ranges": 1, "regions": (),
-    "local_rounds_max": 0,
+    "local_rounds_max": 0, "rule": "mean", "bad_sites_max": 0, "update_bits": 32,
 }  # fmt: skip
 """What ``evaluate_only`` sets, so that the file of a job that has trained can be used again."""
 _OF_REGIONS = {"region_sites_min", "local_rounds_max"}
@@ -293,6 +315,7 @@ def parse_job_spec(raw: Mapping[str, Any], text: str = "") -> JobSpec:
     Raises:
         UsageError: with all problems, one a line.
     """
+    raw = {**{key: least for key, (least, _) in fewest_sites(raw).items()}, **raw}
     spec, problems = read_table(_KEYS, JobSpec, raw)
     problems += _problems_together(raw)
     if spec is None or problems:
@@ -348,6 +371,7 @@ def _problems_of_evaluation(raw: Mapping[str, Any]) -> Iterator[Problem]:
 def _problems_together(raw: Mapping[str, Any]) -> Iterator[Problem]:
     """Problems of keys that do not fit together."""
     yield from problems_of_code(raw)
+    yield from problems_of_privacy(raw)
     if raw.get("outer", "none") == "none" and (idle := sorted(raw.keys() & _OF_OUTER)):
         yield Problem((idle[0],), f"{idle[0]} does nothing without outer, e.g. outer = 'momentum'")
     if not raw.get("regions") and (idle := sorted(raw.keys() & _OF_REGIONS)):

@@ -31,8 +31,9 @@ from agent.site.code_permission import CodePermission
 from agent.site.mesh.blocked_port_detection import Reachability
 from agent.site.restored_state import JOBS_KEPT, SiteCapabilities
 from agent.site.unreachable_reason_codes import NO_ANSWER
+from agent.training.privacy_floor import PrivacyFloor, floor_refusal
 from agent.wire.catalog_documents import Job
-from agent.wire.membership_records import SiteRecord
+from agent.wire.membership_records import Feature, SiteRecord
 from agent.wire.residency_matching import covers, is_within
 
 JOBS_MAX = 10_000
@@ -154,7 +155,7 @@ class SiteJobContext:
             )
         if not any(fnmatchcase(job.id, pattern) for pattern in patterns):
             return f"the operator allows data set '{job.dataset}' to other jobs only"
-        return ""
+        return floor_refusal(job, self.settings.dataset_floors.get(job.dataset, PrivacyFloor()))
 
     def _label_refusal(self, job: Job) -> str:
         label = self.settings.dataset_labels.get(job.dataset, ())
@@ -202,17 +203,21 @@ class SiteJobContext:
 
     def lacks_approval(self, job: Job) -> bool:
         """Whether the job may use a data set here, and its code is not approved."""
-        patterns = self.settings.datasets.get(job.dataset, ())
-        is_open = any(fnmatchcase(job.id, one) for one in patterns) and not self._label_refusal(job)
-        is_able = self.settings.can_train and self.may_hold(job, self._me)
-        return is_open and is_able and self.awaits_approval(job)
+        is_open = not (self._access_refusal(job) or self._label_refusal(job))
+        return is_open and self.awaits_approval(job)
 
     def unix_s(self, now: float) -> float:
         """Unix time at ``now``."""
         return self._unix_s(now)
 
     def may_hold(self, job: Job, site: SiteId) -> bool:
-        """Whether the job's residency allows the jurisdiction of ``site``; False for unknown sites."""
+        """Whether the job's residency allows the jurisdiction of ``site``, and its release can read the job.
+
+        False for unknown sites.
+        """
+        member = self._swim.members().get(site) if job.is_protected else None
+        if member is not None and not member.record.features & Feature.PRIVACY:
+            return False
         identity = self._identity_of(site)
         return identity is not None and is_within(
             identity.claims.jurisdiction, job.residency, self._identities.groups

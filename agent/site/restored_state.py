@@ -13,6 +13,7 @@ from agent.federation.state.tombstone import Tombstone
 from agent.foundation.ids import Digest, JobId
 from agent.site.model_load_overrides import ModelOverride
 from agent.site.transfer_hours import DAY_S
+from agent.training.privacy_floor import PrivacyFloor
 from agent.wire.catalog_documents import Document, Key, Stamp
 from agent.wire.mesh_calls import Introduction
 
@@ -90,6 +91,8 @@ class SiteCapabilities:
     dataset_labels: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """Where results learned from a data set may be stored; a data set that is missing here allows
     any place."""
+    dataset_floors: Mapping[str, PrivacyFloor] = field(default_factory=dict)
+    """The least protection of jobs that use a data set; a data set that is missing here demands none."""
     dataset_code: Mapping[str, str] = field(default_factory=dict)
     """Whose own code may use each data set: none, approved or signers."""
     code_of_models: str = "approved"

@@ -11,8 +11,9 @@ new value in a ``Literal`` needs a new kind, because older sites refuse the docu
 """
 
 from dataclasses import dataclass, field, replace
-from typing import Annotated, Literal, Self
+from typing import Annotated, Any, Literal, Self, cast
 
+from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, JobId
 from agent.wire.limits import (
     DOCUMENT_BYTES_MAX,
@@ -211,6 +212,37 @@ Correction = Literal["none", "scaffold"]
 Precision = Literal["float32", "bf16"]
 RANGES_MAX = 64
 """The network links of 64 sites together are faster than any committee's disks."""
+PrivacyUnit = Literal["record", "shard", "site"]
+RobustRule = Literal["", "median", "trimmed"]
+UPDATE_BITS = (32, 8, 4)
+SUM_SITES_MAX = 64
+"""Sites in one secure sum. Their shares grow with the square of this number: 148 kB for each site."""
+SHARDS_MAX = 256
+"""Each is trained in a process of its own, in every round."""
+EPSILON_MAX = 1000.0
+"""Far beyond any value that protects."""
+
+
+@dataclass(frozen=True, slots=True)
+class Privacy:
+    """How a job protects its sites' data; the defaults protect nothing."""
+
+    secure_sum: bool = False
+    """Updates and metrics leave a site only masked, so that the aggregator learns nothing but their sum."""
+    colluders: Annotated[int, Range(1, SUM_SITES_MAX - 2)] = 1
+    """Sites that may pool what they know, the aggregator included."""
+    epsilon: Annotated[float, Range(0.0, EPSILON_MAX)] = 0.0
+    """Differential privacy of the whole job; 0: none."""
+    delta: Annotated[float, Range(1e-12, 0.01)] = 1e-5
+    clip: Annotated[float, Range(1e-6, 1e6)] = 1.0
+    """Largest Euclidean norm of one unit's part: a record's gradient, or the change of a shard or of a site."""
+    unit: PrivacyUnit = "record"
+    """What is clipped. ``record`` and ``shard`` protect one record, ``site`` all of a site's data."""
+    shards: Annotated[int, Range(2, SHARDS_MAX)] = 32
+    """Parts of a site's rows that are trained apart; only for ``unit = "shard"``."""
+
+
+NO_PRIVACY = Privacy()
 
 
 @dataclass(frozen=True, slots=True)
@@ -303,11 +335,35 @@ class Job:
     """Manifest digest of a safetensors file with the first parameters; empty: they are random."""
     start_job: Annotated[str, AtMost(80)] = omitted("")
     """For display: the job whose result that file is."""
+    privacy: Privacy = omitted(NO_PRIVACY)
+    """For this field and the next three see ``is_protected``."""
+    robust_rule: RobustRule = omitted("")
+    """The job file's ``rule``; empty: the mean."""
+    bad_sites_max: Annotated[int, Range(0, 4_999)] = omitted(0)
+    """Bad updates that ``robust_rule`` withstands; 0: a third of a round's."""
+    update_bits: Literal[32, 8, 4] = omitted(32)
+    """Bits of each value in a site's update."""
+
+    @property
+    def is_protected(self) -> bool:
+        """Whether it has keys that older sites would ignore, so that they must not be able to read it (``ProtectedJob``)."""
+        return self.privacy != NO_PRIVACY or bool(self.robust_rule) or self.update_bits != 32  # noqa: PLR2004 - float32
 
     @property
     def rule(self) -> str:
         """The file of ``agent.workers.aggregation.rules`` that combines a round's updates."""
-        return "float_mean" if self.is_float_mean else "mean"
+        return self.robust_rule or ("float_mean" if self.is_float_mean else "mean")
+
+
+@dataclass(frozen=True, slots=True)
+class ProtectedJob:
+    """How a ``Job`` that ``is_protected`` is packed.
+
+    Older sites would ignore its fields and send plain updates. They cannot decode this form, not even as an
+    ``UnknownDocument``, so they neither train, vote nor aggregate. Only sites with ``Feature.PRIVACY`` are sent it.
+    """
+
+    job: Job
 
 
 @dataclass(frozen=True, slots=True)
@@ -504,7 +560,23 @@ Body = (
     | FleetSettings
     | UnknownDocument
 )
-BODIES = Tagged(
+
+
+class _Bodies(Tagged):
+    """Gives a job the one form that it may have; to callers, both forms are a ``Job``."""
+
+    def pack(self, message: object) -> bytes:
+        is_protected = isinstance(message, Job) and message.is_protected
+        return super().pack(ProtectedJob(cast("Job", message)) if is_protected else message)
+
+    def _decode(self, plain: Any) -> Any:
+        body = super()._decode(plain)
+        if isinstance(body, Job) and body.is_protected:
+            raise Malformed("a job's protection is in a form that older sites would ignore")
+        return body.job if isinstance(body, ProtectedJob) else body
+
+
+BODIES = _Bodies(
     {
         1: ModelVersion,
         2: Deployment,
@@ -517,6 +589,7 @@ BODIES = Tagged(
         9: Reviewer,
         10: Review,
         11: EnrolmentKey,
+        12: ProtectedJob,
     },
     others=UnknownDocument,
 )

@@ -175,6 +175,8 @@ class Feature(IntFlag):
     """It has llama.cpp's ``llama-server``, with which it serves GGUF files as they are."""
     SETTINGS = 64
     """It takes settings from the catalog."""
+    PRIVACY = 128
+    """It reads a ``ProtectedJob``."""
 
 
 @dataclass(frozen=True, slots=True)

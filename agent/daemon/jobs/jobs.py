@@ -377,11 +377,13 @@ class AdminJobs:
 
     def _seats(self, spec: JobSpec) -> list[Seat]:
         """Living sites that may hold the register; unreachable ones only if there are no others."""
-        site = self._site
+        site, is_protected = self._site, spec.is_protected
         candidates = [
             (site.identities.get(member.site), member.record)
             for member in site.swim.members().values()
-            if member.state == "alive" and member.record.status == "alive"
+            if member.state == "alive"
+            and member.record.status == "alive"
+            and (member.record.features & Feature.PRIVACY or not is_protected)
         ]
         if not (site.is_draining or site.site_jobs.barred_because):
             candidates.insert(0, (site.identity, site.swim.record))

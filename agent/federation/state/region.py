@@ -56,6 +56,7 @@ def regional(job: Job, region: Region) -> Job:
     return replace(
         job, id=JobId(name), committee=region.committee, rounds=ROUNDS_MAX, regions=(),
         sites_min=job.region_sites_min, publish="", deploy_sites=(), outer="none",
+        robust_rule="" if job.privacy.secure_sum else job.robust_rule,
     )  # fmt: skip
 
 

@@ -31,7 +31,7 @@ from agent.site.mesh.member_sync import MemberSync
 from agent.site.site_events_and_effects import Noted, Persist, SiteEffect
 from agent.wire.catalog_documents import BODIES, Body, Document, Review, Reviewer, Submitter, key_of
 from agent.wire.limits import HEADS_MAX
-from agent.wire.membership_records import Passport
+from agent.wire.membership_records import Feature, Passport
 from agent.wire.mesh_calls import (
     PRINT_BYTES,
     Introduction,
@@ -212,9 +212,12 @@ class StateSync:
     ) -> tuple[Document, ...]:
         """Leave out what an older site cannot read, for which it would drop the whole message, and what it would refuse."""
         member = None if site is None else self._swim.members().get(site)
+        catalog = self._catalog
+        if member is None or not member.record.features & Feature.PRIVACY:
+            documents = tuple(one for one in documents if one.signature not in catalog.protected)
         if member is not None and reads_long_lists(member.record):
             return documents
-        catalog, admins = self._catalog, self._trust.admins()
+        admins = self._trust.admins()
         return tuple(
             one
             for one in documents

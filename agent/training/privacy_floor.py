@@ -1,0 +1,38 @@
+"""The least protection that a job must have to use a data set: ``[datasets.NAME.privacy]``."""
+
+from dataclasses import dataclass
+from typing import Annotated
+
+from agent.foundation.toml_reading import Between
+from agent.wire.catalog_documents import Job
+
+
+@dataclass(frozen=True, slots=True)
+class PrivacyFloor:
+    """``[datasets.<name>.privacy]``; the defaults demand nothing."""
+
+    secure_sum: bool = False
+    sites_min: Annotated[int, Between(1, 10_000)] = 1
+    epsilon_total: Annotated[float, Between(0.0, 10_000.0)] = 0.0
+    """The budget of all jobs and statistics together; 0: there is none, and no noise is demanded."""
+    delta: Annotated[float, Between(1e-12, 0.01)] = 1e-5
+
+
+def floor_refusal(job: Job, floor: PrivacyFloor) -> str:
+    """Why the job is below the floor, with the keys that it needs; empty if it is not.
+
+    Whether enough of the budget is left is for the data set's ledger to say.
+    """
+    needed = []
+    if floor.secure_sum and not job.privacy.secure_sum:
+        needed.append("[privacy] secure_sum = true")
+    if floor.epsilon_total and not job.privacy.epsilon:
+        needed.append("[privacy] epsilon")
+    # A site's update is first summed in its region, if it has one. With secure sums, every site has one.
+    if job.regions and job.region_sites_min < floor.sites_min:
+        needed.append(f"region_sites_min = {floor.sites_min}")
+    if not (job.regions and job.privacy.secure_sum) and job.sites_min < floor.sites_min:
+        needed.append(f"sites_min = {floor.sites_min}")
+    if not needed:
+        return ""
+    return f"the operator allows data set '{job.dataset}' only to jobs with {' and '.join(needed)}"
