@@ -349,6 +349,8 @@ class Averaged:
     spoiled: Annotated[tuple[Counter, ...], AtMost(UPDATES_MAX)] = ()
     """Indices of invalid updates, in the order of inclusion; then nothing was written."""
     reason: Text = ""
+    outliers: Annotated[tuple[Counter, ...], AtMost(UPDATES_MAX)] = ()
+    """Indices of the updates that a robust rule found far from most others."""
 
 
 @dataclass(frozen=True, slots=True)

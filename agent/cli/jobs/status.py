@@ -3,6 +3,7 @@
 import argparse
 import json
 import time
+from collections import Counter
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Any
@@ -231,16 +232,20 @@ def _early_stop(answer: dict[str, Any]) -> Iterator[str]:
 
 
 def _left_out(answer: dict[str, Any]) -> list[str]:
-    """Sites whose updates were not counted, in how many rounds, and the last reason."""
+    """Sites whose updates were not counted, in how many rounds, and the last reason; then the outliers."""
     rounds = answer.get("rounds_done", [])
     missed: dict[str, list[str]] = {}
     for row in rounds:
         for one in row.get("left_out", []):
             missed.setdefault(one["name"], []).append(one["reason"])
+    outliers = Counter(name for row in rounds for name in row.get("outliers", []))
     return [
         f"NOT COUNTED: {clean(name)} was left out of {len(reasons)} of {len(rounds)} rounds"
         f" (the last time: {clean(reasons[-1])})"
         for name, reasons in missed.items()
+    ] + [
+        f"OUTLIER: the update of {clean(name)} was far from most others in {count} of {len(rounds)} rounds"
+        for name, count in outliers.most_common()
     ]
 
 

@@ -95,6 +95,7 @@ class _Output:
     """State of the outer optimizer for the next round."""
     is_temporary: bool = True
     """Whether to delete the files once the blob store has them."""
+    outliers: tuple[Digest, ...] = ()
 
 
 class EffectRunner:
@@ -352,7 +353,8 @@ class EffectRunner:
             effect.job, effect.round, [await self._weighted(one) for one in effect.updates],
             await self._verified(effect.base), await self._path(effect.carried),
         )  # fmt: skip
-        return _Output(mean.parameters, mean.carried)
+        outliers = tuple(effect.updates[index].part for index in mean.outliers)
+        return _Output(mean.parameters, mean.carried, outliers=outliers)
 
     async def _aggregate_range(self, effect: job.AggregateRange) -> _Output:
         path = await self._trainers.aggregation.aggregate_range(
@@ -501,7 +503,7 @@ class EffectRunner:
             finally:
                 if made.is_temporary:
                     await asyncio.to_thread(_unlink, made.path, made.carried)
-            event: job.JobEvent = job.WorkDone(effect.token, digest, size, carried)
+            event: job.JobEvent = job.WorkDone(effect.token, digest, size, carried, made.outliers)
             self._stored(digest, *(() if carried is None else (carried,)))
         except (AtollError, OSError) as error:
             rejected = error.rejected if isinstance(error, UpdatesRejected) else ()

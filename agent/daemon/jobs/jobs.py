@@ -41,7 +41,7 @@ from agent.election.committee_selection import SIZES, Seat, choose_committee, ch
 from agent.federation.job_spec import JobSpec, parse_job_spec
 from agent.federation.job_state_machine import JobMachine
 from agent.federation.state.events import Observed
-from agent.federation.state.history import split_pooled
+from agent.federation.state.history import OUTLIER, split_pooled
 from agent.federation.state.job_register_transitions import JobValue
 from agent.federation.state.tombstone import Tombstone
 from agent.foundation.errors import Busy
@@ -235,6 +235,10 @@ class AdminJobs:
         known, pooled = {}, {}
         for row in rows:
             known[row["round"]], pooled[row["round"]] = split_pooled(json.loads(row["counted"]))
+        outliers = {
+            n: [self._party(one) for one in updates if one.pop(OUTLIER, False)]
+            for n, updates in known.items()
+        }
         counted = {
             n: [one for one in updates if "left_out" not in one] for n, updates in known.items()
         }
@@ -253,6 +257,7 @@ class AdminJobs:
                     for one in known[row["round"]]
                     if "left_out" in one
                 ],
+                "outliers": outliers[row["round"]],
                 **of_round(job, final, row["round"], counted.get(row["round"] + 1, []), pooled.get(row["round"] + 1, ())),
             }
             for row in rows

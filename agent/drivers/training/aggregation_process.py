@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from agent.drivers.processes.files_passed_to_workers import created, opened
@@ -49,6 +49,8 @@ class Aggregated:
     parameters: Path
     carried: Path | None
     """State for the next round; None without outer optimizer and control variates."""
+    outliers: tuple[int, ...] = ()
+    """Indices of the updates that a robust rule found far from most others."""
 
 
 class AggregationProcess:
@@ -106,8 +108,8 @@ class AggregationProcess:
             order = sorted(range(len(updates)), key=lambda index: updates[index].update.name)
             included = await _include_all(worker, updates, order)
             with self._result_files(job, name, carried) as results:
-                await _finish_mean(worker, FinishMean(), results, included)
-            return self._aggregated(job, name)
+                outliers = await _finish_mean(worker, FinishMean(), results, included)
+            return replace(self._aggregated(job, name), outliers=outliers)
 
     async def aggregate_range(
         self,
@@ -257,8 +259,10 @@ async def _finish_mean(
     request: FinishMean | FinishRange | JoinRanges,
     results: Sequence[int],
     included: Sequence[int],
-) -> None:
+) -> tuple[int, ...]:
+    """Have the result written; return the indices of the outliers."""
     reply = await worker.ask(request, results, expect=Averaged, timeout_s=AVERAGE_S_MAX)
     if reply.spoiled:
         rejected = [included[index] for index in reply.spoiled if index < len(included)]
         raise UpdatesRejected(tuple((index, reply.reason) for index in sorted(rejected)))
+    return tuple(sorted(included[index] for index in reply.outliers if index < len(included)))

@@ -695,8 +695,9 @@ class Aggregator:
             self._failed(ended.reason, now)
 
     def work_done(
-        self, token: int, digest: Digest, size: int, now: float, carried: Digest | None = None
-    ) -> bool:
+        self, token: int, digest: Digest, size: int, now: float, carried: Digest | None = None,
+        outliers: tuple[Digest, ...] = (),
+    ) -> bool:  # fmt: skip
         """Replicate a result, then commit it; return False if it is not wanted."""
         if token != self._token:
             return False
@@ -711,6 +712,9 @@ class Aggregator:
             self._exported = digest, size
             self._finish(now)
         elif self.phase == "averaging":
+            self._counted = tuple(
+                replace(one, is_outlier=one.offer.update in outliers) for one in self._counted
+            )
             self._secure_round(digest, carried, operation, now)
         return True
 

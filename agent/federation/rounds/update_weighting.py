@@ -30,6 +30,8 @@ class CountedUpdate:
     """Empty if the site takes part by itself."""
     late_by: int = 0
     """Rounds between the one that it was made for and this one."""
+    is_outlier: bool = False
+    """Known only once the round's rule has compared the updates."""
 
     def summand(self, part: int | None = None) -> Summand:
         """The term of the weighted sum for one ``part`` of the update, or for the whole update."""
@@ -47,7 +49,7 @@ class CountedUpdate:
         return Contribution(
             self.site, offer.update, offer.samples, offer.metrics,
             offer.round if self.late_by else 0, offer.base if self.late_by else None,
-            self.region, offer.after, offer.until, built_in,
+            self.region, offer.after, offer.until, built_in, is_outlier=self.is_outlier,
         )  # fmt: skip
 
 

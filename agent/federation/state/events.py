@@ -138,6 +138,8 @@ class WorkDone:
     bytes: int = 0
     carried: Digest | None = None
     """State of the job's outer optimizer for the next round (a blob)."""
+    outliers: tuple[Digest, ...] = ()
+    """The updates that a robust rule found far from most others."""
 
 
 @dataclass(frozen=True, slots=True)

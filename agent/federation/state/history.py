@@ -26,7 +26,9 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.wire.catalog_documents import Job
 from agent.wire.messagepack_codec import unpack
 
-ROW_KEYS = ("site", "update", "samples", "round", "region", "until", "left_out")
+OUTLIER = "*outlier"
+"""Not a name that a metric can have."""
+ROW_KEYS = ("site", "update", "samples", "round", "region", "until", "left_out", OUTLIER)
 """Keys that a stored row uses itself; a site's metrics with these names are left out."""
 POOLED = "all sites: "
 """Prefix under which the first row also has the round's built-in metrics; older versions can read such rows."""
@@ -249,6 +251,7 @@ class RoundHistory:
                 "samples": e.samples,
                 **({"round": e.round} if e.round else {}),
                 **({"region": e.region, "until": e.until} if e.region else {}),
+                **({OUTLIER: True} if e.is_outlier else {}),
             }
             for e in content.entries
         ]

@@ -233,6 +233,8 @@ class Contribution:
     """A region's update is made from its rounds after ``after`` up to this one."""
     built_in: SentMetrics = omitted(())
     """The built-in metrics on that hold-out; not in ``metrics``, which older versions average."""
+    is_outlier: bool = omitted(False)  # noqa: FBT003
+    """A robust rule found it far from most others."""
 
 
 LEFT_OUT_MAX = 1000

@@ -91,7 +91,7 @@ class AggregationWorker:
             case IncludeRange(), [part]:
                 self._current().include_range(part)
             case FinishMean(), [out, *state]:
-                return Averaged(self._take_round().finish(out, state))
+                return self._take_round().finish(out, state)
             case FinishRange(), [out]:
                 return Averaged(self._take_round().finish_range(out))
             case JoinRanges(), [out, *state]:
@@ -135,8 +135,9 @@ class _Round:
             raise UsageError(f"more than {RANGES_MAX} ranges")
         self._ranges.append(mapped(part))
 
-    def finish(self, out: int, state: list[int]) -> int:
-        return self._write(self._rule(), out, state)
+    def finish(self, out: int, state: list[int]) -> Averaged:
+        rule = self._rule()
+        return Averaged(self._write(rule, out, state), outliers=rule.outliers)
 
     def finish_range(self, out: int) -> int:
         assert self._chunks is not None, "begun with parts"

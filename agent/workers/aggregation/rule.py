@@ -38,6 +38,11 @@ class Rule(ABC):
         """``job`` has the rule's settings."""
         self.updates, self.job = updates, job
 
+    @property
+    def outliers(self) -> tuple[int, ...]:
+        """Indices of the updates that are far from most others, if the rule compares them."""
+        return ()
+
     @abstractmethod
     def aggregate(self, at: slice, out: Floats, buffers: Buffers) -> None:
         """Write the result for the values ``at`` (a block) to ``out``.

@@ -143,6 +143,12 @@ class Updates:
         """Return the values ``at`` of each update, in the order of ``weights``; they are read-only and may be NaN."""
         return [one.values(at) for one in self._updates]
 
+    def base_block(self, at: slice) -> Floats:
+        """Return these values of the round's parameters; zeros if those are not known."""
+        if self._base is None:
+            return np.zeros(at.stop - at.start, np.float32)
+        return self._base.row.block(at)
+
     def blame(self, at: slice, fault: Malformed) -> Malformed:
         """Return ``fault``, which the block ``at`` caused, as that of the update that is furthest from the median."""
         if not (blocks := self.block(at)):

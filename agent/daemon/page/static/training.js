@@ -153,7 +153,7 @@ function showJob(place, site, id) {
     few.hidden = rows.length <= LINES;
     drawCurve();
     sites.update(rows);
-    drawWarnings(warnings, job.warnings ?? []);
+    drawWarnings(warnings, [...(job.warnings ?? []), ...outliers(job)]);
     drawResult(result, job);
   });
 }
@@ -235,6 +235,13 @@ function roundsOf(row, job) {
     svg("svg", { class: "rounds", "aria-hidden": "true", viewBox: `0 0 ${width} 16`, width, height: 16 }, Object.entries(paths).map(([kind, d]) => svg("path", { class: kind, d }))),
     label,
   );
+}
+
+/** A warning for each site whose updates a robust rule found far from most others. */
+function outliers(job) {
+  const counts = new Map();
+  for (const name of job.rounds_done.flatMap((one) => one.outliers ?? [])) counts.set(name, (counts.get(name) ?? 0) + 1);
+  return [...counts].map(([name, count]) => ({ name, text: `an outlier in ${count} of ${job.rounds_done.length} rounds` }));
 }
 
 /** Each warning about data or GPUs once, with the sites that it is about. */
