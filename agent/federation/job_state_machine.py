@@ -347,7 +347,8 @@ class JobMachine:
             self._work_failed(WorkFailed(token, "the result was removed at once"), now)
             return
         is_wanted = self.range_worker.work_done(token, done.digest, now) or (
-            made is not None and made.work_done(token, done.digest, done.bytes, now, done.carried, done.outliers)
+            made is not None
+            and made.work_done(token, done.digest, done.bytes, now, done.carried, done.outliers)
         )
         if not is_wanted:
             self._outbox.emit(*(ForgetBlob(blob) for blob in blobs))

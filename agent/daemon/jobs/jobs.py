@@ -158,7 +158,7 @@ class AdminJobs:
         warnings [{site, name, text}] (about its columns or its GPU),
         rounds_done [{round, epoch, aggregator, parameters, committed_at,
         counted [{site, name, samples, update, and of a late one round, of a region's region and
-        until, and its metrics by name}], accuracy and loss (or None), metrics}], region (None, or what this site's region does: id, name, aggregator,
+        until, and its metrics by name}], outliers [name], accuracy and loss (or None), metrics}], region (None, or what this site's region does: id, name, aggregator,
         committee, epoch, round, started_from, alone, activity, waiting_for, participants, election), changes_took_s (the
         last changes of the register from this site, seconds each), final_sites [{name, metrics}] (what each site has
         found of the last parameters); and what ``watch_job`` says of the result.

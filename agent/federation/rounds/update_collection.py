@@ -486,7 +486,7 @@ class Cohort:
 
     def _is_large(self) -> bool:
         """Whether more sites take part than one site should fetch the updates of."""
-        if self._job.is_robust:  # the rule compares whole updates
+        if self._job.robust_rule:  # the rule compares whole updates
             return False
         taking_part = (one for one in self.entries.values() if one.state != "out")
         return next(islice(taking_part, UPDATES_AT_ONE_SITE, None), None) is not None

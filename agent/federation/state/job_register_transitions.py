@@ -233,7 +233,7 @@ class Contribution:
     """A region's update is made from its rounds after ``after`` up to this one."""
     built_in: SentMetrics = omitted(())
     """The built-in metrics on that hold-out; not in ``metrics``, which older versions average."""
-    is_outlier: bool = omitted(False)  # noqa: FBT003
+    is_outlier: bool = omitted(False)
     """A robust rule found it far from most others."""
 
 
