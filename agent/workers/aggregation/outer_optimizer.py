@@ -67,7 +67,7 @@ class OuterOptimizer(Rule):
         super().__init__(inner.updates, inner.job)
         self._inner, self._base, self._before, self._after = inner, base, before, after
         self._first = sorted(self.first_state(self.job).items())  # as in the file
-        self._statistics = _places(base, STATISTICS)
+        self._statistics = places_of(base, STATISTICS)
         if before is not None:
             check_like(before, after)
 
@@ -127,7 +127,7 @@ class OuterOptimizer(Rule):
         return kept
 
 
-def _places(parameters: Parameters, names: tuple[str, ...]) -> list[slice]:
+def places_of(parameters: Parameters, names: tuple[str, ...]) -> list[slice]:
     """Return the places in the file of tensors whose names end like this."""
     places, at = [], 0
     for name in sorted(parameters.tensors):

@@ -1,0 +1,38 @@
+"""The sites of one secure sum, to which all of its seeds are bound."""
+
+from dataclasses import dataclass
+from hashlib import sha256
+from typing import Annotated, Final
+
+from agent.wire.messagepack_codec import AtMost, Length, Range, pack
+
+SITES_MAX: Final = 64
+"""Shares grow with the cube of the sites: 9 MB in all at this size."""
+KEY_BYTES: Final = 32
+
+
+@dataclass(frozen=True, slots=True)
+class Cohort:
+    """What the sites of a sum have to agree on; if they do not, their shares do not open."""
+
+    context: Annotated[bytes, AtMost(256)]
+    """Names this sum and no other, with everything that its numbers depend on."""
+    keys: Annotated[tuple[Annotated[bytes, Length(KEY_BYTES)], ...], AtMost(SITES_MAX)]
+    """Each site's X25519 key for this sum. The caller has verified whose they are."""
+    threshold: Annotated[int, Range(2, SITES_MAX)]
+    """So many sites' shares open the sum."""
+
+    @property
+    def digest(self) -> bytes:
+        """SHA-256 of all fields."""
+        return sha256(b"atoll secure sum 1" + pack(self)).digest()
+
+    @property
+    def places(self) -> range:
+        """The places of all sites."""
+        return range(len(self.keys))
+
+
+def threshold_of(sites: int, colluders: int) -> int:
+    """Return so many of ``sites`` that any two such groups have an honest site in common."""
+    return (sites + colluders) // 2 + 1
