@@ -35,6 +35,18 @@ from agent.wire.membership_records import (
     Site,
 )
 from agent.wire.messagepack_codec import AtMost, Length, Range, Tagged, omitted
+from agent.wire.secure_sum_messages import (
+    MaskedVector,
+    MaskWanted,
+    SharesReleased,
+    SharesWanted,
+    SignatureWanted,
+    SumCall,
+    SumKey,
+    SumRefused,
+    SumReply,
+    SurvivorsSigned,
+)
 from agent.wire.statistics_messages import DataSums, NoSumsYet, StatisticsWanted
 
 JobName = Annotated[str, AtMost(80)]
@@ -358,6 +370,8 @@ class NoticeReply:
     """``metrics`` depend on tensors that stay at this site."""
     verdict: Annotated[str, AtMost(16)] = omitted("")
     """Of the file in ``model``: ``agrees``, or else ``differs`` or ``failed`` with a ``reason``."""
+    key: SumKey | None = omitted(None)
+    """In a job with secure sums: replaces ``metrics`` and ``counts``, which leave only in a sum."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -390,6 +404,8 @@ class Offer:
     """Those behind ``metrics``, if the job has built-in metrics."""
     data: DataReport | None = omitted(None)
     """The columns that it was trained on; None: an older version."""
+    key: SumKey | None = omitted(None)
+    """For a secure sum. ``update`` is then the digest of the key; there is nothing to fetch, and no metrics."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -708,7 +724,7 @@ Call = (
     SyncRequest | Push | Prepare | Accept | Read | Notice | Offer | Withdraw | Keep | Watch | Have
     | IssuerKeyWanted | Testify | ReceiptWanted | SumRange | InventoriesWanted
     | DialBack | TakeOver | ModelReasonWanted | CohortWanted | SiteAsked
-    | Volunteer | Nominate | StandingWanted | StatisticsWanted
+    | Volunteer | Nominate | StandingWanted | StatisticsWanted | SumCall
 )  # fmt: skip
 Reply = (
     SyncReply
@@ -734,6 +750,7 @@ Reply = (
     | SiteAnswered
     | DataSums
     | NoSumsYet
+    | SumReply
 )
 CALLS = Tagged(
     {
@@ -762,6 +779,9 @@ CALLS = Tagged(
         36: StandingWanted,
         38: Volunteer,
         45: StatisticsWanted,
+        50: MaskWanted,
+        51: SignatureWanted,
+        52: SharesWanted,
     }
 )
 REPLIES = Tagged(
@@ -789,5 +809,9 @@ REPLIES = Tagged(
         35: Standing,
         45: DataSums,
         46: NoSumsYet,
+        50: MaskedVector,
+        51: SurvivorsSigned,
+        52: SharesReleased,
+        53: SumRefused,
     }
 )

@@ -12,6 +12,7 @@ from agent.wire.catalog_documents import Job
 from agent.wire.data_report import ColumnInfo, DataReport
 from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.mesh_calls import Call, MetricCounts, Reply, Summand
+from agent.wire.secure_sum_messages import MaskedVector, SumCohort
 
 Metrics = tuple[tuple[str, float], ...]
 
@@ -75,6 +76,9 @@ class Trained:
     """The parts that ``update`` names, if it is cut."""
     counts: MetricCounts | None = None
     data: DataReport | None = None
+    key: bytes = b""
+    """In a job with secure sums: the public key of the update, which the driver keeps with its metrics until ``Mask``.
+    ``update`` and ``parts`` are then ignored."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +118,8 @@ class Evaluated:
     counts: MetricCounts | None = None
     is_personal: bool = False
     """The metrics depend on tensors that stay at this site."""
+    key: bytes = b""
+    """As in ``Trained``; empty if there are no metrics."""
 
 
 Verdict = Literal["agrees", "differs", "failed"]
@@ -131,7 +137,10 @@ class Checked:
 
 @dataclass(frozen=True, slots=True)
 class WorkDone:
-    """The result (stored as a blob) of Initialise, Aggregate, AggregateRange, Join or Export with this token."""
+    """The result (stored as a blob) of Initialise, Aggregate, AggregateRange, Join or Export with this token.
+
+    Also that of AddMasked, JoinMasked and AddEnvelopes.
+    """
 
     token: int
     digest: Digest
@@ -153,6 +162,36 @@ class WorkFailed:
     cause: Cause = ""
     text: str = ""
     """Full text, for people at this site."""
+
+
+@dataclass(frozen=True, slots=True)
+class Masked:
+    """The result of ``Mask``; its blobs are stored."""
+
+    token: int
+    vector: MaskedVector
+
+
+@dataclass(frozen=True, slots=True)
+class SharesOpened:
+    """The result of ``OpenShares``."""
+
+    token: int
+    shares: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Unmasked:
+    """The result of ``Unmask``."""
+
+    token: int
+    parameters: Digest | None
+    """What ``Aggregate`` makes of the survivors' mean (a blob); None if only metrics were summed."""
+    bytes: int = 0
+    carried: Digest | None = None
+    metrics: Metrics = ()
+    """Of all survivors together: weighted means of the job's own metrics and of ``chance``, and the total ``holdout``."""
+    counts: MetricCounts | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,7 +285,7 @@ class Observed:
 JobEvent = (
     Called | Replied | ViewChanged | BlobStored | BlobFailed | BlobLoaded | Trained | Advanced
     | AttemptEnded | Evaluated | Checked | WorkDone | WorkFailed | Persisted | Cancelled | Paused
-    | ReplaceMember
+    | ReplaceMember | Masked | SharesOpened | Unmasked
     | RecoverRegister | FromWhole | FromRegion | LookAgain | Observed | Woke
 )  # fmt: skip
 
@@ -345,6 +384,8 @@ class Evaluate:
     parameters: Digest
     regional: Job | None = None
     """The region's job, if this site trains for that: its trainer has the tensors that stay here."""
+    round: int = 0
+    """In a job with secure sums: the round of the sum that these metrics are for, which follows the last one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -416,6 +457,90 @@ class Export:
 
 
 @dataclass(frozen=True, slots=True)
+class Mask:
+    """Mask the vector that was kept with ``key``: ``Masked`` or ``WorkFailed`` follows.
+
+    A failure with a ``cause`` is final, as when the secret key is not on this disk. That also holds for ``OpenShares``.
+    """
+
+    token: int
+    job: Job
+    cohort: SumCohort
+    key: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class AddMasked:
+    """Add the same part of several masked vectors."""
+
+    token: int
+    job: Job
+    round: int
+    parts: tuple[Digest, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class JoinMasked:
+    """Join the sums of several parts, in their order, into the masked sum."""
+
+    token: int
+    job: Job
+    round: int
+    ranges: tuple[Digest, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class AddEnvelopes:
+    """Make the tally: the sum of the masked values in the survivors' envelopes, and all their sealed shares."""
+
+    token: int
+    job: Job
+    cohort: SumCohort
+    envelopes: tuple[tuple[SiteId, Digest], ...]
+    """In the order of the sites' ids."""
+
+
+@dataclass(frozen=True, slots=True)
+class OpenShares:
+    """Open this site's shares in ``tally`` that unmask the survivors' sum: ``SharesOpened`` or ``WorkFailed`` follows.
+
+    This site is in the cohort, but it need not be a survivor, nor have masked.
+    """
+
+    token: int
+    job: Job
+    cohort: SumCohort
+    key: bytes
+    survivors: tuple[SiteId, ...]
+    tally: Digest
+
+
+@dataclass(frozen=True, slots=True)
+class Unmask:
+    """Take the masks off the survivors' sum, and apply it to the cohort's base: ``Unmasked`` or ``WorkFailed`` follows."""
+
+    token: int
+    job: Job
+    cohort: SumCohort
+    survivors: tuple[SiteId, ...]
+    masked: Digest | None
+    """The masked sum of all parts; None if only metrics are summed."""
+    tally: Digest
+    shares: tuple[tuple[SiteId, bytes], ...]
+    """Of at least the threshold of the cohort's sites."""
+    carried: Digest | None = None
+    """As in ``Aggregate``."""
+
+
+@dataclass(frozen=True, slots=True)
+class ForgetSecrets:
+    """Delete the secret keys and plain vectors of the job's rounds up to ``until``."""
+
+    job: Job
+    until: int
+
+
+@dataclass(frozen=True, slots=True)
 class ReleaseTrainer:
     """End the job's trainer."""
 
@@ -458,9 +583,12 @@ class Finished:
 
 Work = Initialise | Aggregate | AggregateRange | Join | Export
 """Effects that end in ``WorkDone`` or ``WorkFailed``."""
+SumWork = AddMasked | JoinMasked | AddEnvelopes
+"""Effects of a secure sum that end in ``WorkDone`` or ``WorkFailed``."""
+SumEffect = Mask | SumWork | OpenShares | Unmask | ForgetSecrets
 JobEffect = (
     Persist | Ask | SendReply | FetchBlob | ReadBlob | StoreBytes | Label | ForgetBlob | Train | Evaluate | Check
-    | Work | ReleaseTrainer | Progressed | Doubt | Tell | Finished
+    | Work | ReleaseTrainer | Progressed | Doubt | Tell | Finished | SumEffect
 )  # fmt: skip
 
 
