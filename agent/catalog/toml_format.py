@@ -450,7 +450,9 @@ def _text_and_numbers(value: object) -> object:
         return tuple(_text_and_numbers(one) for one in value)
     if isinstance(value, Region):
         return {"name": value.name, "committee": _text_and_numbers(value.committee)}
-    return asdict(value) if isinstance(value, Privacy) else value
+    if isinstance(value, Privacy):
+        return {key: one for key, one in asdict(value).items() if key != "rounds"}
+    return value
 
 
 def changes(former: Body | None, body: Body) -> list[str]:

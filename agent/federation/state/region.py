@@ -57,6 +57,7 @@ def regional(job: Job, region: Region) -> Job:
         job, id=JobId(name), committee=region.committee, rounds=ROUNDS_MAX, regions=(),
         sites_min=job.region_sites_min, publish="", deploy_sites=(), outer="none",
         robust_rule="" if job.privacy.secure_sum else job.robust_rule,
+        privacy=replace(job.privacy, rounds=job.rounds) if job.privacy.epsilon else job.privacy,
     )  # fmt: skip
 
 

@@ -1,0 +1,73 @@
+"""Divides a job's epsilon among its rounds and its metrics. The trainer, the gate and the ledger all follow this plan."""
+
+from dataclasses import dataclass
+from math import ceil
+from typing import Final
+
+from agent.training.budget.accountant import (
+    NOTHING,
+    Curve,
+    gaussian,
+    noise_for,
+    times,
+)
+from agent.wire.catalog_documents import Job
+
+METRICS_SHARE: Final = 0.1
+"""Of a job's cost. It raises the noise of training by some 5 %."""
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What one round does at one site."""
+
+    noise: float
+    """The deviation of the noise, divided by the sensitivity."""
+    rate: float
+    """Probability with which a row is in a step's batch."""
+    steps: int
+    """Most noisy sums in a round."""
+    deviation: float
+    """Of the noise on each value of a sum of clipped parts."""
+    cost: Curve
+    """What a round's update costs one record."""
+
+
+def rounds_of(job: Job) -> int:
+    """How many updates of a site the job's epsilon covers. It covers one evaluation more, that of the result."""
+    return job.privacy.rounds or job.rounds
+
+
+def metrics_noise(job: Job) -> float:
+    """Deviation of the noise on each count of an evaluation; 0 if no metrics leave the site.
+
+    The job's code computes the counts, so only a job that trusts its code can say how much one row changes them.
+    """
+    privacy = job.privacy
+    if privacy.unit != "record":
+        return 0.0
+    alone = noise_for(privacy.epsilon, privacy.delta, 1.0, rounds_of(job) + 1)
+    return float(alone / METRICS_SHARE**0.5)
+
+
+def metrics_cost(job: Job) -> Curve:
+    """What one evaluation costs."""
+    return gaussian(noise) if (noise := metrics_noise(job)) else NOTHING
+
+
+def plan_for(job: Job, rows: int) -> Plan:
+    """The plan of a job with ``epsilon``, at a site with so many ``rows`` to train on.
+
+    Raises:
+        UsageError: no noise is enough for its epsilon.
+    """
+    privacy, rounds = job.privacy, rounds_of(job)
+    rate, steps = 1.0, 1
+    if privacy.unit == "record" and rows:
+        rate, steps = min(1.0, job.batch / rows), job.epochs * ceil(rows / job.batch)
+    beside = times(metrics_cost(job), rounds + 1)
+    noise = noise_for(privacy.epsilon, privacy.delta, rate, rounds * steps, beside)
+    # One record can turn a whole shard's or site's clipped change around. A site's own unit is only its absence.
+    deviation = noise * privacy.clip * (2 if privacy.unit == "shard" else 1)
+    of_record = noise / 2 if privacy.unit == "site" else noise
+    return Plan(noise, rate, steps, deviation, gaussian(of_record, rate, steps))
