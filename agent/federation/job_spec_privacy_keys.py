@@ -4,7 +4,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass
 from typing import Annotated, Any
 
-from agent.foundation.toml_reading import Between, Problem
+from agent.foundation.toml_reading import Between, Problem, keys_of, read_table
+from agent.training.budget.accountant import least_epsilon
+from agent.training.budget.noisy_counts import NOISY_METRICS
 from agent.wire.catalog_documents import (
     EPSILON_MAX,
     SHARDS_MAX,
@@ -56,6 +58,7 @@ def fewest_sites(raw: Mapping[str, Any]) -> dict[str, tuple[int, str]]:
 def problems_of_privacy(raw: Mapping[str, Any]) -> Iterator[Problem]:
     """Problems of these keys with each other, and with the job's other keys."""
     yield from _idle_keys(raw)
+    yield from _problems_of_budget(raw)
     yield from _unfinished(raw)
     for key, (least, why) in fewest_sites(raw).items():
         if (given := _number(raw, key, least)) < least:
@@ -112,6 +115,27 @@ _WITHOUT_EFFECT: Mapping[str, object] = {
 
 def _used_keys(raw: Mapping[str, Any]) -> set[str]:
     return {key for key, idle in _WITHOUT_EFFECT.items() if raw.get(key, idle) != idle}
+
+
+def _problems_of_budget(raw: Mapping[str, Any]) -> Iterator[Problem]:
+    """Keys that need numbers which a job with ``epsilon`` does not get, and an epsilon that no noise reaches."""
+    privacy = _privacy(raw)
+    if "epsilon" not in privacy:
+        return
+    if raw.get("statistics"):
+        text = "they would leave without noise; run atoll dataset describe --epsilon, and write the numbers into the code"
+        yield Problem(("statistics",), f"statistics does not go with epsilon: {text}")
+    if (unit := privacy.get("unit", "record")) != "record":
+        for key in filter(raw.get, ("best", "patience", "evaluate_only")):
+            text = f'needs metrics, and none leave a site with unit = "{unit}"; remove it'
+            yield Problem((key,), f"{key} {text}")
+    elif (best := str(raw.get("best", "")).removeprefix("-")) and best not in NOISY_METRICS:
+        text = f"with epsilon only {', '.join(NOISY_METRICS)} leave a site"
+        yield Problem(("best",), f"best is {best!r}, but {text}")
+    table, _ = read_table(keys_of(PrivacyTable), PrivacyTable, privacy)
+    if table is not None and table.epsilon < (least := least_epsilon(table.delta)):
+        text = f"is {table.epsilon:g}, but no noise proves less than {least:g} at this delta; raise epsilon or delta"
+        yield Problem(("privacy", "epsilon"), f"privacy.epsilon {text}")
 
 
 def _idle_keys(raw: Mapping[str, Any]) -> Iterator[Problem]:

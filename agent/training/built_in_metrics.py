@@ -11,7 +11,7 @@ are occupied.
 
 import struct
 from collections import Counter, defaultdict
-from collections.abc import Hashable, Mapping
+from collections.abc import Hashable, Iterator, Mapping
 from dataclasses import replace
 from math import fsum, isfinite, sqrt
 from statistics import fmean
@@ -38,6 +38,11 @@ def with_histogram(counts: MetricCounts, histogram: Mapping[int, int]) -> Metric
     merged, shift = _merged(histogram, counts.shift, len(counts.actual))
     entries = (_ENTRY.pack(key, min(rows, _COUNT_MAX)) for key, rows in sorted(merged.items()))
     return replace(counts, shift=shift, histogram=b"".join(entries))
+
+
+def rows_by_key(histogram: bytes) -> Iterator[tuple[int, int]]:
+    """Each key of a packed histogram, with its rows."""
+    return _ENTRY.iter_unpack(histogram)
 
 
 def _merged(histogram: Mapping[int, int], shift: int, classes: int) -> tuple[Counter[int], int]:
@@ -108,7 +113,9 @@ def metrics_from(counts: MetricCounts | None) -> Metrics:
     loss = counts.loss / counts.rows
     if not counts.actual:
         return ("mae", counts.absolute_error / counts.rows), ("mse", loss), ("rmse", sqrt(loss))
-    found = [("accuracy", sum(counts.correct) / counts.rows), ("loss", loss)]
+    found = [("accuracy", accuracy := sum(counts.correct) / counts.rows)]
+    if loss or accuracy == 1:  # counts with noise have none, and mistakes always have one
+        found.append(("loss", loss))
     every = list(zip(counts.actual, counts.predicted, counts.correct, strict=True))
     if len(every) >= BINARY:
         judged = every[1:] if len(every) == BINARY else [one for one in every if any(one)]

@@ -11,6 +11,7 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client, settings
 from agent.cli.shared.csv_tables import csv_text
 from agent.cli.shared.output import clean, print_json, print_table, size, utc
+from agent.cli.shared.privacy_tables import print_ledgers
 from agent.cli.shared.text_files import create_private, open_text, unreadable, unwritable
 from agent.foundation.errors import AtollError, ConfigError, NotFound, Refused, UsageError
 from agent.foundation.ids import SiteId
@@ -156,7 +157,7 @@ def report(args: argparse.Namespace) -> int:
     answer = admin_client(args).get("/1/audit/report", **query)
     rows: list[dict[str, Any]] = answer["rows"]
     relayed = answer.get("relayed", [])  # the agent may be of an older release
-    reviews = answer.get("reviews", [])
+    reviews, ledgers = answer.get("reviews", []), _ledgers(args)
     columns = (
         "kind",
         "label",
@@ -175,7 +176,7 @@ def report(args: argparse.Namespace) -> int:
         for row in rows
     ]  # fmt: skip
     if args.json:
-        print_json({"rows": rows, "relayed": relayed, "reviews": reviews})
+        print_json({"rows": rows, "relayed": relayed, "reviews": reviews, "datasets": ledgers})
     elif args.relays_csv:
         cells = ({**row, "receiver": row["name"], "label": _label(row)} for row in relayed)
         header = [key.replace("_", " ") for key in _RELAYED_KEYS]
@@ -192,7 +193,22 @@ def report(args: argparse.Namespace) -> int:
         print_table(columns, shown, nothing=f"{what}{own} has left this site{when}.")
         _print_relayed(relayed, "this site")
         _print_reviews(reviews)
+        print_ledgers(ledgers)
     return 1 if any(row["is_within"] is False for row in rows) else 0
+
+
+def _ledgers(args: argparse.Namespace) -> list[dict[str, Any]]:
+    """The data sets' ledgers, with the accounts that have changed in the period; a budget is always that of all time."""
+    try:
+        ledgers = admin_client(args).get("/1/privacy")["datasets"]
+    except NotFound:  # the agent is of an older release
+        return []
+
+    def is_within(one: dict[str, Any]) -> bool:
+        is_before = args.since is not None and one["last_at"] < args.since.timestamp()
+        return not is_before and (args.until is None or one["first_at"] <= args.until.timestamp())
+
+    return [one | {"accounts": [*filter(is_within, one["accounts"])]} for one in ledgers]
 
 
 def _print_reviews(reviews: Sequence[dict[str, Any]]) -> None:

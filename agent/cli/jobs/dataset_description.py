@@ -14,6 +14,7 @@ from agent.cli.shared.client import Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import abridged, clean, print_json, print_table
 from agent.drivers.system.clock import wall_s
+from agent.foundation.errors import UsageError
 from agent.identity.certificates import key_id
 from agent.training.data_statistics.request import ALL, parse_request, signed_text
 from agent.training.data_statistics.sums import CELL_ROWS_MIN, UNCLEAR
@@ -30,9 +31,19 @@ def describe(args: argparse.Namespace) -> int:
     """Print the statistics; 1 if no site has contributed."""
     classes = dict(args.classes or ())
     types = {column: ",".join(names) for column, names in args.types or ()}
-    named = [*args.columns, *classes, *types]
-    columns = named if args.columns else [ALL]
-    asked = {"dataset": args.dataset, "columns": columns, "classes": classes, "types": types}
+    ranges = {column: [*map(_end_of_range, ends)] for column, ends in args.ranges or ()}
+    named = [*dict.fromkeys((*args.columns, *classes, *types, *ranges))]
+    columns = named if args.columns or (args.epsilon and named) else [ALL]
+    asked: dict[str, Any] = {
+        "dataset": args.dataset,
+        "columns": columns,
+        "classes": classes,
+        "types": types,
+    }
+    if args.epsilon == 0:
+        raise UsageError("--epsilon must be above 0", mend="leave it out for exact statistics")
+    if args.epsilon or ranges:  # older sites refuse these keys
+        asked |= {"epsilon": args.epsilon or 0.0, "ranges": ranges}
     found = ask_statistics(args, asked)
     if args.json:
         print_json(found)
@@ -41,6 +52,15 @@ def describe(args: argparse.Namespace) -> int:
     for note in notes(found, named):
         print(f"atoll: {note}", file=sys.stderr)
     return 0 if found["sites"] else 1
+
+
+def _end_of_range(text: str) -> float | str:
+    """A number, or a date in days since 1970; the request's own check reports any other text."""
+    with suppress(ValueError):
+        return float(text)
+    with suppress(ValueError):
+        return (date.fromisoformat(text) - date(1970, 1, 1)).days
+    return text
 
 
 def ask_statistics(args: argparse.Namespace, asked: Mapping[str, Any]) -> Json:
@@ -90,6 +110,8 @@ def _print(found: Json, *, is_detailed: bool) -> None:
         if lines := [*_remarks(one, len(sites)), *_cells(one, is_detailed=is_detailed)]:
             print(f"\n{clean(name)}", *lines, sep="\n  ")
     print(f"\nWhat would tell of fewer than {CELL_ROWS_MIN} rows is hidden (? in a histogram).")
+    if epsilon := found.get("epsilon"):
+        print(f"All but the rows have noise; each site has charged its ledger epsilon {epsilon:g}.")
     if not is_detailed:
         print("--columns A,B shows the histograms and quantiles of these columns in full.")
     if any(one["kind"] in (TEXT, CLASSES) and not one.get("classes") for one in columns.values()):

@@ -21,6 +21,7 @@ from agent.cli.jobs.metrics_formatting import (
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json, print_table
+from agent.cli.shared.privacy_tables import print_accounts_of_job
 from agent.foundation.errors import Unreachable
 
 RECONNECT_S = 60.0
@@ -104,6 +105,7 @@ def show(args: argparse.Namespace) -> int:
     _print_rounds(answer)
     for line in (*_left_out(answer), *_warnings(answer)):
         print(line)
+    print_accounts_of_job(answer.get("privacy"))
     _print_missing(answer)
     _print_participants(answer["participants"])
     if region := answer.get("region"):
@@ -123,6 +125,8 @@ def show(args: argparse.Namespace) -> int:
 def _settings(answer: dict[str, Any]) -> Iterator[str]:
     if code := answer.get("code"):
         yield f"code: {clean(code[:12])}"
+    if privacy := answer.get("privacy"):
+        yield f"protection: {clean(privacy['protection'])}"
     if start := answer.get("start"):
         yield f"{'only evaluates' if answer['evaluate_only'] else 'starts from'}: {clean(start)}"
     if sampled := answer.get("sites_per_round"):

@@ -111,6 +111,13 @@ def share(text: str) -> float:
     return float(text)
 
 
+def epsilon(text: str) -> float:
+    """An epsilon of differential privacy."""
+    if not re.fullmatch(r"\d{1,5}(\.\d{1,6})?", text):
+        raise argparse.ArgumentTypeError(f"{text!r} is not an epsilon such as 0.5 or 3")
+    return float(text)
+
+
 def temperature(text: str) -> float:
     """How freely a language model chooses its words, from 0 to 2."""
     if not re.fullmatch(r"[0-2](\.\d{1,6})?", text) or float(text) > 2:  # noqa: PLR2004 - as in OpenAI's API

@@ -9,6 +9,7 @@ from typing import Any, Protocol, TypeVar, assert_never
 
 from agent.bundles.error_summary import cause_of, summary_of
 from agent.config.settings import DatasetPart
+from agent.daemon.core.privacy_ledgers import PrivacyLedgers
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.mesh.client import MeshClient, RemoteBlobs
 from agent.drivers.mesh.gossip_transport import GossipSocket
@@ -48,6 +49,7 @@ from agent.site.site_events_and_effects import (
     UnloadModel,
 )
 from agent.site.unreachable_reason_codes import UnreachableReason
+from agent.training.budget.ledger import OverBudget
 from agent.training.trainer_messages import (
     AttemptFailed,
     LocalData,
@@ -110,10 +112,12 @@ class EffectRunner:
         blobs: BlobStore,
         trainers: Trainers,
         datasets: dict[str, DatasetPart],
+        ledgers: PrivacyLedgers,
     ) -> None:
         """``inference`` is set later, because it needs the site's view."""
         self._me, self._gossip, self._mesh = me, gossip, mesh
         self._blobs, self._trainers, self.datasets = blobs, trainers, datasets
+        self.ledgers = ledgers
         self.inference: Serving | None = None
         self.permissions: Callable[[Job], Container[str]] = lambda _: ("code", "data")
         """``Site.permissions``, set later."""
@@ -404,6 +408,9 @@ class EffectRunner:
             base, carried = await self._verified(effect.base), await self._path(effect.carried)
             code = await self._code(the_job)
             seed = int.from_bytes(self._me[:4], "big")
+            await self.ledgers.reserve(
+                the_job, lambda: self._trainers.warm(the_job, self._required_data(the_job), code)
+            )
             trained = await self._trainers.train(
                 the_job, self._required_data(the_job), effect.round, base, seed, carried,
                 lambda said: self._feed(
@@ -414,6 +421,7 @@ class EffectRunner:
                 code, effect.whole_round,
             )  # fmt: skip
             report = await self._trainers.report(the_job)
+            trained = await self.ledgers.pay_for_update(the_job, trained)
             digest, parts = await self._store_update(the_job, trained.update)
             event: job.JobEvent = job.Trained(
                 effect.round,
@@ -428,7 +436,7 @@ class EffectRunner:
             self._stored(digest, *parts)
         except (AtollError, OSError) as error:
             _log.warning("job %s: no update for round %d: %s", the_job.id, effect.round, error)
-            is_final = isinstance(error, TrainingTooLong)
+            is_final = isinstance(error, TrainingTooLong | OverBudget)
             event = job.AttemptEnded(
                 effect.round,
                 str(error),
@@ -447,6 +455,7 @@ class EffectRunner:
             found = await self._trainers.evaluate(
                 effect.regional or effect.job, self._required_data(effect.job), path, code
             )
+            found = await self.ledgers.pay_for_metrics(effect.job, found)
             event = job.Evaluated(effect.parameters, found.metrics, found.counts, found.is_personal)
         except (AtollError, OSError) as error:
             _log.warning("job %s: the result was not evaluated here: %s", effect.job.id, error)
@@ -454,6 +463,9 @@ class EffectRunner:
 
     async def _check(self, effect: job.Check) -> None:
         """Evaluate the exported model on this site's hold-out; ends in ``Checked``."""
+        if effect.job.privacy.epsilon:  # a verdict would tell of the rows without noise
+            self._feed(JobEventReceived(effect.job.id, job.Checked(effect.model, "", "")))
+            return
         try:
             files = await self._verified(effect.parameters), await self._verified(effect.model)
             code = await self._code(effect.job)

@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 from agent.catalog.history import TABLE as FORMER
 from agent.catalog.rollout import RolloutState
 from agent.config.field_validators import split_host_port
+from agent.daemon.core.privacy_ledgers import LOSS_KEY
 from agent.daemon.core.store_queries import read_meta, read_rows
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.store import Store
@@ -67,6 +68,7 @@ async def raise_boot_epoch(store: Store, me: SiteId) -> int:
         writes.append(
             Put("meta", {"key": VOTING_BARRED_KEY, "value": f"{me.hex()} {wall():%Y-%m-%d}"})
         )
+        writes.append(Put("meta", {"key": LOSS_KEY, "value": last + jump}))
         writes.append(Delete("meta", (FINDING,)))
     await store.commit(writes)
     return last + jump
@@ -77,6 +79,7 @@ async def mark_restored(store: Store, me: SiteId, made_at: float) -> None:
 
     ``me`` is barred from voting, and its boot epoch gets beyond any that was used, also by an earlier restoration
     of the same backup: no site starts once a second. Tokens for new sites are deleted, as they may have been used.
+    The privacy ledgers wait for the operator's confirmation.
 
     Args:
         store: of the backup.
@@ -91,6 +94,7 @@ async def mark_restored(store: Store, me: SiteId, made_at: float) -> None:
         [
             Put("meta", {"key": BOOT_EPOCH, "value": epoch}),
             Put("meta", {"key": VOTING_BARRED_KEY, "value": barred}),
+            Put("meta", {"key": LOSS_KEY, "value": epoch}),
             *(Delete("tokens", (one,)) for one in tokens),
         ]
     )

@@ -11,6 +11,7 @@ from agent.daemon.jobs.committees import AdminCommittees
 from agent.daemon.jobs.inclusion_audit import AdminInclusionAudit
 from agent.daemon.jobs.jobs import AdminJobs
 from agent.daemon.jobs.output import AdminJobLog
+from agent.daemon.jobs.privacy_report import ACCOUNT_QUESTION, AdminPrivacy
 from agent.daemon.jobs.results import AdminJobResults
 from agent.daemon.jobs.review_log import ReviewLog
 from agent.daemon.jobs.statistics_collection import AdminStatistics
@@ -34,8 +35,9 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     await core.trainers.tidy([job for job, one in machines.items() if not one.is_over])
     datasets = core.effect_runner.datasets
     results = AdminJobResults(driver, blobs, core.mesh, core.trainers, datasets)
-    jobs = AdminJobs(site, driver, store, blobs, core.mesh, results, core.obstacles)
-    sums = StatisticsContribution(core.settings, driver, audit)
+    privacy = AdminPrivacy(site, core.effect_runner.ledgers, core.questions)
+    jobs = AdminJobs(site, driver, store, blobs, core.mesh, results, core.obstacles, privacy)
+    sums = StatisticsContribution(core.settings, driver, audit, core.effect_runner.ledgers)
     statistics = AdminStatistics(site, core.mesh, sums, lambda: (one for one, _ in core.away()))
     code = AdminCode(driver, core.effect_runner, blobs, core.mesh)
     reviews, review_log = AdminReviews(site, code, core.questions), ReviewLog(site, store, audit)
@@ -60,8 +62,9 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
             *AdminJobLog(driver, core.trainers.logs).routes(),
             *result_routes.routes(results),
             *statistics.routes(),
+            *privacy.routes(),
         ],
-        member_questions={QUESTION: reviews.answer},
+        member_questions={QUESTION: reviews.answer, ACCOUNT_QUESTION: privacy.answer},
         tasks=[review_log.run],
         calls=[sums.wrap],
         reconfigure=[reconfigure, sums.reconfigure],

@@ -32,6 +32,7 @@ from agent.daemon.jobs.metrics import (
 )
 from agent.daemon.jobs.observation import observe
 from agent.daemon.jobs.participants import JobCohorts
+from agent.daemon.jobs.privacy_report import AdminPrivacy
 from agent.daemon.jobs.results import AdminJobResults
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.store import Store
@@ -75,12 +76,12 @@ class AdminJobs:
 
     def __init__(
         self, site: Site, driver: Driver, store: Store, blobs: BlobStore, mesh: MeshClient,
-        results: AdminJobResults, obstacles: Callable[[], Mapping[SiteId, str]],
+        results: AdminJobResults, obstacles: Callable[[], Mapping[SiteId, str]], privacy: AdminPrivacy,
     ) -> None:  # fmt: skip
         """``obstacles`` returns why living members cannot be called from here."""
         self._site, self._driver, self._mesh = site, driver, mesh
         self._store, self._blobs, self._results = store, blobs, results
-        self._name = partial(name_of, site)
+        self._name, self._privacy = partial(name_of, site), privacy
         self._cohorts = JobCohorts(site, mesh, obstacles)
 
     async def jobs(self, age_s: float = LIST_AGE_S) -> list[Json]:
@@ -161,7 +162,7 @@ class AdminJobs:
         until, and its metrics by name}], outliers [name], accuracy and loss (or None), metrics}], region (None, or what this site's region does: id, name, aggregator,
         committee, epoch, round, started_from, alone, activity, waiting_for, participants, election), changes_took_s (the
         last changes of the register from this site, seconds each), final_sites [{name, metrics}] (what each site has
-        found of the last parameters); and what ``watch_job`` says of the result.
+        found of the last parameters), privacy (see ``AdminPrivacy.of_job``); and what ``watch_job`` says of the result.
 
         Raises:
             NotFound: no such job in the catalog.
@@ -169,9 +170,11 @@ class AdminJobs:
         machine = self._site.site_jobs.find(job)
         results = self._results
         await observe(self._driver, [machine], Observed(wants_rounds=True))
-        (participants, waiting_for), vacancy, region = await asyncio.gather(
-            self._cohorts.participants(machine), self._election(machine), self._region(machine)
-        )
+        progress = machine.value and (machine.value.round, machine.value.state)
+        (participants, waiting_for), vacancy, region, privacy = await asyncio.gather(
+            self._cohorts.participants(machine), self._election(machine), self._region(machine),
+            self._privacy.of_job(machine.job, progress),
+        )  # fmt: skip
         rows = (await read_rows(self._store, _LAST_ROUNDS, job, rounds_max))[::-1]
         value = machine.value
         rounds = self._rounds(machine.job, rows, value)
@@ -181,6 +184,7 @@ class AdminJobs:
             "committee_trouble": machine.committee_change.trouble,
             "election": vacancy,
             "region": region,
+            "privacy": privacy,
             "changes_took_s": list(machine.register.took_s),
             "recoveries": 0 if value is None else value.recoveries,
             "sites_per_round": machine.job.sites_per_round or None,
@@ -420,12 +424,13 @@ class AdminJobs:
             start_job = str(raw.pop("start_job", ""))
             spec = parse_job_spec(raw)
             job = await self.draft_job(spec, start_job if JOB_ID.fullmatch(start_job) else "")
+            warnings = self.job_warning(job), await self._privacy.warning(job)
             return answer(
                 {
                     "id": job.id,
                     "committee": [site.hex() for site in job.committee],
                     "body": base64.b64encode(BODIES.pack(job)).decode(),
-                    "warning": self.job_warning(job),
+                    "warning": "; ".join(filter(None, warnings)),
                 }
             )
 

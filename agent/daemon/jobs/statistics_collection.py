@@ -108,7 +108,8 @@ class AdminStatistics:
         return {
             "dataset": request.dataset, "sites": sorted(counted),
             "left_out": [{"site": name, "why": why} for name, why in sorted(left_out)],
-            "labels": sorted(labels - {()}), **await asyncio.to_thread(describe, totals),
+            "labels": sorted(labels - {()}), "epsilon": request.epsilon or None,
+            **await asyncio.to_thread(describe, totals),
         }  # fmt: skip
 
     def _sites(self, request: StatisticsRequest) -> list[Identity]:

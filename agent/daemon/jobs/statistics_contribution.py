@@ -8,6 +8,7 @@ from agent.audit.egress_report import STATISTICS_OF
 from agent.audit.hash_chain import Decision
 from agent.audit.refusals import TEXT_CHARS_MAX, RefusedRequests, decision_about
 from agent.config.settings import DatasetPart, SiteSettings
+from agent.daemon.core.privacy_ledgers import PrivacyLedgers
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.state_machine_driver import Driver
 from agent.drivers.database.audit_log import AuditLog
@@ -41,9 +42,12 @@ _log = logging.getLogger("atoll.statistics")
 class StatisticsContribution:
     """Answers ``StatisticsWanted``."""
 
-    def __init__(self, settings: SiteSettings, driver: Driver, audit: AuditLog) -> None:
+    def __init__(
+        self, settings: SiteSettings, driver: Driver, audit: AuditLog, ledgers: PrivacyLedgers
+    ) -> None:
         """No process starts before a request needs one."""
         self._settings, self._driver, self._site, self._audit = settings, driver, driver.site, audit
+        self._ledgers = ledgers
         self._reading = asyncio.Lock()
         self._sums: dict[str, asyncio.Task[DataSums | SumsFailed]] = {}
         """By the text of their request."""
@@ -119,9 +123,10 @@ class StatisticsContribution:
         self._sums.pop(wanted.request, None)
         if isinstance(sums := reading.result(), SumsFailed):
             return Declined(sums.summary[:REASON_CHARS_MAX])
-        sums = replace(sums, label=bound.residency)
+        sums = replace(await self._ledgers.pay_for_statistics(request, sums), label=bound.residency)
         names = ", ".join(one.name for one in sums.columns)
         purpose = " for a job" if request.is_for_job else ""
+        purpose += f" with epsilon {request.epsilon:g}" if request.epsilon else ""
         subject = f"asked by {who}{purpose}: {sums.rows} rows, {len(sums.columns)} columns: {names}"
         decision = Decision(
             "other", subject[:TEXT_CHARS_MAX], sender, bound.residency, len(REPLIES.pack(sums)), what
@@ -135,6 +140,10 @@ class StatisticsContribution:
             return (
                 f'its operator can allow it with statistics = ["*"] in [datasets.{request.dataset}]'
             )
+        if bound.privacy.secure_sum:
+            return "its data set demands secure sums, and the asking site would see its own numbers"
+        if bound.privacy.epsilon_total and not request.epsilon:
+            return "its data set has a privacy budget; ask with atoll dataset describe --epsilon"
         identities, label = self._site.identities, bound.residency
         identity = self._site.identity if sender == self._site.me else identities.get(sender)
         place = "" if identity is None else identity.claims.jurisdiction

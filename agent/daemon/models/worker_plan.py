@@ -189,7 +189,7 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
         holdouts={
             name: Holdout(
                 one.path,
-                one.models,
+                () if one.privacy.epsilon_total else one.models,  # a verdict has no noise
                 one.query,
                 one.holdout,
                 one.code,

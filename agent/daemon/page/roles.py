@@ -11,6 +11,7 @@ FOR_VIEWERS = frozenset(
         "GET /1/members",
         "GET /1/models",
         "GET /1/jobs",
+        "GET /1/privacy",
         "GET /1/rollouts",
         "GET /1/route/explain",
         "GET /1/upgrade",

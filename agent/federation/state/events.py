@@ -122,7 +122,7 @@ class Evaluated:
     """As in ``Trained``; empty if there are no metrics."""
 
 
-Verdict = Literal["agrees", "differs", "failed"]
+Verdict = Literal["", "agrees", "differs", "failed"]
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@ Sources: Mironov, Talwar and Zhang 2019 (whole orders); Canonne, Kamath and Stei
 """
 
 from functools import lru_cache
-from math import exp, fsum, lgamma, log, log1p, sqrt
+from math import ceil, exp, fsum, lgamma, log, log1p, sqrt
 from typing import Final
 
 from agent.foundation.errors import UsageError
@@ -68,6 +68,11 @@ def epsilon_of(curve: Curve, delta: float) -> float:
         for order, cost in zip(ORDERS, curve, strict=True)
     )
     return max(0.0, min(bounds))
+
+
+def least_epsilon(delta: float) -> float:
+    """The lowest epsilon, in hundredths, that any job can have: the highest order bounds what can be proved."""
+    return ceil(100 * epsilon_of(gaussian(NOISE_MAX / 1e4), delta) + 0.1) / 100
 
 
 @lru_cache(maxsize=CACHED_MAX)

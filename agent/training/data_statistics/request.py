@@ -14,6 +14,7 @@ from agent.bundles.column_kinds import TYPES, column_name
 from agent.foundation.errors import UsageError
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Matches, keys_of, read_table
 from agent.foundation.valid_name_patterns import JURISDICTION, NAME
+from agent.wire.catalog_documents import EPSILON_MAX
 from agent.wire.statistics_messages import (
     COLUMN_CHARS_MAX,
     DESCRIBED_COLUMNS_MAX,
@@ -22,6 +23,10 @@ from agent.wire.statistics_messages import (
 )
 
 ALL: Final = "*"
+NOISY_COLUMNS_MAX: Final = 64
+"""Noise needs the buckets of each, and sites count those of so many."""
+RANGE_MAX: Final = 1e18
+"""Within the buckets."""
 NO_CLASSES: Final = ("", "*")
 """In a job's ``classes`` they stand for missing values and for all others, which are counted anyway."""
 IS_COLUMN_OR_STAR: Final = Matches(
@@ -52,6 +57,10 @@ class StatisticsRequest:
     """Id of the site that collects the sums, in hexadecimal; no other can use the signature."""
     at: Annotated[float, Between(0, 1e11)] = 0.0
     """Unix time of the signature."""
+    epsilon: Annotated[float, Between(0.0, EPSILON_MAX)] = 0.0
+    """Each site adds noise for it (``agent.training.budget.noisy_counts``); 0: the sums are exact."""
+    ranges: Annotated[dict[str, Any], LengthLimit(NOISY_COLUMNS_MAX)] = field(default_factory=dict)
+    """For noise: the lowest and the highest value that counts, by column; dates are days since 1970."""
 
     def listed_classes(self) -> dict[str, list[str]]:
         """The classes to count, by the name that the table has for their column."""
@@ -100,3 +109,17 @@ def _problems(request: StatisticsRequest) -> Iterator[str]:
     for column, name in request.types.items():
         if name not in TYPES:
             yield f"the type of {column!r:.80} must be one of {', '.join(TYPES)}"
+    yield from _problems_of_noise(request)
+
+
+def _problems_of_noise(request: StatisticsRequest) -> Iterator[str]:
+    if request.ranges and not request.epsilon:
+        yield "ranges do nothing without epsilon"
+    if request.epsilon and (ALL in request.columns or len(request.columns) > NOISY_COLUMNS_MAX):
+        yield f"with epsilon it must name 1 to {NOISY_COLUMNS_MAX} columns, because each adds to the noise of all"
+    for column, ends in request.ranges.items():
+        is_pair = isinstance(ends, list) and len(ends) == len(("low", "high"))
+        are_numbers = is_pair and all(type(one) in (int, float) for one in ends)
+        is_within = are_numbers and -RANGE_MAX <= ends[0] < ends[1] <= RANGE_MAX
+        if not (is_within and ends[1] - ends[0] > 1 / RANGE_MAX):
+            yield f"the range of {column!r:.80} must be two numbers, the lower one first"

@@ -1,7 +1,8 @@
 // Data sets: the statistics of one over all sites, with a plot for each column. Sites are asked only at a click, because each
-// reads its data and writes to its audit log.
+// reads its data and writes to its audit log. Below are the privacy ledgers of this site.
 
 import { element, explanation, plural, setFacts, setText, svg, table } from "./elements.js";
+import { ledgerPanel } from "./privacy.js";
 import { shareBar } from "./plots.js";
 
 const HIDDEN = "hidden";
@@ -53,8 +54,10 @@ export function mount(root, site) {
     element("span", { class: "choose" }, element("label", { for: columns.id }, "Columns"), columns),
     button,
   );
-  root.append(element("div", { class: "stack" }, element("section", { class: "panel stack" }, form, state, problem), result));
+  const ledgers = ledgerPanel(site.name);
+  root.append(element("div", { class: "stack" }, element("section", { class: "panel stack" }, form, state, problem), result, ledgers.element));
   site.onItem((item) => (name.value = item));
+  return site.follow("/1/privacy", (answer) => answer && ledgers.update(answer.datasets));
 }
 
 const parts = (text) => text.split(",").map((one) => one.trim()).filter(Boolean);

@@ -2,6 +2,7 @@
 
 import { badge, byName, duration, element, explanation, mountItems, number, offer, percent, setFacts, setText, svg, table } from "./elements.js";
 import { lineChart, shareBar } from "./plots.js";
+import { accountsPanel } from "./privacy.js";
 
 const KINDS = { running: "good", finished: "good", waiting: "off", paused: "warning", cancelled: "off", failed: "bad" };
 const DOING = {
@@ -70,6 +71,7 @@ function showJob(place, site, id) {
   const facts = element("p", { class: "hint" });
   const problem = element("p", { class: "problem", role: "alert" });
   const warnings = element("section", { class: "panel data-warnings", hidden: true });
+  const accounts = accountsPanel();
   const now = element("dl", { class: "facts" });
   const progress = element("div", { class: "progress" });
   const cancel = element("button", { type: "button", class: "danger for-admins", hidden: true, onclick: () => cancelJob(site, id) }, "Cancel");
@@ -108,6 +110,7 @@ function showJob(place, site, id) {
       sites.element,
       element("p", { class: "hint" }, "One mark per round. Filled: counted. Pale: counted late. Outlined: left out. Grey: did not take part."),
     ),
+    accounts.element,
   );
   let job = null;
   for (const control of [which, whose]) control.addEventListener("change", drawCurve);
@@ -131,6 +134,8 @@ function showJob(place, site, id) {
       [isOver ? "End" : "Waiting for", (job.waiting_for || job.reason).replace(/^waiting for /, "") || ENDS[job.state] || "nothing"],
       ["Committee", job.committee.join(", ")],
     ];
+    told.push(["Protection", job.privacy.protection]);
+    accounts.update(job.privacy);
     if (job.sites_per_round) told.push(["Sites per round", `${job.sites_per_round}, drawn at random`]);
     if (job.start) told.push([job.evaluate_only ? "Only evaluates" : "Starts from", job.start]);
     if (job.patience && job.best) told.push(["Early stopping", `after ${job.patience} rounds without progress; the result is the best round, ${job.best.round}`]);

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Coroutine
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
 
@@ -10,6 +11,7 @@ import pytest
 from agent.config.settings import DatasetPart
 from agent.daemon.core.effect_runner import SMALL_BLOB_BYTES_MAX, EffectRunner
 from agent.drivers.blobs.blob_store import BlobStore
+from agent.drivers.training.processes import TrainingResult
 from agent.federation.state import events as job
 from agent.foundation.errors import OutcomeUnknown, StoreFault, Unreachable
 from agent.foundation.ids import Digest, SiteId
@@ -28,8 +30,10 @@ from agent.site.site_events_and_effects import (
     SiteEvent,
 )
 from agent.training.trainer_messages import AttemptFailed, UpdatesRejected
+from agent.wire.catalog_documents import Privacy
 from agent.wire.membership_records import Endpoint
 from agent.wire.mesh_calls import Done, Have, Reply, Summand
+from tests.unit.daemon.played_ledgers import PlayedStore, played_ledgers
 from tests.unit.daemon.sites_for_outside import JOB
 
 SITE, WHERE = SiteId(b"\1" * 32), Endpoint("127.0.0.1", 1, 2)
@@ -77,10 +81,11 @@ class Rig:
         self.mesh, self.trainers = Mesh(), Trainers(folder)
         self.blobs = BlobStore(folder / "blobs", reserve_bytes=0)
         self.events: list[SiteEvent] = []
+        self.store = PlayedStore()
         self.tasks: set[asyncio.Task[Any]] = set()
         self.effect_runner = EffectRunner(
             me=SITE, gossip=cast("Any", None), mesh=cast("Any", self.mesh), blobs=self.blobs,
-            trainers=cast("Any", self.trainers), datasets={"d": DatasetPart(folder)},
+            trainers=cast("Any", self.trainers), datasets={"d": DatasetPart(folder)}, ledgers=played_ledgers({}, self.store),
         )  # fmt: skip
         self.held: set[Digest] = set()
         self.effect_runner.connect(self.events.append, self._spawn, self.held)
@@ -252,3 +257,27 @@ async def test_watchers_are_told_until_they_go(rig: Rig) -> None:
     stop()
     rig.effect_runner.perform(job.Progressed())
     assert seen == [1]
+
+
+async def test_an_update_is_neither_stored_nor_offered_before_its_charge_is_on_disk(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    private = replace(JOB, dataset="d", privacy=Privacy(epsilon=3.0, unit="site"))
+
+    async def train(*_: object) -> TrainingResult:
+        rig.store.is_full = True
+        return TrainingResult(rig.trainers.file, 1, ())
+
+    monkeypatch.setattr(rig.trainers, "train", train)
+    base = await rig.blobs.put_bytes(b"base")
+    rig.effect_runner.perform(job.Train(private, 1, base, None))
+    (ended,) = await rig.settled()
+    assert "the disk is full" in ended.event.reason
+    assert list(rig.blobs.list()) == [base]
+
+
+async def test_a_job_with_epsilon_gets_no_verdict_on_its_export(rig: Rig) -> None:
+    rig.effect_runner.perform(
+        job.Check(replace(JOB, privacy=Privacy(epsilon=3.0)), MISSING, MISSING)
+    )
+    assert await rig.settled() == [JobEventReceived(JOB.id, job.Checked(MISSING, ""))]

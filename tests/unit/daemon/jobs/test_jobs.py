@@ -29,7 +29,7 @@ def test_a_watcher_is_told_of_each_round_and_of_a_wait_that_lasts(
     monkeypatch.setattr(jobs, "underway", lambda *_: {"trained": None})
     monkeypatch.setattr(jobs, "observe", AsyncMock())
     driver, now = Driver(), {"round": 0, "reason": "", "activity": ""}
-    operations = AdminJobs(driver.site, driver, None, None, None, None, dict)  # type: ignore[arg-type]
+    operations = AdminJobs(driver.site, driver, None, None, None, None, dict, None)  # type: ignore[arg-type]
     monkeypatch.setattr(operations, "_watched_state", lambda *_: dict(now))
 
     async def run() -> list[Any]:

@@ -16,10 +16,12 @@ from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import StoreFault
 from agent.identity.certificates import key_id
 from agent.training.data_statistics.request import signed_text
+from agent.training.privacy_floor import PrivacyFloor
 from agent.wire.catalog_documents import Submitter
 from agent.wire.mesh_calls import Declined
 from agent.wire.residency_matching import Group
 from agent.wire.statistics_messages import DataSums, NoSumsYet, StatisticsWanted
+from tests.unit.daemon.played_ledgers import played_ledgers
 
 ME, KEY = bytes(32), Ed25519PrivateKey.from_private_bytes(bytes(32))
 
@@ -43,7 +45,10 @@ class PlayedSite:
         bound = DatasetPart(Path("/d"), residency=("EU",), statistics=("*",))
         settings = SimpleNamespace(datasets={"d": bound}, training=TrainingPart())
         driver = SimpleNamespace(site=site, spawn=asyncio.create_task)
-        self.contribution = StatisticsContribution(settings, driver, self)
+        self.contribution = StatisticsContribution(
+            settings, driver, self, played_ledgers(settings.datasets)
+        )
+        self.datasets = settings.datasets
         self.answer = self.contribution.answer
 
     async def read(self, _: object) -> DataSums:
@@ -122,3 +127,15 @@ async def test_a_changed_request_and_a_removed_submitter_are_refused(site: Playe
     site.submitters = [replace(site.submitters[0], is_active=False)]
     assert "not signed" in (await site.answer(ME, signed)).reason
     assert site.reads == 0
+
+
+async def test_a_budget_allows_only_statistics_with_noise_and_only_until_it_is_spent(
+    site: PlayedSite,
+) -> None:
+    site.datasets["d"] = replace(site.datasets["d"], privacy=PrivacyFloor(epsilon_total=1.5))
+    assert "ask with atoll dataset describe --epsilon" in (await site.answer(ME, wanted())).reason
+    again = wanted(columns=["ward"], epsilon=1.0)  # the same signature pays each time
+    answers = [await site.answer(ME, again) for _ in range(3)]
+    assert [type(one) for one in answers] == [DataSums, DataSums, Declined]
+    assert "its budget is 1.5" in answers[2].reason
+    assert len(site.entries) == 2

@@ -1,0 +1,67 @@
+"""Prints what has left data sets, under which protection, and the budget that remains."""
+
+from collections.abc import Iterator, Sequence
+
+from agent.cli.shared.client import Json
+from agent.cli.shared.output import clean, print_table, utc
+
+
+def print_ledgers(ledgers: Sequence[Json]) -> None:
+    """Print this site's ledgers, without those that have nothing to say."""
+    for one in ledgers:
+        if not (one["accounts"] or one["epsilon_total"] or one["unknown_jobs"]):
+            continue
+        print("", *budget_lines(one), sep="\n")
+        rows = [
+            (row["name"], row["protection"], row["updates"], row["evaluations"], row["answers"],
+             _epsilon(row["epsilon"]), utc(row["last_at"]))
+            for row in one["accounts"]
+        ]  # fmt: skip
+        columns = ("job", "protection", "updates", "evaluations", "statistics", "epsilon", "last")
+        print_table(columns, rows, nothing="Its ledger has no release to show.")
+
+
+def budget_lines(ledger: Json) -> Iterator[str]:
+    """A data set's budget, and why it may not be the whole truth."""
+    name, total = clean(ledger["dataset"]), ledger["epsilon_total"]
+    parts = [] if total else ["no budget"]
+    if total or ledger["with_reserved"]:
+        of = f" of {total:g}" if total else ""
+        parts.append(f"epsilon {ledger['spent']:.2f}{of} spent (delta {ledger['delta']:g})")
+    if ledger["with_reserved"] > ledger["spent"]:
+        parts.append(f"{ledger['with_reserved']:.2f} once the open jobs are done")
+    if total:
+        parts.append(f"room for a job with about {ledger['room']:.2f}")
+    yield f"Data set {name}: {'; '.join(parts)}"
+    if ledger["has_exact"] and (total or ledger["spent"]):
+        yield "NOT COVERED: something has also left it without noise, and no epsilon bounds that"
+    if ledger["is_in_doubt"]:
+        yield "NOT CONFIRMED: this site was restored, copied or damaged, so the ledger may lack releases"
+        for one in ledger["unknown_jobs"]:
+            yield f"  it may lack some of {clean(one['job'])}: {clean(one['protection'])}"
+        yield f"  nothing with epsilon leaves until you run: atoll dataset confirm {name} --spent EPSILON"
+
+
+def print_accounts_of_job(privacy: Json | None) -> None:
+    """Print what each site has given a protected job; agents of older versions report nothing."""
+    if privacy is None or not (privacy["epsilon"] or privacy["secure_sum"]):
+        return
+    rows = [
+        (one["name"], one["updates"], one["evaluations"], _epsilon(one["epsilon"]) if privacy["epsilon"] else "no noise",
+         *_budget(one))
+        for one in privacy["sites"]
+    ]  # fmt: skip
+    columns = ("left site", "updates", "evaluations", "epsilon", "data set's budget", "room for")
+    print_table(columns, rows, nothing="No site with the data set has told of its ledger.")
+
+
+def _budget(site: Json) -> tuple[str, str]:
+    total = site["epsilon_total"]
+    spent = f"{_epsilon(site['spent'])} of {total:g} spent" if total else "none"
+    return spent, "not confirmed" if site["is_in_doubt"] else _epsilon(
+        site["room"]
+    ) if total else "-"
+
+
+def _epsilon(value: float | None) -> str:
+    return "no noise" if value is None else f"{value:.2f}"

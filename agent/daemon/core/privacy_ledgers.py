@@ -1,0 +1,214 @@
+"""Keeps the ledgers of this site's data sets on disk. Updates, metrics and statistics pass here before they may leave.
+
+Rule: the charge is on disk before the caller gets what it has paid for. A site that is killed in between has paid for
+nothing, but has never given anything for free.
+"""
+
+import asyncio
+import logging
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import replace
+from random import Random
+from typing import Any
+
+from agent.config.settings import DatasetPart
+from agent.daemon.core.store_queries import read_meta, read_rows
+from agent.drivers.database.store import Store
+from agent.drivers.system.clock import wall_s
+from agent.drivers.training.processes import TrainingResult
+from agent.foundation.database_write_requests import Delete, Put, Write
+from agent.foundation.errors import Malformed, StoreFault
+from agent.foundation.ids import JobId
+from agent.site.jobs import SiteJobs
+from agent.site.restored_state import VOTING_BARRED_KEY
+from agent.training.budget.accountant import gaussian, noise_for
+from agent.training.budget.ledger import Account, Ledger, OverBudget
+from agent.training.budget.noisy_counts import has_counts, noisy_evaluation, noisy_sums
+from agent.training.budget.plan import metrics_noise, plan_for
+from agent.training.data_statistics.request import StatisticsRequest
+from agent.training.privacy_floor import PrivacyFloor
+from agent.training.trainer_messages import EvaluateReply
+from agent.wire.catalog_documents import Job
+from agent.wire.messagepack_codec import pack, unpack
+from agent.wire.statistics_messages import DataSums
+
+ACCOUNT_KEY = "privacy_account "
+"""Start of the key of each ``meta`` row with an ``Account``; the data set, a blank and the account's name follow."""
+LOSS_KEY = "privacy_loss"
+"""The ``meta`` row that gets a new value whenever the database may have lost rows."""
+CONFIRMED_KEY = "privacy_confirmed "
+"""Start of the key of the row that says for which loss the operator has confirmed a ledger; the data set follows."""
+
+_log = logging.getLogger("atoll.privacy")
+
+
+class PrivacyLedgers:
+    """The ledgers of all data sets, by their names in the settings."""
+
+    def __init__(
+        self, store: Store, jobs: SiteJobs, datasets: Mapping[str, DatasetPart], rng: Random
+    ) -> None:
+        """``datasets`` is kept up to date by its owner. ``rng`` draws noise, so it must be the system's."""
+        self._store, self._jobs, self._datasets, self._rng = store, jobs, datasets, rng
+        self._accounts: defaultdict[str, dict[str, Account]] = defaultdict(dict)
+        self._stored_loss, self._barred_because = "", jobs.barred_because
+        self._confirmed: dict[str, str] = {}
+        self._changing = asyncio.Lock()
+
+    async def load(self) -> None:
+        """Read the accounts."""
+        # What bars a site from voting is also a past that it does not know.
+        marks = [await read_meta(self._store, one) for one in (LOSS_KEY, VOTING_BARRED_KEY)]
+        for rest, value in await self._rows(ACCOUNT_KEY):
+            try:
+                account = unpack(Account, value)
+            except Malformed as error:
+                _log.warning("the account %s cannot be read: %s", rest, error)
+                marks.append(rest)
+            else:
+                self._accounts[rest.partition(" ")[0]][account.name] = account
+        self._stored_loss = " ".join(str(one) for one in marks if one)
+        self._confirmed = dict(await self._rows(CONFIRMED_KEY))
+        for name, bound in self._datasets.items():
+            if bound.privacy.epsilon_total and self.ledger(name).is_in_doubt:
+                _log.warning("the ledger of %s may be out of date; see atoll audit report", name)
+
+    @property
+    def _loss(self) -> str:
+        """Names the last event by which releases may be unknown here, also a copy that runs now; empty: there was none."""
+        is_copied = self._jobs.barred_because != self._barred_because
+        return self._stored_loss + " copied" * is_copied
+
+    async def _rows(self, start: str) -> list[tuple[str, Any]]:
+        query = "SELECT key, value FROM meta WHERE key GLOB ? ORDER BY key"
+        rows = await read_rows(self._store, query, f"{start}*")
+        return [(row["key"].removeprefix(start), row["value"]) for row in rows]
+
+    def names(self) -> list[str]:
+        """The data sets that are bound, or have an account."""
+        return sorted({*self._datasets, *self._accounts})
+
+    def ledger(self, dataset: str) -> Ledger:
+        """The ledger as it is now."""
+        bound = self._datasets.get(dataset)
+        return Ledger(
+            dataset, self._accounts.get(dataset, {}), PrivacyFloor() if bound is None else bound.privacy,
+            self._is_open, wall_s(), self._confirmed.get(dataset, "") != self._loss,
+        )  # fmt: skip
+
+    def _is_open(self, job: str) -> bool:
+        machine = self._jobs.machines.get(JobId(job))
+        return machine is not None and not machine.is_over
+
+    async def reserve(self, job: Job, rows: Callable[[], Awaitable[int]]) -> None:
+        """Before a round: make sure that the job can pay for all its remaining ones. ``rows`` counts those to train on.
+
+        Raises:
+            OverBudget: it cannot.
+        """
+        if not job.privacy.epsilon:
+            return
+        job = self._jobs.whole_of(job)
+        count = await rows() if job.privacy.unit == "record" else 0
+        plan = await asyncio.to_thread(plan_for, job, count)
+        await self._change(job.dataset, lambda ledger: [ledger.reserve(job, plan)])
+
+    async def pay_for_update(self, job: Job, trained: TrainingResult) -> TrainingResult:
+        """Charge an update and its metrics; return what may leave.
+
+        Raises:
+            OverBudget: nothing may.
+            StoreFault: the charge is not on disk.
+        """
+        job = self._jobs.whole_of(job)
+        if not job.privacy.epsilon:
+            await self._note_exact(job.dataset, job, updates=1, evaluations=1)
+            return trained
+        plan = await asyncio.to_thread(plan_for, job, trained.samples)
+        await self._change(job.dataset, lambda ledger: [ledger.charge_update(job, plan)])
+        found = await self.pay_for_metrics(job, EvaluateReply(trained.metrics, trained.counts))
+        return replace(trained, metrics=found.metrics, counts=found.counts)
+
+    async def pay_for_metrics(self, job: Job, found: EvaluateReply) -> EvaluateReply:
+        """Charge an evaluation; return what may leave, which is nothing if it cannot be paid for.
+
+        Raises:
+            StoreFault: the charge is not on disk.
+        """
+        job = self._jobs.whole_of(job)
+        if not job.privacy.epsilon:
+            await self._note_exact(job.dataset, job, evaluations=1)
+            return found
+        deviation, held_out = metrics_noise(job), int(dict(found.metrics).get("holdout", 0))
+        if not deviation or found.counts is None or not has_counts(found.counts, held_out):
+            return EvaluateReply(())
+        try:
+            await self._change(job.dataset, lambda ledger: [ledger.charge_evaluation(job)])
+        except OverBudget as error:
+            _log.warning("job %s: no metrics leave: %s", job.id, error)
+            return EvaluateReply(())
+        return noisy_evaluation(found.counts, deviation, self._rng)
+
+    async def pay_for_statistics(self, request: StatisticsRequest, sums: DataSums) -> DataSums:
+        """Charge one answer; return what may leave.
+
+        Raises:
+            UsageError: nothing may.
+            StoreFault: the charge is not on disk.
+        """
+        if not request.epsilon:
+            await self._note_exact(request.dataset, None)
+            return sums
+        noise = noise_for(request.epsilon, self.ledger(request.dataset).floor.delta)
+        noisy = await asyncio.to_thread(noisy_sums, sums, request, noise, self._rng)
+        await self._change(request.dataset, lambda one: [one.charge_statistics(gaussian(noise))])
+        return noisy
+
+    async def confirm(self, dataset: str, spent: float) -> None:
+        """Take the operator's word for the epsilon that was ``spent``; see ``Ledger.confirm``."""
+
+        def confirmed(ledger: Ledger) -> list[Account]:
+            known = self.jobs_with_epsilon(dataset) if ledger.is_in_doubt else []
+            return ledger.confirm(spent, [one for one in known if self._is_open(one.id)])
+
+        row = Put("meta", {"key": CONFIRMED_KEY + dataset, "value": (loss := self._loss)})
+        await self._change(dataset, confirmed, (row,))
+        self._confirmed[dataset] = loss
+        _log.warning("the operator confirms that %s has spent epsilon %g", dataset, spent)
+
+    def jobs_with_epsilon(self, dataset: str) -> list[Job]:
+        """Those of the catalog that name the data set, whether or not they have run here."""
+        jobs = (one.job for one in self._jobs.machines.values())
+        private = (one for one in jobs if one.dataset == dataset and one.privacy.epsilon)
+        return [one for one in private if self._jobs.is_whole(one.id)]
+
+    async def _note_exact(self, dataset: str, job: Job | None, **counts: int) -> None:
+        """Count a release without noise. No promise depends on the count, so a full disk does not stop it."""
+        if self.ledger(dataset).floor.epsilon_total:  # set while the work was under way
+            raise OverBudget(f"nothing leaves data set '{dataset}' without noise")
+        try:
+            await self._change(dataset, lambda ledger: [ledger.note_exact(job, **counts)])
+        except StoreFault as error:
+            _log.warning("the ledger of %s lacks a release without noise: %s", dataset, error)
+
+    async def _change(
+        self, dataset: str, decide: Callable[[Ledger], list[Account]], more: Sequence[Write] = ()
+    ) -> None:
+        """Store the accounts that ``decide`` returns; the next decision waits for that."""
+        async with self._changing:
+            ledger, start = self.ledger(dataset), f"{ACCOUNT_KEY}{dataset} "
+            changed = {one.name: one for one in decide(ledger)}
+            accounts, writes = ledger.accounts | changed, [*more]
+            if (merged := replace(ledger, accounts=accounts).merged()) is not None:
+                gone, into = merged
+                del accounts[gone]
+                changed.pop(gone, None)
+                accounts[into.name] = changed[into.name] = into
+                writes.append(Delete("meta", (start + gone,)))
+            writes += (
+                Put("meta", {"key": start + name, "value": pack(one)})
+                for name, one in changed.items()
+            )
+            await self._store.commit(writes)
+            self._accounts[dataset] = accounts

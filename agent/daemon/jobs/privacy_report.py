@@ -1,0 +1,186 @@
+"""Tells what has left each data set, under which protection, and how much of its budget remains.
+
+======  ====================  ==========================================================================
+GET     /1/privacy            ``{"datasets": [...]}``: this site's ledgers, as ``ledgers`` describes them
+POST    /1/privacy/confirm    ``{"dataset", "spent"}`` -> that data set's ledger
+======  ====================  ==========================================================================
+
+Every member may ask a site for one job's account and that data set's budget. They follow from the jobs and the numbers of rows.
+"""
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import asdict
+from typing import Any, cast
+
+import orjson
+from aiohttp import web
+
+from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.many_sites import ask_sites
+from agent.daemon.core.privacy_ledgers import PrivacyLedgers
+from agent.daemon.core.site_names import name_of
+from agent.daemon.core.site_questions import SiteQuestions
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.errors import AtollError, NotFound, UsageError
+from agent.site.site import Site
+from agent.training.budget.accountant import epsilon_of, times
+from agent.training.budget.ledger import Account, Ledger, protection_of
+from agent.training.budget.plan import plan_for
+from agent.wire.catalog_documents import EPSILON_MAX, Job
+
+ACCOUNT_QUESTION = "privacy-account"
+ASKED_MAX = 64
+"""Sites that are asked about a job, all at once: a screen has no room for more."""
+ASK_S = 2.0
+"""A person is waiting."""
+FRESH_S = 10.0
+"""The answers about a job are used again for so long within a round, because the web UI asks every second."""
+NAMED_MAX = 3
+SPENT_MAX = 100 * EPSILON_MAX
+_NUMBERS = ("updates", "evaluations", "epsilon", "epsilon_total", "spent", "room")
+
+
+class AdminPrivacy:
+    """Reports this site's ledgers, and asks other sites for theirs."""
+
+    def __init__(self, site: Site, ledgers: PrivacyLedgers, questions: SiteQuestions) -> None:
+        """Keeps the answers about one job only."""
+        self._site, self._ledgers, self._questions = site, ledgers, questions
+        self._last: tuple[object, float, list[Json]] = (None, 0.0, [])
+
+    def ledgers(self) -> list[Json]:
+        """Each data set's ledger.
+
+        Keys: dataset, epsilon_total (None: no budget), delta, spent (epsilon of all that has left with noise), with_reserved
+        (the same once the open jobs are done), room (about the largest epsilon of one more job; None: no budget), has_exact
+        (something has left without noise), is_in_doubt, unknown_jobs [{job, protection}] (while in doubt: jobs with epsilon
+        that may have had more than their accounts say), accounts [{name, protection, updates, evaluations, answers, epsilon
+        (None: no noise), first_at, last_at}].
+        """
+        return [self._described(self._ledgers.ledger(one)) for one in self._ledgers.names()]
+
+    def _described(self, ledger: Ledger) -> Json:
+        accounts = sorted(ledger.accounts.values(), key=lambda one: one.first_s)
+        made = {one.name: one.updates for one in accounts}
+        jobs = self._ledgers.jobs_with_epsilon(ledger.dataset) if ledger.is_in_doubt else []
+        return {
+            **_budget(ledger),
+            "unknown_jobs": [
+                {"job": one.id, "protection": protection_of(one.privacy)}
+                for one in jobs
+                if made.get(one.id, 0) < one.rounds
+            ],
+            "accounts": [_account(one, ledger) for one in accounts],
+        }
+
+    async def answer(self, arguments: Mapping[str, Any], _: str) -> Json:
+        """The budget of ``dataset`` and the account of ``job``; empty if the data set is not known here."""
+        dataset = str(arguments.get("dataset"))
+        if dataset not in self._ledgers.names():
+            return {}
+        ledger = self._ledgers.ledger(dataset)
+        account = ledger.accounts.get(str(arguments.get("job")), Account("", "", 0.0, 0.0))
+        known = _budget(ledger) | _account(account, ledger)
+        return {key: known[key] for key in (*_NUMBERS, "is_in_doubt")}
+
+    async def of_job(self, job: Job, progress: object) -> Json:
+        """What ``atoll job show`` says; ``progress`` changes whenever the sites may have new answers.
+
+        Keys: those of ``[privacy]``, protection, and sites [{name, updates, evaluations, epsilon, and of the data set
+        epsilon_total, spent, room, is_in_doubt}]. Only for a job with a protection are other sites asked.
+        """
+        about, asked_at, sites = self._last
+        if about != (job.id, progress) or monotonic_s() - asked_at >= FRESH_S:
+            sites = await self._sites(job)
+            if job.privacy.epsilon or job.privacy.secure_sum:
+                self._last = (job.id, progress), monotonic_s(), sites
+        keys = {key: one for key, one in asdict(job.privacy).items() if key != "rounds"}
+        return {**keys, "protection": protection_of(job.privacy), "sites": sites}
+
+    async def warning(self, job: Job) -> str:
+        """For the author of a new job: the sites whose budget it would exceed; empty if none is known."""
+        if not (wanted := job.privacy.epsilon):
+            return ""
+        if job.privacy.unit == "site":  # budgets are those of a record
+            wanted = epsilon_of(times(plan_for(job, 0).cost, job.rounds), job.privacy.delta)
+        short = [
+            one["name"]
+            + (" (not confirmed)" if one["is_in_doubt"] else f" (room for {one['room']:.2f})")
+            for one in await self._sites(job)
+            if one["is_in_doubt"] or (one["room"] is not None and one["room"] < round(wanted, 2))
+        ]
+        more = f" and {len(short) - NAMED_MAX} more" if len(short) > NAMED_MAX else ""
+        where = f"{', '.join(short[:NAMED_MAX])}{more}"
+        what = f"the job costs a record epsilon {wanted:.2f}, and data set '{job.dataset}' lacks the budget"
+        return f"{what} at {where}; such a site takes no part" if short else ""
+
+    async def _sites(self, job: Job) -> list[Json]:
+        """The answers of the living sites that have the job's data set."""
+        site, found = self._site, []
+        is_protected = job.privacy.epsilon or job.privacy.secure_sum
+        members = site.swim.members().values() if is_protected else ()
+        alive = (one.site for one in members if one.state == "alive")
+        others = sorted(name_of(site, one) for one in alive if site.site_jobs.may_hold(job, one))
+        arguments = orjson.dumps({"dataset": job.dataset, "job": job.id})
+
+        async def ask(name: str) -> Json:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(ASK_S):
+                    return await self._questions.ask(name, ACCOUNT_QUESTION, arguments)
+            return {}
+
+        async def heard(name: str, told: Json | AtollError) -> None:
+            if isinstance(told, dict) and told:
+                numbers = {key: _number(told.get(key)) for key in _NUMBERS}
+                found.append(
+                    {"name": name, **numbers, "is_in_doubt": told.get("is_in_doubt") is True}
+                )
+
+        await ask_sites([name_of(site, site.me), *others][:ASKED_MAX], ask, heard, ASKED_MAX)
+        return sorted(found, key=lambda one: one["name"])
+
+    def routes(self) -> list[web.RouteDef]:
+        """Routes of the admin API, for ``AdminServer.start``."""
+
+        async def ledgers(_: web.Request) -> web.Response:
+            return answer({"datasets": self.ledgers()})
+
+        async def confirm(request: web.Request) -> web.Response:
+            body = await read_object(request, ("dataset", "spent"))
+            dataset, spent = str(body.get("dataset")), _number(body.get("spent"))
+            if dataset not in self._ledgers.names():
+                raise NotFound(f"this site has no data set {dataset!r:.80}")
+            if spent is None or not 0 <= spent <= SPENT_MAX:
+                raise UsageError(f"spent: expected an epsilon from 0 to {SPENT_MAX:g}")
+            await self._ledgers.confirm(dataset, spent)
+            return answer(self._described(self._ledgers.ledger(dataset)))
+
+        return [web.get("/1/privacy", ledgers), web.post("/1/privacy/confirm", confirm)]
+
+
+def _budget(ledger: Ledger) -> Json:
+    total, delta = ledger.floor.epsilon_total, ledger.floor.delta
+    return {
+        "dataset": ledger.dataset, "epsilon_total": total or None, "delta": delta,
+        "spent": round(epsilon_of(ledger.spent(), delta), 2),
+        "with_reserved": round(epsilon_of(ledger.committed(), delta), 2),
+        "room": round(ledger.room(), 2) if total else None, "is_in_doubt": ledger.is_in_doubt,
+        "has_exact": any(one.is_exact for one in ledger.accounts.values()),
+    }  # fmt: skip
+
+
+def _account(account: Account, ledger: Ledger) -> Json:
+    return {
+        "name": account.name, "protection": account.protection, "updates": account.updates,
+        "evaluations": account.evaluations, "answers": account.answers,
+        "epsilon": None if account.is_exact else round(epsilon_of(account.spent, ledger.floor.delta), 2),
+        "first_at": account.first_s, "last_at": account.last_s,
+    }  # fmt: skip
+
+
+def _number(value: object) -> float | None:
+    """Another site may answer anything."""
+    is_number = isinstance(value, int | float) and not isinstance(value, bool)
+    return cast("float", value) if is_number else None

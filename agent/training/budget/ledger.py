@@ -1,0 +1,240 @@
+"""A data set's ledger: what each job has taken out of it, and whether more may leave.
+
+All costs are those of one record. A job first *reserves* what its remaining rounds will cost, so that it is refused before
+its first round and not halfway. Each release is then *charged*, and nothing is ever refunded. What a job has reserved is
+free again when the job is over.
+
+The methods return the changed account and change nothing, because it counts only once it is on disk.
+"""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, replace
+from math import log, log1p
+from typing import Annotated, Final
+
+from agent.foundation.errors import UsageError
+from agent.training.budget.accountant import (
+    NOTHING,
+    ORDERS,
+    Curve,
+    add,
+    epsilon_of,
+    gaussian,
+    noise_for,
+    times,
+)
+from agent.training.budget.plan import Plan, metrics_cost, rounds_of
+from agent.training.privacy_floor import PrivacyFloor
+from agent.training.trainer_messages import AttemptFailed
+from agent.wire.catalog_documents import Job, Privacy
+from agent.wire.membership_records import Counter
+from agent.wire.messagepack_codec import AtMost
+
+STATISTICS, EXACT_STATISTICS = "(statistics)", "(exact statistics)"
+EARLIER, EARLIER_EXACT = "(earlier jobs)", "(earlier jobs without noise)"
+CORRECTION: Final = "(operator's correction)"
+"""Names of accounts that are no job's; no id has brackets."""
+ACCOUNTS_MAX: Final = 500
+"""As many as the jobs that a site keeps by default; older ones are merged."""
+TOLERANCE: Final = 1 + 1e-9
+"""A sum of rounds may differ from their product in the last bits."""
+
+Costs = Annotated[tuple[float, ...], AtMost(len(ORDERS))]
+Text = Annotated[str, AtMost(200)]
+
+
+class OverBudget(AttemptFailed):
+    """A release would break a promise; other sites may see the text."""
+
+    def __init__(self, what: str) -> None:
+        """Another attempt does not help."""
+        super().__init__(what, summary=what, cause="site")
+
+
+@dataclass(frozen=True, slots=True)
+class Account:
+    """What has left for one job."""
+
+    name: Text
+    protection: Text
+    """In words."""
+    first_s: float
+    last_s: float
+    """Unix times of the first and the last change."""
+    updates: Counter = 0
+    evaluations: Counter = 0
+    answers: Counter = 0
+    """To requests for statistics."""
+    spent: Costs = NOTHING
+    reserved: Costs = NOTHING
+    """Besides ``spent``."""
+    is_exact: bool = False
+    """It has left without noise, so no epsilon bounds what it tells."""
+    is_closed: bool = False
+    """Some of its releases may be missing here, so there must be no more."""
+
+
+def protection_of(privacy: Privacy) -> str:
+    """A job's protection in words."""
+    parts = ["secure sums"] if privacy.secure_sum else []
+    if privacy.epsilon:
+        whose = {
+            "record": "a record",
+            "shard": "a record, against any code",
+            "site": "a whole site",
+        }
+        parts.append(
+            f"epsilon {privacy.epsilon:g} (delta {privacy.delta:g}) for {whose[privacy.unit]}"
+        )
+    return ", ".join(parts) or "none"
+
+
+@dataclass(frozen=True, slots=True)
+class Ledger:
+    """The accounts of one data set at one moment."""
+
+    dataset: str
+    accounts: dict[str, Account]
+    floor: PrivacyFloor
+    is_open: Callable[[str], bool]
+    """Whether a job may still train."""
+    now_s: float
+    is_in_doubt: bool = False
+    """Releases may be missing, and the operator has not yet said what was spent."""
+
+    def spent(self) -> Curve:
+        """The cost of all that has left."""
+        return add(*(one.spent for one in self.accounts.values() if not one.is_exact))
+
+    def committed(self, without: str = "") -> Curve:
+        """The same, with what open jobs other than ``without`` have reserved."""
+        others = (one for one in self.accounts.values() if one.name != without)
+        return add(self.spent(), *(one.reserved for one in others if self.is_open(one.name)))
+
+    def room(self) -> float:
+        """About the largest epsilon that one more job can have: more than the difference, as costs add up like variances."""
+        total, delta = self.floor.epsilon_total, self.floor.delta
+        slope = max(
+            (total - cost - log1p(-1 / order) + log(delta * order) / (order - 1)) / order
+            for order, cost in zip(ORDERS, self.committed(), strict=True)
+        )
+        return 0.0 if slope <= 0 or self.is_in_doubt else epsilon_of(times(ORDERS, slope), delta)
+
+    def reserve(self, job: Job, plan: Plan) -> Account:
+        """Set aside what the job's remaining rounds cost.
+
+        Raises:
+            OverBudget: the job's epsilon or the data set's budget does not allow them.
+        """
+        account, rounds = self._of_job(job), rounds_of(job)
+        if account.updates >= rounds:
+            raise OverBudget(
+                f"the job's epsilon covers {rounds} updates, and this site has made them: it had to repeat a round"
+            )
+        owed = add(
+            times(plan.cost, rounds - account.updates),
+            times(metrics_cost(job), rounds + 1 - account.evaluations),
+        )
+        # A round costs what the plan of its time says, and the number of rows may have changed since.
+        privacy, after = job.privacy, add(account.spent, plan.cost)
+        if privacy.unit == "record" and epsilon_of(after, privacy.delta) > privacy.epsilon * TOLERANCE:  # fmt: skip
+            raise OverBudget("the job's epsilon is spent here, as the data changed while it ran")
+        self._check(account, owed)
+        return replace(account, reserved=owed)
+
+    def charge_update(self, job: Job, plan: Plan) -> Account:
+        """Pay for an update. Raises as ``reserve``."""
+        account = self._paid(self.reserve(job, plan), plan.cost)
+        return replace(account, updates=account.updates + 1)
+
+    def charge_evaluation(self, job: Job) -> Account:
+        """Pay for the counts of one evaluation. Raises as ``reserve``."""
+        account, cost, privacy = self._of_job(job), metrics_cost(job), job.privacy
+        after = epsilon_of(add(account.spent, cost), privacy.delta)
+        if account.evaluations > rounds_of(job) or after > privacy.epsilon * TOLERANCE:
+            raise OverBudget("the job's epsilon covers no further evaluation")
+        self._check(account, cost)
+        return replace(self._paid(account, cost), evaluations=account.evaluations + 1)
+
+    def charge_statistics(self, cost: Curve) -> Account:
+        """Pay for an answer with noise. Raises as ``reserve``."""
+        account = self._account(STATISTICS, "noise for a record")
+        self._check(account, cost)
+        return replace(self._paid(account, cost), answers=account.answers + 1)
+
+    def note_exact(self, job: Job | None, *, updates: int = 0, evaluations: int = 0) -> Account:
+        """Count what leaves without noise; without a ``job``, one answer with statistics."""
+        account = self._account(EXACT_STATISTICS, "none") if job is None else self._of_job(job)
+        return replace(
+            account, is_exact=True, last_s=self.now_s, updates=account.updates + updates,
+            evaluations=account.evaluations + evaluations, answers=account.answers + (job is None),
+        )  # fmt: skip
+
+    def confirm(self, spent: float, under_way: Iterable[Job]) -> list[Account]:
+        """Raise the total to the epsilon that the operator says was ``spent``, and close the jobs that are ``under_way``.
+
+        Raises:
+            UsageError: the ledger knows of more.
+        """
+        known, delta = self.spent(), self.floor.delta
+        least = epsilon_of(known, delta)
+        if spent < round(least, 2):  # as it is shown
+            raise UsageError(
+                f"data set '{self.dataset}' has spent at least epsilon {least:.2f}",
+                why="what has left is never refunded",
+                mend="give that number or a higher one",
+            )
+        changed = [
+            replace(self._of_job(one), reserved=NOTHING, is_closed=True) for one in under_way
+        ]
+        if spent > round(least, 2):
+            missing = gaussian(noise_for(spent, delta, beside=known))
+            changed.append(self._paid(self._account(CORRECTION, "not known"), missing))
+        return changed
+
+    def merged(self) -> tuple[str, Account] | None:
+        """If there are too many accounts: the oldest job that is over, and the account that takes it in."""
+        if len(self.accounts) <= ACCOUNTS_MAX:
+            return None
+        over = (one for one in self.accounts.values() if is_job(one) and not self.is_open(one.name))
+        if (old := min(over, key=lambda one: one.last_s, default=None)) is None:
+            return None
+        into = self._account(EARLIER_EXACT if old.is_exact else EARLIER, "various")
+        return old.name, replace(
+            into, first_s=min(into.first_s, old.first_s), last_s=old.last_s, spent=add(into.spent, old.spent),
+            updates=into.updates + old.updates, evaluations=into.evaluations + old.evaluations, is_exact=old.is_exact,
+        )  # fmt: skip
+
+    def _of_job(self, job: Job) -> Account:
+        return self._account(job.id, protection_of(job.privacy))
+
+    def _account(self, name: str, protection: str) -> Account:
+        return self.accounts.get(name) or Account(name, protection, self.now_s, self.now_s)
+
+    def _paid(self, account: Account, cost: Curve) -> Account:
+        left = tuple(max(0.0, one - paid) for one, paid in zip(account.reserved, cost, strict=True))
+        return replace(account, spent=add(account.spent, cost), reserved=left, last_s=self.now_s)
+
+    def _check(self, account: Account, cost: Curve) -> None:
+        if self.is_in_doubt:
+            raise OverBudget(
+                f"the ledger of data set '{self.dataset}' may be out of date; its operator must run atoll dataset confirm"
+            )
+        if account.is_closed:
+            raise OverBudget(
+                "the job was under way when this site's ledger was restored; submit it again"
+            )
+        total, delta = self.floor.epsilon_total, self.floor.delta
+        if not total:
+            return
+        after = epsilon_of(add(self.committed(without=account.name), cost), delta)
+        if after > total * TOLERANCE:
+            raise OverBudget(
+                f"data set '{self.dataset}' would reach epsilon {after:.2f}, and its budget is {total:g};"
+                f" it has room for about {self.room():.2f}"
+            )
+
+
+def is_job(account: Account) -> bool:
+    """Whether it is the account of one job."""
+    return not account.name.startswith("(")

@@ -1,0 +1,162 @@
+"""Noise for counts: the metrics of an evaluation, and the statistics of a data set.
+
+Each row is in at most one cell of a table, so blanking a row changes the table by at most 1. Sums and noise are whole
+numbers, so no low bits of a float tell the true value. The number of rows is public.
+"""
+
+from bisect import bisect_right
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+from itertools import starmap
+from math import sqrt
+from random import Random
+from typing import Final
+
+from agent.bundles.column_kinds import CLASSES, DATES, NUMBERS, TEXT, column_name
+from agent.foundation.errors import Refused
+from agent.training.built_in_metrics import BIN_BITS, BINARY, rows_by_key, with_histogram
+from agent.training.data_statistics.buckets import BUCKET, edges
+from agent.training.data_statistics.request import StatisticsRequest
+from agent.training.data_statistics.sums import packed_moments
+from agent.training.trainer_messages import EvaluateReply
+from agent.wire.mesh_calls import MetricCounts
+from agent.wire.statistics_messages import ColumnSums, DataSums
+
+NOISY_METRICS: Final = ("accuracy", "precision", "recall", "f1", "auc")
+"""Those that follow from counts. One row can change a loss or an error without bound."""
+SCORE_BINS: Final = tuple(
+    (1 << BIN_BITS - 1) + step * 512 for step in (-32, -4, -2, -1, 0, 1, 2, 4)
+)
+"""Where the bins of two classes begin: at probabilities of 0, 0.03, 0.24, 0.37, 0.5, 0.63, 0.76 and 0.97. Each bin adds noise."""
+SHIFT_MAX: Final = 9
+"""Bins that a site has merged up to this far still lie within one of ``SCORE_BINS``."""
+BARS: Final = 20
+"""Of a column's range."""
+POINTS: Final = 16
+"""A bar's rows are spread over so many values, from which quantiles and the shown histogram follow."""
+GRID: Final = 1024
+"""Steps from the middle of a range to its end, in the sums for mean and deviation."""
+TABLES_OF_A_RANGE: Final = 3
+"""Its bars, its sum and its squares."""
+
+
+def noisy_cells(cells: Sequence[int], rows: int, deviation: float, rng: Random) -> list[int]:
+    """Add noise to each cell; return the nearest table without negative cells that has ``rows`` in all.
+
+    Only cutting off negative cells would fill the empty ones with rows that do not exist.
+    """
+    noisy = [one + round(rng.normalvariate(0.0, deviation)) for one in cells]
+    order = sorted(range(len(noisy)), key=lambda at: (-noisy[at], rng.random()))
+    kept, total = len(order), sum(noisy)
+    while kept > 1 and noisy[order[kept - 1]] * kept < total - rows:
+        kept -= 1
+        total -= noisy[order[kept]]
+    each, rest = divmod(total - rows, kept)
+    found = [0] * len(noisy)
+    for place, at in enumerate(order[:kept]):
+        found[at] = noisy[at] - each - (place < rest)
+    return found
+
+
+def has_counts(counts: MetricCounts | None, held_out: int) -> bool:
+    """Whether these are a classifier's counts with one entry for each row, and not for each pixel or word."""
+    if counts is None or not counts.actual or not 0 < counts.rows == held_out:
+        return False
+    return len(counts.actual) != BINARY or counts.shift <= SHIFT_MAX
+
+
+def noisy_evaluation(counts: MetricCounts, deviation: float, rng: Random) -> EvaluateReply:
+    """What may leave of counts for which ``has_counts`` holds: of two classes a coarse histogram, else the right answers."""
+    rows = counts.rows
+    if len(counts.actual) == BINARY:
+        found = _of_two_classes(counts, deviation, rng)
+    else:
+        right = sum(counts.correct)
+        right = noisy_cells((right, rows - right), rows, deviation, rng)[0]
+        found = MetricCounts(rows, 0.0, 0.0, (rows,), (rows,), (right,))
+    # Without a mistake, the missing loss would pass for that of a perfect model.
+    if sum(found.correct) == rows:
+        most = found.correct.index(max(found.correct))
+        found = replace(
+            found, correct=tuple(n - (at == most) for at, n in enumerate(found.correct))
+        )
+    return EvaluateReply((("accuracy", sum(found.correct) / rows), ("holdout", float(rows))), found)
+
+
+def _of_two_classes(counts: MetricCounts, deviation: float, rng: Random) -> MetricCounts:
+    bins, half = len(SCORE_BINS), len(SCORE_BINS) // 2
+    cells = [0] * (BINARY * bins)
+    for key, rows in rows_by_key(counts.histogram):
+        side, score = divmod(key, 1 << BIN_BITS)
+        cells[side % BINARY * bins + bisect_right(SCORE_BINS, score) - 1] += rows
+    cells = noisy_cells(cells, counts.rows, deviation, rng)
+    no_no, no_yes, yes_no, yes_yes = (sum(cells[at : at + half]) for at in range(0, len(cells), half))  # fmt: skip
+    found = MetricCounts(
+        counts.rows, 0.0, 0.0, (no_no + no_yes, yes_no + yes_yes), (no_no + yes_no, no_yes + yes_yes), (no_no, yes_yes)
+    )  # fmt: skip
+    histogram = {
+        ((BINARY + at // bins) << BIN_BITS) + SCORE_BINS[at % bins]: rows
+        for at, rows in enumerate(cells)
+    }
+    return with_histogram(found, histogram)
+
+
+def noisy_sums(sums: DataSums, request: StatisticsRequest, noise: float, rng: Random) -> DataSums:
+    """Return a site's statistics with noise; together they cost ``gaussian(noise)``.
+
+    Raises:
+        Refused: a column of numbers has no range, so nothing bounds one row's part in its sums.
+    """
+    ranges = {column_name(name): ends for name, ends in request.ranges.items()}
+    names = set(map(column_name, request.columns))
+    deviation = noise * sqrt(sum(TABLES_OF_A_RANGE if one in ranges else 1 for one in names))
+    columns = []
+    for one in sums.columns:
+        if one.kind in (NUMBERS, DATES):
+            if one.name not in ranges:
+                raise Refused(
+                    f"column {one.name!r} has {one.kind}, and noise needs their range",
+                    mend=f"add --range {one.name}=LOW,HIGH",
+                )
+            columns.append(_noisy_numbers(one, sums.rows, ranges[one.name], deviation, rng))
+        elif one.kind in (CLASSES, TEXT):
+            cells = (one.missing, sums.rows - one.missing - sum(one.classes), *one.classes)
+            missing, _, *classes = noisy_cells(cells, sums.rows, deviation, rng)
+            columns.append(ColumnSums(one.name, one.kind, missing, tuple(classes)))
+        else:  # all that there is to say follows from the kind
+            columns.append(ColumnSums(one.name, one.kind, one.missing))
+    return replace(sums, columns=tuple(columns))
+
+
+def _noisy_numbers(
+    column: ColumnSums, rows: int, ends: Sequence[float], deviation: float, rng: Random
+) -> ColumnSums:
+    """Values count as the lower edge of their bucket, and those outside the range as its ends."""
+    lower, (low, high) = edges(column.kind), ends
+    half = (high - low) / 2
+    bars, total, squares = [0] * BARS, 0, 0
+    for bucket, count in BUCKET.iter_unpack(column.buckets):
+        place = min(1.0, max(-1.0, (lower[bucket] - low) / half - 1))
+        bars[min(BARS - 1, int((place + 1) / 2 * BARS))] += count
+        total += count * round(GRID * place)
+        squares += count * round(GRID * (2 * place**2 - 1))  # also from -1 to 1
+    missing, *bars = noisy_cells((column.missing, *bars), rows, deviation, rng)
+    if not (count := rows - missing):
+        return ColumnSums(column.name, column.kind, missing)
+    first, second = (
+        min(
+            1.0, max(-1.0, (one + round(rng.normalvariate(0.0, GRID * deviation))) / (GRID * count))
+        )
+        for one in (total, squares)
+    )
+    variance = max(0.0, (second + 1) / 2 - first**2) * half**2
+    buckets: Counter[int] = Counter()
+    for bar, in_bar in enumerate(bars):
+        for point in range(POINTS):
+            value = low + 2 * half * (bar + (point + 0.5) / POINTS) / BARS
+            buckets[bisect_right(lower, value) - 1] += (in_bar + point * 7 % POINTS) // POINTS
+    return ColumnSums(
+        column.name, column.kind, missing, (), *packed_moments(count, low + half * (first + 1), count * variance),
+        b"".join(starmap(BUCKET.pack, sorted((+buckets).items()))),
+    )  # fmt: skip

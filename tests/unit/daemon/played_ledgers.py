@@ -1,0 +1,30 @@
+"""Privacy ledgers without a site around them."""
+
+from collections.abc import Mapping, Sequence
+from random import Random
+from types import SimpleNamespace
+from typing import Any
+
+from agent.config.settings import DatasetPart
+from agent.daemon.core.privacy_ledgers import PrivacyLedgers
+from agent.foundation.errors import StoreFault
+from agent.wire.catalog_documents import Job
+
+
+class PlayedStore:
+    def __init__(self) -> None:
+        self.is_full = False
+
+    async def commit(self, _: object) -> None:
+        if self.is_full:
+            raise StoreFault("the disk is full")
+
+
+def played_ledgers(
+    datasets: Mapping[str, DatasetPart], store: Any = None, open_jobs: Sequence[Job] = ()
+) -> PrivacyLedgers:
+    jobs: Any = SimpleNamespace(
+        machines={one.id: SimpleNamespace(job=one, is_over=False) for one in open_jobs},
+        whole_of=lambda job: job, is_whole=lambda _: True, barred_because="",
+    )  # fmt: skip
+    return PrivacyLedgers(store or PlayedStore(), jobs, datasets, Random(1))
