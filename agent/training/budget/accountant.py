@@ -17,8 +17,8 @@ Curve = tuple[float, ...]
 ORDERS: Final = (*range(2, 65), 80, 96, 128, 192, 256, 512)
 """Ledgers store a number for each, so they never change. The highest serves an epsilon of about 0.02."""
 NOTHING: Final[Curve] = (0.0,) * len(ORDERS)
-NOISE_MIN, NOISE_MAX = 0.05, 1e7
-"""With less, one step costs an epsilon of hundreds; more hides a sum of millions of rows."""
+NOISE_MIN, NOISE_MAX = 0.05, 1e10
+"""With less, one step costs an epsilon of hundreds; the most is enough for the longest job."""
 PRECISION: Final = 1.0005
 """``noise_for`` finds the least noise up to this factor."""
 CACHED_MAX: Final = 256
@@ -72,7 +72,7 @@ def epsilon_of(curve: Curve, delta: float) -> float:
 
 def least_epsilon(delta: float) -> float:
     """The lowest epsilon, in hundredths, that any job can have: the highest order bounds what can be proved."""
-    return ceil(100 * epsilon_of(gaussian(NOISE_MAX / 1e4), delta) + 0.1) / 100
+    return ceil(100 * epsilon_of(gaussian(NOISE_MAX), delta) + 0.1) / 100
 
 
 @lru_cache(maxsize=CACHED_MAX)
