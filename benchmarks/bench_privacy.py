@@ -1,4 +1,4 @@
-"""What private and robust training cost and what they protect. Each `privacy_*.py` describes its method.
+"""What private and robust training cost and what they protect.
 
 Run: make bench-privacy      (or: python benchmarks/bench_privacy.py [--only robust] [--quick])
 """

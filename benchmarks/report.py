@@ -162,12 +162,20 @@ def _section(file: Path) -> str:
         made_by = f"`make bench-{file.stem}`, {first['date']}, commit {first['commit']}"
         lines += [
             *([f"### {title.replace('_', ' ')}", ""] if title else []),
+            *_method(file.stem, title),
             f"{made_by}, {first['machine']}",
         ]
         lines += ["", "| figure | measured | goal | compared with |", "|---|---|---|---|"]
         lines += [f"| {one['name']} | {' | '.join(_cells(one))} |" for one in rows]
         lines += ["", *_chart([one for one in rows if "series" in one])]
     return "\n".join(lines)
+
+
+def _method(benchmark: str, title: str) -> list[str]:
+    """The docstring of the benchmark's part that has this ``TITLE``, if there is one."""
+    sources = (one.read_text() for one in sorted(ROOT.glob(f"benchmarks/{benchmark}_*.py")))
+    about = (ast.get_docstring(ast.parse(one)) for one in sources if f'TITLE = "{title}"' in one)
+    return [f"{one.replace('``', '`')}\n" for one in about if one]
 
 
 def _cells(one: Row) -> tuple[str, str, str]:
