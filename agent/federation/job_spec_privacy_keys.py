@@ -162,9 +162,6 @@ def _unfinished(raw: Mapping[str, Any]) -> Iterator[Problem]:
     if "epsilon" in _privacy(raw):
         yield Problem(("privacy", "epsilon"), "epsilon is not available yet")
 
-    if "update_bits" in _used_keys(raw):
-        yield Problem(("update_bits",), "update_bits is not available yet")
-
 
 def _has_regions(raw: Mapping[str, Any]) -> bool:
     return bool(raw.get("regions")) and raw.get("evaluate_only") is not True

@@ -602,7 +602,7 @@ class Fleet:
                 site.over.add(job.id)
             case job_events.Tell():
                 raise AssertionError("``SiteJobs`` passes these to the other machine")
-            case job_events.ReleaseTrainer() | job_events.Doubt():
+            case job_events.ReleaseTrainer() | job_events.Doubt() | job_events.CarryRemainder():
                 pass
 
     def _remove(self, site: JobSite, digest: Digest) -> None:

@@ -454,5 +454,5 @@ SiteEffect = (
     swim.SendGossip | Persist | Ask | SendReply | FetchBlob | LoadModel | UnloadModel | GatewayChanged | MemberMoved
     | Resolved | Noted | TrustChanged | ReviewsChanged | MeshLeft | OrderInstaller | ReportHealth | SettingsArrived
     | job.ReadBlob | job.StoreBytes | job.ForgetBlob | job.Label | job.Progressed
-    | job.Train | job.Evaluate | job.Check | job.Work | job.ReleaseTrainer | job.SumEffect
+    | job.Train | job.Evaluate | job.Check | job.Work | job.ReleaseTrainer | job.SumEffect | job.CarryRemainder
 )  # fmt: skip

@@ -368,7 +368,7 @@ class Rank:
 class ForkRequest:
     """Start a worker; answered by ``ForkReply``. Descriptors: its channel and its log."""
 
-    kind: Literal["trainer", "aggregation"]
+    kind: Literal["trainer", "aggregation", "gate"]
     folder: PathText
     """Folder for its results and temporary files."""
     dataset: PathText = ""

@@ -349,7 +349,12 @@ class Job:
     @property
     def is_protected(self) -> bool:
         """Whether it has keys that older sites would ignore, so that they must not be able to read it (``ProtectedJob``)."""
-        return self.privacy != NO_PRIVACY or bool(self.robust_rule) or self.update_bits != 32  # noqa: PLR2004 - float32
+        return self.privacy != NO_PRIVACY or bool(self.robust_rule) or self.is_quantized
+
+    @property
+    def is_quantized(self) -> bool:
+        """Whether the sites' updates have fewer bits than float32 (``agent.workers.aggregation.quantized_updates``)."""
+        return self.update_bits != UPDATE_BITS[0]
 
     @property
     def rule(self) -> str:

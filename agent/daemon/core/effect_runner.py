@@ -169,6 +169,8 @@ class EffectRunner:
                     self._run(self._forget(digest))
             case job.Train():
                 self._run(self._train(effect))
+            case job.CarryRemainder(the_job, round_):
+                self._trainers.gate.counted(the_job, round_)
             case job.Evaluate():
                 self._run(self._evaluate(effect))
             case job.Check():

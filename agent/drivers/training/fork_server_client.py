@@ -15,6 +15,7 @@ from typing import Any, Literal, TypeVar
 
 from agent.drivers.processes.process_channel import Channel
 from agent.drivers.training.worker_process import WorkerProcess, channel_and_log
+from agent.training.gate_messages import FROM_GATE, TO_GATE
 from agent.training.trainer_messages import (
     FROM_AGGREGATION,
     FROM_FORK_SERVER,
@@ -31,8 +32,12 @@ from agent.training.trainer_messages import (
 )
 
 ValueT = TypeVar("ValueT")
-Kind = Literal["trainer", "aggregation"]
-TAGS = {"trainer": (TO_TRAINER, FROM_TRAINER), "aggregation": (TO_AGGREGATION, FROM_AGGREGATION)}
+Kind = Literal["trainer", "aggregation", "gate"]
+TAGS = {
+    "trainer": (TO_TRAINER, FROM_TRAINER),
+    "aggregation": (TO_AGGREGATION, FROM_AGGREGATION),
+    "gate": (TO_GATE, FROM_GATE),
+}
 FORK_S_MAX = 120.0
 """The first fork waits for the import of PyTorch: usually 2 s, perhaps 30 s from a slow SD card on a busy
 machine."""

@@ -27,6 +27,7 @@ from agent.drivers.processes.unpacked_wheels import UnpackedWheels
 from agent.drivers.training.aggregation_process import AggregationProcess
 from agent.drivers.training.code_resource_monitor import LIMITS, CodeLimits
 from agent.drivers.training.fork_server_client import ForkServerClient
+from agent.drivers.training.gate_process import Gate
 from agent.drivers.training.trainer_client import (
     PREPARE_S_MAX,
     JobFiles,
@@ -82,7 +83,7 @@ class TrainingResult:
     """The result of local training."""
 
     update: Path
-    """The parameters after training (safetensors); temporary, deleted after two rounds."""
+    """The parameters after training (safetensors), or what the gate has made of them; temporary."""
     samples: int
     metrics: tuple[tuple[str, float], ...]
     """Metrics of the base parameters; then holdout (samples) and train_s."""
@@ -162,6 +163,7 @@ class Trainers:
         )
         self._slots: dict[str, _Slot] = {}
         self.aggregation = AggregationProcess(self._start_aggregation, self._folder)
+        self.gate = Gate(self._start_gate, self._path)
         self._single_use: dict[WorkerProcess, str] = {}
         """Trainers for a single request, with their job."""
         self._starting: dict[object, str] = {}
@@ -228,6 +230,8 @@ class Trainers:
             update = self._result(job, request.file)
             await trainer.check_update(update, base, has_controls=job.correction != "none")
             metrics = (*trainer.checked(reply.metrics), ("train_s", reply.train_s))
+            if job.is_protected:  # under the trainer's lock, so that the job's code stays suspended
+                update = await self.gate.release(job, round, update, base)
         return TrainingResult(update, trainer.samples, metrics, reply.counts)
 
     async def evaluate(
@@ -556,6 +560,15 @@ class Trainers:
         return await self._fork_server.fork(
             "aggregation",
             folder=self._jobs_dir / "aggregation",
+            dataset=None,
+            memory_bytes=self._memory_bytes,
+        )
+
+    async def _start_gate(self, job: Job) -> WorkerProcess:
+        self._check_open()
+        return await self._fork_server.fork(
+            "gate",
+            folder=self._folder(job.id) / "gate",
             dataset=None,
             memory_bytes=self._memory_bytes,
         )

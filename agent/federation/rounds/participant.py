@@ -21,6 +21,7 @@ from agent.federation.state.effect_queue import JobEnv
 from agent.federation.state.events import (
     Advanced,
     AttemptEnded,
+    CarryRemainder,
     FetchBlob,
     ForgetBlob,
     Label,
@@ -322,6 +323,8 @@ class Participant:
             elif part is not None and update is self.update:
                 writes.append(Delete("meta", (start + self._job.id,)))
         self._outbox.emit(Persist(tuple(writes)))
+        if state == "counted" and self._job.is_quantized:
+            self._outbox.emit(CarryRemainder(self._job, update.round))
 
     def attempt_ended(self, event: AttemptEnded, now: float) -> None:
         """Try again a few times, then tell the aggregator not to wait."""

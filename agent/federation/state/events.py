@@ -377,6 +377,14 @@ class Train:
 
 
 @dataclass(frozen=True, slots=True)
+class CarryRemainder:
+    """This site's quantized update for ``round`` was counted: add what its rounding left over to the next one."""
+
+    job: Job
+    round: int
+
+
+@dataclass(frozen=True, slots=True)
 class Evaluate:
     """Evaluate the parameters on this site's hold-out: ``Evaluated`` follows."""
 
@@ -588,7 +596,7 @@ SumWork = AddMasked | JoinMasked | AddEnvelopes
 SumEffect = Mask | SumWork | OpenShares | Unmask | ForgetSecrets
 JobEffect = (
     Persist | Ask | SendReply | FetchBlob | ReadBlob | StoreBytes | Label | ForgetBlob | Train | Evaluate | Check
-    | Work | ReleaseTrainer | Progressed | Doubt | Tell | Finished | SumEffect
+    | CarryRemainder | Work | ReleaseTrainer | Progressed | Doubt | Tell | Finished | SumEffect
 )  # fmt: skip
 
 

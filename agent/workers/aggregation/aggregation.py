@@ -48,9 +48,11 @@ from agent.workers.aggregation.parameter_files import (
     create,
     head_of,
     mapped,
+    parse,
     read,
     with_controls,
 )
+from agent.workers.aggregation.quantized_updates import is_quantized
 from agent.workers.aggregation.rule import Rule
 from agent.workers.aggregation.training_request_loop import serve_requests
 from agent.workers.aggregation.updates import InvalidUpdates, Updates
@@ -125,10 +127,13 @@ class _Round:
         self._ranges: list[memoryview] = []
 
     def include(self, update: int, samples: int, started_from: Stored | None) -> None:
-        if self._chunks is None:
-            self._updates.include(read(update), samples, started_from)
+        content = mapped(update)
+        if self._job.is_quantized and is_quantized(content):
+            self._updates.include_quantized(content, self._job.update_bits, samples)
+        elif self._chunks is None:
+            self._updates.include(parse(content), samples, started_from)
         else:
-            self._updates.include_part(mapped(update), self._chunks, samples, started_from)
+            self._updates.include_part(content, self._chunks, samples, started_from)
 
     def include_range(self, part: int) -> None:
         if len(self._ranges) >= RANGES_MAX:

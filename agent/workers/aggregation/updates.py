@@ -21,6 +21,7 @@ from agent.workers.aggregation.parameter_files import (
     name_at,
     not_finite,
 )
+from agent.workers.aggregation.quantized_updates import QuantizedChange
 
 SAMPLES_BITS_MAX = 36
 """With more samples the integer sums of ``rules.mean`` would be coarser than float32."""
@@ -58,6 +59,20 @@ class _Update:
                 one.prefetch(at)
 
 
+@dataclass(frozen=True, slots=True)
+class _QuantizedUpdate:
+    change: QuantizedChange
+    base: ParameterSpan
+
+    def values(self, at: slice) -> Floats:
+        """Return a block of the change, added to the round's parameters."""
+        with np.errstate(over="ignore", invalid="ignore"):  # infinity is refused later
+            return self.change.block(at) + self.base.block(at)
+
+    def prefetch(self, at: slice) -> None:
+        self.base.prefetch(at)
+
+
 class Updates:
     """The updates of one round, all of one layout. ``include`` every update, then read blocks."""
 
@@ -70,7 +85,7 @@ class Updates:
         """
         self._base = base
         self._like = base if like is None else like
-        self._updates: list[_Update] = []
+        self._updates: list[_Update | _QuantizedUpdate] = []
         self.weights: list[int] = []
         """Of each update, in the order in which they were included."""
         self.weight = 0
@@ -100,6 +115,13 @@ class Updates:
         self._include(update.row, samples, started_from)
         self._like = self._like or update
 
+    def include_quantized(self, update: memoryview, bits: int, samples: int) -> None:
+        """As ``include``, for an update of fewer bits. It is a change, so it counts the same way if it is late."""
+        if self._base is None:
+            raise UsageError("a quantized update needs the round's parameters")
+        change = QuantizedChange(update, self._base, bits)
+        self._add(_QuantizedUpdate(change, self._base.row), samples)
+
     def include_part(
         self, update: memoryview, chunks: range, samples: int, started_from: Stored | None = None
     ) -> None:
@@ -122,15 +144,18 @@ class Updates:
     def _include(self, update: ParameterSpan, samples: int, started_from: Stored | None) -> None:
         if started_from is not None and self._like is not None:
             _check_layout(started_from, self._like)
+        older = None if started_from is None else started_from.row
+        base = None if self._base is None else self._base.row
+        self._add(_Update(update, older, base), samples)
+
+    def _add(self, update: _Update | _QuantizedUpdate, samples: int) -> None:
         if (self.weight + samples).bit_length() > SAMPLES_BITS_MAX:
             raise UsageError(
                 f"more than 2^{SAMPLES_BITS_MAX} samples in one round",
                 why="a fixed-point mean would lose precision",
                 mend="aggregate by region first",
             )
-        older = None if started_from is None else started_from.row
-        base = None if self._base is None else self._base.row
-        self._updates.append(_Update(update, older, base))
+        self._updates.append(update)
         self.weights.append(samples)
         self.weight += samples
 

@@ -47,6 +47,7 @@ Run = Callable[[BlockingChannel, ForkRequest], None]
 _MODULES = {
     "trainer": "agent.workers.training.trainer",
     "aggregation": "agent.workers.aggregation.aggregation",
+    "gate": "agent.workers.gate.gate",
 }
 """The module of each kind of worker."""
 

@@ -1,0 +1,77 @@
+"""Turns what a trainer has written into the update that may leave: check, clip, add noise, round.
+
+The job's code wrote that file. So no byte of it is passed on: the update has the header of the round's parameters, and values
+that were copied before they were checked.
+"""
+
+import numpy as np
+
+from agent.foundation.errors import Malformed, UsageError
+from agent.training.gate_messages import ReleaseUpdate
+from agent.training.trainer_messages import AttemptFailed
+from agent.wire.catalog_documents import Job
+from agent.workers.aggregation.parameter_files import (
+    Parameters,
+    Stored,
+    check_finite,
+    check_like,
+    create,
+    mapped,
+    parse,
+    read,
+    with_controls,
+)
+from agent.workers.aggregation.quantized_updates import write_quantized
+
+NOT_FINITE = "the update is not finite: training diverged"
+
+
+def release(
+    request: ReleaseUpdate, trained: int, base: int, out: int, left: int = -1, left_before: int = -1
+) -> None:
+    """Write the update to ``out``; the arguments are the descriptors of ``ReleaseUpdate``.
+
+    Raises:
+        Malformed: the trainer's file does not fit the round's parameters.
+        AttemptFailed: it is not finite.
+    """
+    job, start = request.job, read(base)
+    update = _protected(job, start, mapped(trained))
+    if not job.is_quantized:
+        _checked_copy(update, out)
+        return
+    before = None if left_before < 0 else _remainder(left_before, start)
+    write_quantized(_checked_copy(update, left), start, before, job.update_bits, request.round, out)
+
+
+def _protected(job: Job, base: Stored, trained: memoryview) -> Parameters:
+    """Return the site's parameters, clipped and with noise if that is the gate's task."""
+    if job.privacy.epsilon and job.privacy.unit != "record":
+        raise UsageError(f"the gate cannot add noise for unit {job.privacy.unit!r}")
+    update = parse(trained)
+    check_like(update, base if job.correction == "none" else with_controls(base))
+    return update
+
+
+def _checked_copy(update: Parameters, descriptor: int) -> Stored:
+    copy = create(update, descriptor)
+    for name, tensor in copy.tensors.items():
+        np.copyto(tensor, update.tensors[name])
+    try:
+        check_finite(copy)
+    except Malformed as error:
+        raise AttemptFailed(
+            NOT_FINITE, why=error.what, mend="lower learning_rate", summary=NOT_FINITE
+        ) from None
+    return copy
+
+
+def _remainder(descriptor: int, base: Stored) -> Stored | None:
+    """None if the file is damaged: that costs one rounding error, and must not stop the site's training."""
+    try:
+        found = read(descriptor)
+        check_like(found, base)
+        check_finite(found)
+    except Malformed:
+        return None
+    return found
