@@ -11,7 +11,7 @@ survivors are asked for what they have accepted, and all must answer.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from agent.election.committee_reconfiguration import CommitteeRoster, KnownCommittee, Voters
@@ -170,7 +170,8 @@ class CommitteeChange:
         except Malformed as error:
             self.trouble = f"a survivor holds a value of another version: {error.what}"
             return
-        known = [one for one in found if one is not None]
+        # An open secure sum is given up, as its blobs may be lost; sites that have joined it join no other for its round.
+        known = [replace(one, sum=None) for one in found if one is not None]
         if not known:
             self.trouble = "no survivor has any state of the job: submit the job again"
             return

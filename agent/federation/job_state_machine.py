@@ -40,6 +40,7 @@ from agent.federation.rounds.evaluation import Evaluator
 from agent.federation.rounds.participant import Participant, Update
 from agent.federation.rounds.region_job_bridge import RegionDelegate, WholeJobLink
 from agent.federation.rounds.sharded_averaging import RangeWorker
+from agent.federation.rounds.sum_contribution import StoredSums, SumContribution
 from agent.federation.rounds.update_submission import OfferListener
 from agent.federation.rounds.volunteering import Volunteering
 from agent.federation.state.blob_pins import BlobPins
@@ -69,6 +70,7 @@ from agent.federation.state.events import (
     JobEvent,
     Label,
     LookAgain,
+    Masked,
     Observed,
     Paused,
     Persist,
@@ -79,7 +81,9 @@ from agent.federation.state.events import (
     ReplaceMember,
     Replied,
     SendReply,
+    SharesOpened,
     Trained,
+    Unmasked,
     ViewChanged,
     WorkDone,
     WorkFailed,
@@ -110,6 +114,7 @@ from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.wire import mesh_calls
 from agent.wire.catalog_documents import Job
 from agent.wire.messagepack_codec import pack
+from agent.wire.secure_sum_messages import MaskWanted, SharesWanted, SignatureWanted
 
 PAUSED = "the job is paused"
 LOOK_AGAIN_S = 0.5
@@ -127,6 +132,7 @@ class Restored:
     rounds: tuple[CommittedRound | RoundSummary, ...] = ()
     barred_because: str = ""
     """Why this site may not vote; empty if it may."""
+    sums: StoredSums | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,6 +184,8 @@ class JobMachine:
         is_held = context.is_held
         self.whole = WholeJobLink(job, place.parent, outbox, is_held) if place.parent else None
         """What a region's machine knows of the whole job; None for the whole job's machine."""
+        self.sums = SumContribution(env, boot_epoch, self._sources, self._refresh)
+        sums = self.sums if job.privacy.secure_sum else None
         self.participant: Participant | RegionDelegate
         if region is not None:
             self.participant = RegionDelegate(
@@ -185,20 +193,23 @@ class JobMachine:
             )
         else:
             self.participant = Participant(
-                env, self._sources, listener, self._on_withdrawn, self.history.content
+                env, self._sources, listener, self._on_withdrawn, self.history.content, sums
             )
         self.participant.is_paused = job.is_paused
         if restored.value is not None:
             self.register.learn(restored.value.roster)
             self.register.follow(restored.value)
         self.range_worker = RangeWorker(env)
-        self._evaluator = Evaluator(env, self._sources, regional(job, region) if region else None)
+        self._evaluator = Evaluator(
+            env, self._sources, regional(job, region) if region else None, sums
+        )
         self._shared_parts = SharedParts(
             self.register,
             self._blob_pins,
             self.history,
             self.range_worker,
             self._evaluator,
+            self.sums,
             self.whole,
             self.participant.invited,
         )
@@ -246,6 +257,8 @@ class JobMachine:
         value, update = restored.value, restored.update
         for one in restored.rounds:
             self.history.restore(one)
+        if restored.sums is not None:
+            self.sums.restore(restored.sums, is_barred=bool(restored.barred_because))
         if update is not None and isinstance(self.participant, Participant):
             self.participant.restore(update)
         # Other sites may still fetch these; labels are not stored.
@@ -257,6 +270,7 @@ class JobMachine:
         self._blob_pins.restore(value, contents)
         if value is not None:
             self.range_worker.moved(value, self._began_at)
+            self.sums.moved(value, self._began_at)
             self._follow_history(value)
         if self.is_over:
             self._end_parts(self._began_at)
@@ -289,6 +303,8 @@ class JobMachine:
                 self.history.blob_read(digest, data, now)
                 for copy in self._submitted:
                     copy.blob_read(digest, data, now)
+                if self.aggregation is not None:
+                    self.aggregation.sum.blob_read(digest, data, now)
             case Trained():
                 self.participant.trained(event, now)
             case Advanced():
@@ -304,6 +320,10 @@ class JobMachine:
                 self._work_done(event, now)
             case WorkFailed():
                 self._work_failed(event, now)
+            case Masked() | SharesOpened():
+                self.sums.done(event, now)
+            case Unmasked():
+                self._unmasked(event, now)
             case Persisted(token):
                 self.register.persisted(token, now)
             case ReplaceMember(gone, by):
@@ -353,7 +373,15 @@ class JobMachine:
         if not is_wanted:
             self._outbox.emit(*(ForgetBlob(blob) for blob in blobs))
 
+    def _unmasked(self, done: Unmasked, now: float) -> None:
+        blobs = [blob for blob in (done.parameters, done.carried) if blob is not None]
+        if not all(map(self._context.is_held, blobs)):  # as in ``_work_done``
+            self._work_failed(WorkFailed(done.token, "the result was removed at once"), now)
+        elif self.aggregation is None or not self.aggregation.sum.unmasked(done, now):
+            self._outbox.emit(*(ForgetBlob(blob) for blob in blobs))
+
     def _work_failed(self, failed: WorkFailed, now: float) -> None:
+        self.sums.work_failed(failed, now)
         self.range_worker.work_failed(failed.token, failed.reason, failed.culprits, now)
         if self.aggregation is not None:
             if failed.cause and self.aggregation.phase == "initialising":
@@ -383,6 +411,7 @@ class JobMachine:
             or (not self.is_over and any(digest == one.digest for one in self._submitted))
             or self.range_worker.needs(digest)
             or digest in participant.kept
+            or digest in self.sums.kept
             or (digest in participant.training_from and not self.is_over)
         )
 
@@ -392,7 +421,9 @@ class JobMachine:
         Raises:
             Malformed: a newer version has decided something that this one cannot read.
         """
-        needed = self._blob_pins.kept() | self.participant.kept | self.range_worker.kept
+        needed = (
+            self._blob_pins.kept() | self.participant.kept | self.range_worker.kept | self.sums.kept
+        )
         needed |= set() if self.is_over else self.participant.training_from
         named = {one.digest for one in self._submitted}
         keepers = () if self.value is None else (self.value.aggregator, *self.holders)
@@ -518,7 +549,10 @@ class JobMachine:
         self._watching.moved(is_other_epoch=before is None or before.epoch != value.epoch)
         self._blob_pins.moved(value)
         self.range_worker.moved(value, now)
-        self._watchers.answer(mesh_calls.Done())
+        self.sums.moved(value, now)
+        # The sites of a secure sum are called at each of its steps, and need not read them.
+        if before is None or value.sum is None or before.epoch != value.epoch:
+            self._watchers.answer(mesh_calls.Done())
         self._vacant_since = NEVER
         self._follow_history(value)
         self._prune()
@@ -614,6 +648,7 @@ class JobMachine:
     def _end_parts(self, now: float) -> None:
         self.register.end(self.value)
         self.range_worker.end(now)
+        self.sums.end(now)
         self._evaluator.end()
         for one in self._submitted:
             one.end()
@@ -865,6 +900,10 @@ class JobMachine:
                 reply = self._watched(call, message, now)
             case mesh_calls.SumRange():
                 self.range_worker.called(call, sender, message, now)
+            case MaskWanted() | SignatureWanted() | SharesWanted():
+                self.sums.called(
+                    sender, message, lambda reply, _: self._outbox.emit(SendReply(call, reply)), now
+                )
             case _:
                 reply = mesh_calls.Declined("not a call about a job")
         if reply is not None:
@@ -928,6 +967,8 @@ class JobMachine:
             if notice.model is not None and self.value is not None:
                 is_known |= result_of(self.job, self.value.best, Digest(b"")) == notice.evaluate
                 is_known &= self.value.aggregator == sender and self.value.state == "exporting"
+            if self.job.privacy.secure_sum and self.value is not None:
+                is_known &= self.value.state == "exporting"  # else it would replace the round's key
             # Evaluate nothing before the register names these parameters, and no file but the aggregator's.
             reply = (
                 self._evaluator.asked(notice.evaluate, notice.model)
@@ -994,7 +1035,7 @@ class JobMachine:
         more = [self.aggregation] if self.aggregation else []
         return [
             self._blob_pins, self.history, self.range_worker, self.committee_change, self.participant, self._evaluator,
-            *self._submitted, *more,
+            self.sums, *self._submitted, *more,
         ]  # fmt: skip
 
     def _sources(self) -> tuple[SiteId, ...]:

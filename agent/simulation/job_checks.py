@@ -8,7 +8,7 @@ updates that were named, each commit fenced by its epoch and made safe before it
 
 import json
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from hashlib import sha256
 from math import nan
@@ -24,6 +24,7 @@ from agent.federation.state.job_register_transitions import (
 )
 from agent.foundation.ids import Digest, SiteId
 from agent.wire.messagepack_codec import unpack
+from agent.wire.secure_sum_messages import SumCohort
 
 ROUNDING = 1e-9
 """Tolerance for means, which sum the same numbers in another order."""
@@ -61,6 +62,15 @@ def metrics_of(site: SiteId, parameters: Digest) -> tuple[tuple[str, float], ...
     """What a simulated site finds on its hold-out; every fourth one has no score."""
     score = (parameters[0] + site[0] / 256) / 257 if site[1] % 4 else nan
     return ("score", score), ("holdout", 1.0 + site[2])
+
+
+def summed_metrics(sites: Iterable[SiteId], parameters: Digest) -> tuple[tuple[str, float], ...]:
+    """What a secure sum of these sites tells of their metrics."""
+    found = [dict(metrics_of(site, parameters)) for site in sites]
+    scored = [one for one in found if one["score"] == one["score"]]
+    if not (rows := sum(one["holdout"] for one in scored)):
+        return ()
+    return ("score", sum(one["score"] * one["holdout"] for one in scored) / rows), ("holdout", rows)
 
 
 def weight_of(samples: int, late_by: int) -> int:
@@ -155,6 +165,13 @@ class JobRecording:
     """The job was cancelled, so nothing has to be kept."""
     leftovers: list[str] = field(default_factory=list)
     """Blobs that were still on disks when nothing needed them."""
+    is_secure: bool = False
+    masked_for: dict[tuple[int, int], set[SumCohort]] = field(default_factory=dict)
+    """The cohorts for which a site has masked, by site and round."""
+    opened_for: dict[SumCohort, set[tuple[SiteId, ...]]] = field(default_factory=dict)
+    """The sets of survivors for which any site has opened its shares."""
+    leaks: list[str] = field(default_factory=list)
+    """What left a site beside a secure sum."""
     region: str = ""
     """The region, if this is not the evidence of the whole job."""
     regions: dict[str, "JobRecording"] = field(default_factory=dict)
@@ -176,12 +193,41 @@ def violations(evidence: JobRecording) -> list[str]:
         *_cuts(evidence),
         *_dropped(evidence),
         *_handed_over(evidence),
+        *secrecy(evidence),
+        *_summed(evidence),
     ]
     found += evidence.unheld
     found += evidence.loops
     found += evidence.after_the_end
     found += evidence.unfinished
     return found
+
+
+def secrecy(evidence: JobRecording) -> Iterator[str]:
+    """Check that each vector is in at most one sum that can be opened, beside enough others; also if aggregators lie."""
+    yield from evidence.leaks
+    for (site, number), cohorts in sorted(evidence.masked_for.items()):
+        if len(cohorts) > 1:
+            yield f"site {site} has masked for {len(cohorts)} cohorts in round {number}"
+    for cohort, sets in evidence.opened_for.items():
+        if len(sets) > 1:
+            yield f"shares of round {cohort.round} were opened for {len(sets)} sets of survivors"
+        if (fewest := min(map(len, sets))) < max(cohort.sites_min, cohort.colluders + 2):
+            yield f"shares of round {cohort.round} were opened for only {fewest} survivors"
+
+
+def _summed(evidence: JobRecording) -> Iterator[str]:
+    """Check that a secure round counts the sites whose sum was opened, and tells their metrics."""
+    if not evidence.is_secure or evidence.regions:
+        return
+    opened = {(one.round, sites) for one, sets in evidence.opened_for.items() for sites in sets}
+    for number, (_, content) in chain(evidence)[0].items():
+        sites = tuple(one.site for one in content.entries)
+        if sites and (number, sites) not in opened:
+            yield f"round {number} counts other sites than the survivors of its sum"
+        score = dict(summed_metrics(sites, content.base)).get("score", 0.0)
+        if abs(score - dict(content.pooled).get("score", 0.0)) > ROUNDING:
+            yield f"round {number} tells other metrics than those of its survivors"
 
 
 def contents(evidence: JobRecording) -> dict[Digest, Contributions]:
@@ -288,7 +334,8 @@ def _counting(evidence: JobRecording) -> Iterator[str]:
         if len(set(sites)) != len(sites):
             yield f"round {number} counts a site twice"
         for entry in content.entries:
-            if entry.update in seen:
+            # A region's empty round leaves the parameters as they were.
+            if entry.update in seen and not (evidence.is_secure and entry.update == content.base):
                 yield f"an update was counted in round {seen[entry.update]} and in round {number}"
             seen[entry.update] = number
             made_for, base = entry.round or number, entry.started_from or content.base
@@ -325,6 +372,7 @@ def _scores(evidence: JobRecording) -> dict[int, float]:
     scores: dict[int, float] = {}
     for number, (_, content) in sorted(chain(evidence)[0].items()):
         known = [dict(entry.metrics) for entry in content.entries if not entry.round]
+        known.append(dict(content.pooled))
         told = [(one["score"], one["holdout"]) for one in known if "score" in one]
         if told and number > 1:
             total = sum(weight for _, weight in told)
@@ -365,7 +413,7 @@ def _best(evidence: JobRecording) -> Iterator[str]:
     scores = _scores(evidence)
     for number, (_, content) in chain(evidence)[0].items():
         for entry in (entry for entry in content.entries if not entry.round):
-            measured = metrics_of(entry.site, content.base)
+            measured = () if evidence.is_secure else metrics_of(entry.site, content.base)
             if not entry.region and entry.metrics != tuple(m for m in measured if m[1] == m[1]):
                 yield f"round {number} tells other metrics of a site than it found"
     final, best = last.value.final, last.value.best
@@ -383,6 +431,19 @@ def _best(evidence: JobRecording) -> Iterator[str]:
 
 def _final(evidence: JobRecording, final: Evaluation) -> Iterator[str]:
     """Check that each site's metrics of the result are reported, and that the mean was computed from them."""
+    if evidence.is_secure:
+        opened = (
+            one
+            for cohort, sets in evidence.opened_for.items()
+            if cohort.base == final.parameters
+            for one in sets
+        )
+        sums = [dict(summed_metrics(one, final.parameters)).get("score", nan) for one in opened]
+        if final.by_site or not any(
+            abs(one - dict(final.metrics)["score"]) <= ROUNDING for one in sums
+        ):
+            yield "the result's metrics are not those of a secure sum"
+        return
     if final.by_site is None or final.by_site not in evidence.blobs:
         yield "what each site has found of the result is nowhere"
         return
@@ -409,7 +470,7 @@ def _of_region(
         return
     if last[1].parameters != entry.update or first[1].base != base:
         yield f"{what} its rounds have not made"
-    if sum(one.samples for one in last[1].entries) != entry.samples:
+    if max(1, sum(one.samples for one in last[1].entries)) != entry.samples:
         yield f"{what} weighs otherwise"
     if first[1].above not in (0, made_for):
         yield f"{what} started from round {first[1].above - 1}, not {made_for - 1}"
@@ -432,9 +493,10 @@ def _made(
         for e in content.entries
     ]
     mean = mean_of(content.base, weighed, None if before is None else before.carried)
-    if evidence.evaluate_only:
+    is_empty = evidence.is_secure and not content.entries
+    if evidence.evaluate_only or is_empty:
         if content.parameters != content.base:
-            yield "a job that only evaluates has changed the parameters"
+            yield f"round {number} has no updates, and has changed the parameters"
     elif content.parameters != named(mean):
         yield f"the parameters of round {number} are not the mean of what it counts"
     if content.above:
@@ -442,7 +504,8 @@ def _made(
     elif before is not None and before.parameters != content.base:
         yield f"round {number} starts from other parameters than round {number - 1} ended with"
     carries = evidence.has_outer and number < last_round(evidence)
-    if content.carried != (named(carried_of(mean)) if carries else None):
+    left = (None if before is None else before.carried) if is_empty else named(carried_of(mean))
+    if content.carried != (left if carries else None):
         yield f"round {number} leaves to the next what is not its own optimizer's"
 
 

@@ -21,6 +21,7 @@ from agent.election.committee_reconfiguration import CommitteeRoster
 from agent.election.committee_selection import Seat, choose_committee
 from agent.federation.job_state_machine import Restored
 from agent.federation.rounds.participant import Update
+from agent.federation.rounds.sum_contribution import SUM_KEY, StoredSums
 from agent.federation.state import events as job_events
 from agent.federation.state.events import JobEffect, JobEvent
 from agent.federation.state.history import read_back
@@ -44,11 +45,12 @@ from agent.simulation.job_site_effects import (
     carries,
     parts_named,
 )
+from agent.simulation.job_sums import Lie, SimulatedSums
 from agent.simulation.network import Faults, Network
 from agent.site.jobs import SiteJobs
 from agent.training.parameter_header import header_of
 from agent.training.safetensors_header import start_label
-from agent.wire.catalog_documents import Job, Region
+from agent.wire.catalog_documents import Job, Privacy, Region
 from agent.wire.mesh_calls import Accept, Call, Notice, Reply
 from agent.wire.messagepack_codec import unpack
 
@@ -121,6 +123,10 @@ class JobScenario:
     """Why it fails: ``site`` if the data there cannot be read."""
     again: bool = False
     """The same job is submitted once more while the first one runs: both make the same bytes."""
+    secure_sum: bool = False
+    """It needs a ``sites_min`` of at least 3, or regions of at least 3 sites and no loners."""
+    lie: Lie = ""
+    """A job whose aggregator lies may fail, or never end."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,6 +155,7 @@ KEYS = {
     "jobs": ("job",),
     "updates": ("job", "round"),
     "rounds": ("job", "round"),
+    "meta": ("key",),
     TABLE: ("job",),
 }
 
@@ -167,7 +174,7 @@ class TightLoop(Exception):
 class Fleet:
     """The sites of one run; ``job_world.JobWorld`` causes their faults."""
 
-    def __init__(self, rng: Random, scenario: JobScenario, parts: JobsUnderTest) -> None:
+    def __init__(self, rng: Random, scenario: JobScenario, parts: JobsUnderTest) -> None:  # noqa: PLR0915 - one statement a part
         """Nothing happens before ``run``."""
         self.rng, self.scenario, self._parts = rng, scenario, parts
         self.faults = Faults(scenario.loss, scenario.duplicate, 0.002, scenario.delay_mean_s)
@@ -203,6 +210,8 @@ class Fleet:
         )  # fmt: skip
         if scenario.has_code:
             self.job = replace(self.job, recipe=RECIPE, code=named(CODE), base=named(BASE))
+        if scenario.secure_sum:
+            self.job = replace(self.job, privacy=Privacy(secure_sum=True), region_sites_min=3)
         self.evidence = JobRecording(
             committee, scenario.rounds, scenario.staleness_max, carries(self.job)
         )
@@ -233,6 +242,9 @@ class Fleet:
         self._accepted: defaultdict[Choice, set[SiteId]] = defaultdict(set)
         self._chosen: set[Choice] = set()
         self._effects = parts.effects(self)
+        self._sums = SimulatedSums(self, self._effects)
+        for book in self.books.values():
+            book.is_secure = scenario.secure_sum
         self.recorder = JobRecorder(self)
         self.hub = self._choose_hub(committee)
         self.cut_spokes()
@@ -277,7 +289,8 @@ class Fleet:
             self.tell_of_cancellation(site)
         stored = {name: self._restored(site, name) for name in self.books}
         site.site_jobs = SiteJobs(
-            site.id, site.boot_epoch, lambda: next(numbers), SimulatedContext(self, site), self.rng, stored, "",
+            site.id, site.boot_epoch, lambda: next(numbers), SimulatedContext(self, site), self.rng, stored,
+            site.barred_because,
             tombstones=self._parts.tombstones(site),
             jobs_kept=self.scenario.jobs_kept,
         )  # fmt: skip
@@ -317,7 +330,9 @@ class Fleet:
             last,
             lambda one: unpack(Contributions, self.evidence.blobs[one]),
         )
-        return Restored(last, register, update, counted)
+        row = site.disk.get("meta", {}).get((SUM_KEY + job,), {})
+        sums = unpack(StoredSums, row["value"]) if row else None
+        return Restored(last, register, update, counted, sums=sums)
 
     def views_change(self) -> None:
         """Let every site's view of members follow the truth, each after its own delay."""
@@ -568,6 +583,8 @@ class Fleet:
         return self.lives(site, boot)
 
     def _perform(self, site: JobSite, effect: JobEffect) -> None:  # noqa: C901, PLR0912 - one case an effect
+        if self.scenario.secure_sum:
+            self._sums.watch(site, effect)
         match effect:
             case job_events.Ask():
                 self._ask(site, effect)
@@ -604,6 +621,8 @@ class Fleet:
                 raise AssertionError("``SiteJobs`` passes these to the other machine")
             case job_events.ReleaseTrainer() | job_events.Doubt() | job_events.CarryRemainder():
                 pass
+            case _:
+                self._sums.perform(site, effect)
 
     def _remove(self, site: JobSite, digest: Digest) -> None:
         """Remove a blob, unless the same bytes were made anew since the machine let it go."""

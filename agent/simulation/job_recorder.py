@@ -36,6 +36,8 @@ def named_by(value: JobValue) -> set[Digest]:
     names = [value.parameters, value.contributions, value.exported, value.carried]
     if value.above is not None:
         names += [value.above.parameters, value.above.told]
+    if value.sum is not None:
+        names += [value.sum.cohort, value.sum.tally, value.sum.masked]
     return {name for name in names if name is not None}
 
 
@@ -101,6 +103,8 @@ class JobRecorder:
         row: Mapping[str, Any] = write.row
         if write.table == TABLE:
             site.read.update(dict.fromkeys(self._fleet.books, ALL_ROUNDS))
+            return
+        if write.table == "meta":
             return
         job: JobId = row["job"]
         book = self._fleet.books[job]

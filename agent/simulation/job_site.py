@@ -33,6 +33,9 @@ class JobSite:
     is_gone: bool = False
     disk: dict[str, dict[tuple[Any, ...], Row]] = field(default_factory=dict)
     blobs: set[Digest] = field(default_factory=set)
+    secrets: set[tuple[JobId, int, bytes]] = field(default_factory=set)
+    """Job, round and key of the vectors that it keeps for secure sums."""
+    barred_because: str = ""
     labels: set[Digest] = field(default_factory=set)
     forgotten: set[Digest] = field(default_factory=set)
     """Blobs that machines no longer see as held, though their removal waits for the disk, as in the real site."""

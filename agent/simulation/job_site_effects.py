@@ -2,6 +2,7 @@
 
 from ast import literal_eval
 from collections.abc import Callable, Mapping, Sequence
+from hashlib import sha512
 from itertools import count
 from typing import TYPE_CHECKING
 
@@ -120,6 +121,14 @@ class SimulatedContext:
         """Return any living site."""
         return next((site for site in self.alive() if site not in members), None)
 
+    def sign(self, body: bytes) -> bytes:
+        """A hash that stands for a signature."""
+        return sha512(self._site.id + body).digest()
+
+    def is_signed_by(self, site: SiteId, body: bytes, signature: bytes) -> bool:
+        """Whether it is that hash."""
+        return signature == sha512(site + body).digest()
+
 
 class SimulatedEffects:
     """Carries out effects that need the blob store or child processes."""
@@ -146,7 +155,7 @@ class SimulatedEffects:
         """Fetch the blob from any source that is connected, has it, and may share it."""
         takes_s = self._takes_s(site, digest)
         boot = site.boot_epoch
-        fails = self._fails(self._fleet.scenario.fetch_failure)
+        fails = self.fails(self._fleet.scenario.fetch_failure)
 
         def end() -> None:
             if not self._fleet.lives(site, boot):
@@ -195,7 +204,7 @@ class SimulatedEffects:
         if self._fleet.rng.random() < 0.03:  # noqa: PLR2004 - now and then a straggler
             takes_s *= 10
         boot = site.boot_epoch
-        has_failed = self._fails(self._fleet.scenario.attempt_failure)
+        has_failed = self.fails(self._fleet.scenario.attempt_failure)
         has_failed = self._is_wrong_start(site, effect) or has_failed
 
         def end() -> None:
@@ -208,7 +217,8 @@ class SimulatedEffects:
             # The same training from the same parameters gives the same bytes.
             is_same = self._fleet.scenario.again
             data += effect.base if is_same else b"%d" % next(self._nonces)
-            parts = self._cut(site, data, effect.job)
+            is_secure = effect.job.privacy.secure_sum
+            parts = () if is_secure else self._cut(site, data, effect.job)
             if not self._fleet.lives(site, boot):
                 return
             data = pack(UpdateParts(parts)) if parts else data
@@ -218,26 +228,41 @@ class SimulatedEffects:
             self._update_of.update(dict.fromkeys(parts, digest))
             origin = (site.id, effect.round, effect.base, samples)
             self._fleet.books[effect.job.id].updates[digest] = origin
-            if self._fails(self._fleet.scenario.poison):
+            if self.fails(self._fleet.scenario.poison):
                 self._poisoned.setdefault(effect.round, digest)  # one a round: enough are left
-            self.hold(site, digest, data)
-            self._fleet.feed(site, job_events.BlobStored(digest))
+            if is_secure:
+                self._keep(site, effect.job, effect.round, data)
+            else:
+                self.hold(site, digest, data)
+                self._fleet.feed(site, job_events.BlobStored(digest))
             if self._fleet.lives(site, boot):
                 metrics = metrics_of(site.id, effect.base)
                 trained = job_events.Trained(
-                    effect.round, effect.base, digest, samples, metrics, parts
-                )
+                    effect.round, effect.base, digest, samples, metrics, parts,
+                    key=data if is_secure else b"",
+                )  # fmt: skip
                 self._fleet.feed(site, trained, effect.job.id)
 
-        self._after(takes_s, site, end)
+        self.after(takes_s, site, end)
 
-    def _after(self, takes_s: float, site: "JobSite", action: Callable[[], None]) -> None:
+    def _keep(self, site: "JobSite", job: Job, round_: int, key: bytes) -> None:
+        """Keep a vector for a secure sum."""
+        if any(name == job.id and number < round_ for name, number, _ in site.secrets):
+            self._fleet.evidence.leftovers.append(f"site {site.index} keeps an old round's secret")
+        site.secrets.add((job.id, round_, key))
+
+    def is_poisoned(self, update: Digest) -> bool:
+        """Whether the update spoils every mean."""
+        return update in self._poisoned.values()
+
+    def after(self, takes_s: float, site: "JobSite", action: Callable[[], None]) -> None:
         """Run ``action`` after that time, or after a pause of the site; not if its process has died."""
         fleet = self._fleet
         at = fleet.network.now + takes_s
         fleet.network.call_at(at, fleet.when_running, site, site.boot_epoch, action)
 
-    def _fails(self, probability: float) -> bool:
+    def fails(self, probability: float) -> bool:
+        """Whether something fails that does so with this probability while there are faults."""
         return self._fleet.rng.random() < probability and not self._fleet.is_calm
 
     def _has_faulty_code(self, site: "JobSite") -> bool:
@@ -289,7 +314,10 @@ class SimulatedEffects:
                 self._fleet.feed(site, checked, effect.job.id)
             else:
                 metrics = metrics_of(site.id, effect.parameters)
-                evaluated = job_events.Evaluated(effect.parameters, metrics)
+                key = b"metrics\0%d" % next(self._nonces) if effect.job.privacy.secure_sum else b""
+                if key:
+                    self._keep(site, effect.job, effect.round, key)
+                evaluated = job_events.Evaluated(effect.parameters, metrics, key=key)
                 self._fleet.feed(site, evaluated, effect.job.id)
 
         takes_s = self._fleet.rng.uniform(*self._fleet.scenario.work_s)
@@ -307,7 +335,7 @@ class SimulatedEffects:
                 f"site {site.index}: {kind} of what it does not hold"
             )
         digest = named(data)
-        fails = self._fails(self._fleet.scenario.work_failure)
+        fails = self.fails(self._fleet.scenario.work_failure)
         boot = site.boot_epoch
 
         def end() -> None:
@@ -329,7 +357,7 @@ class SimulatedEffects:
                 done = job_events.WorkDone(effect.token, digest, len(data), left)
                 self._fleet.feed(site, done, effect.job.id)
 
-        self._after(self.work_takes_s(effect), site, end)
+        self.after(self.work_takes_s(effect), site, end)
 
     def work_takes_s(self, effect: Work) -> float:  # noqa: ARG002 - a measurement looks at it
         """How long it takes."""

@@ -31,10 +31,11 @@ from agent.simulation.job_fleet import (
     TightLoop,
 )
 from agent.simulation.job_site import JobSite
+from agent.simulation.job_sums import MASKED
 
 JUMP_S = 1e7
 """Wall clocks jump by up to four months when a site was stopped."""
-KINDS = (b"update\0", b"part\0", b"range\0", b"carried\0", b"mean\0", b"initial\0")
+KINDS = (b"update\0", b"part\0", b"range\0", b"carried\0", b"mean\0", b"initial\0", MASKED)
 
 
 @dataclass(slots=True)
@@ -187,7 +188,7 @@ class JobWorld(Fleet):
             kinds[b"update"] += sum(
                 bool(book.updates.keys() & data) for book in self.books.values()
             )
-            served = (b"update", b"part", b"range", b"carried")
+            served = (b"update", b"part", b"range", b"carried", b"masked")
             if any(kinds[kind] for kind in served) or kinds[b"mean"] + kinds[b"initial"] > 1:
                 evidence.leftovers.append(f"site {site.index} keeps {dict(kinds)}")
 
@@ -385,6 +386,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     parser.add_argument("--rounds", type=int, default=4)
     parser.add_argument("--patience", type=int, default=0, help="stop early, as in a job file")
     parser.add_argument("--seconds", type=float, default=60.0, help="virtual seconds of trouble")
+    parser.add_argument("--secure-sum", action="store_true", help="as in a job file; needs 6 sites")
     parser.add_argument("--cancel", action="store_true", help="cancel the job on the way")
 
 
@@ -393,6 +395,7 @@ def run(args: Namespace) -> int:
     scenario = JobScenario(
         sites=args.sites, committee=args.committee, rounds=args.rounds, seconds=args.seconds,
         patience=args.patience, cancel=args.cancel, gone=1 if args.sites > 3 else 0,  # noqa: PLR2004 - three sites need all
+        secure_sum=args.secure_sum, sites_min=4 if args.secure_sum else 2,
     )  # fmt: skip
     bad = 0
     for seed in range(args.seed, args.seed + args.runs):

@@ -13,15 +13,17 @@ from types import MappingProxyType
 
 from agent.election.committee_selection import Seat, choose_substitute
 from agent.federation.job_state_machine import JobMachine, Restored
+from agent.federation.rounds.sum_contribution import SUM_KEY
 from agent.federation.state import effect_queue, tombstone
 from agent.federation.state import events as job_events
 from agent.federation.state.effect_queue import LivingSites
 from agent.federation.state.events import JobEffect, JobEvent
 from agent.federation.state.region import RegionContext, RegionPlace, region_of, regional
 from agent.federation.state.tombstone import Tombstone
-from agent.foundation.database_write_requests import Write
+from agent.foundation.database_write_requests import Delete, Write
 from agent.foundation.errors import NotFound
 from agent.foundation.ids import Digest, JobId, SiteId, short
+from agent.foundation.signer_interface import Signer
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.identity.certificates import Identity
 from agent.identity.known_identities import KnownIdentities
@@ -75,9 +77,10 @@ class SiteJobContext:
         reachability: Reachability,
         unix_s: Callable[[float], float],
         code: CodePermission,
+        signer: Signer,
     ) -> None:
         """``held`` is the site's own set of complete blobs, which it keeps up to date."""
-        self.code = code
+        self.code, self._signer = code, signer
         self._unix_s = unix_s
         self._me, self._identity = identity.site, identity
         self._swim, self._identities, self.settings = swim, identities, settings
@@ -155,6 +158,11 @@ class SiteJobContext:
             )
         if not any(fnmatchcase(job.id, pattern) for pattern in patterns):
             return f"the operator allows data set '{job.dataset}' to other jobs only"
+        is_outside = job.regions and region_of(job, self.region(self._me)) is None
+        if is_outside and job.privacy.secure_sum:
+            return (
+                "this site is in none of the job's regions, so its update would be in no secure sum"
+            )
         return floor_refusal(job, self.settings.dataset_floors.get(job.dataset, PrivacyFloor()))
 
     def _label_refusal(self, job: Job) -> str:
@@ -248,6 +256,14 @@ class SiteJobContext:
             and (seat := self._seat(site)) is not None
         ]
         return choose_substitute(job.id, kept, seats)
+
+    def sign(self, body: bytes) -> bytes:
+        """See ``Signer``."""
+        return self._signer.sign(body)
+
+    def is_signed_by(self, site: SiteId, body: bytes, signature: bytes) -> bool:
+        """See ``Signer``."""
+        return self._signer.is_signed_by(site, body, signature)
 
     def _identity_of(self, site: SiteId) -> Identity | None:
         return self._identity if site == self._me else self._identities.get(site)
@@ -383,6 +399,7 @@ class SiteJobs:
         self.barred_because = reason
         for machine in self.machines.values():
             machine.register.bar(reason)
+            machine.sums.leave()
 
     def rest(self) -> list[JobEffect]:
         """End the trainers of all jobs; their folders stay, as the jobs go on later."""
@@ -463,6 +480,9 @@ class SiteJobs:
         stone = tombstone.of(value, is_cancelled=machine.job.is_cancelled)
         self._tombstones[tombstone.key_of(job)] = stone
         writes = tombstone.writes(job, stone, 0 if value is None else value.round)
+        if machine.job.privacy.secure_sum:
+            names = (job, self._regions.get(job))
+            writes += tuple(Delete("meta", (SUM_KEY + one,)) for one in names if one is not None)
         if (region := self._regions.pop(job, None)) is not None:
             value = self._remove(region).value
             writes += tombstone.emptied(region, 0 if value is None else value.round)

@@ -202,6 +202,7 @@ class Site:
             self.reachability,
             self._cluster_wall_s,
             self.code_permission,
+            signer,
         )
         self.site_jobs = SiteJobs(
             me, boot_epoch, self._number, self._job_context, rng, stored.jobs,

@@ -357,6 +357,11 @@ class Job:
         return self.update_bits != UPDATE_BITS[0]
 
     @property
+    def is_masked(self) -> bool:
+        """Whether its rounds are secure sums. With regions, those of each region are, and the job sees their means."""
+        return self.privacy.secure_sum and not self.regions
+
+    @property
     def rule(self) -> str:
         """The file of ``agent.workers.aggregation.rules`` that combines a round's updates."""
         return self.robust_rule or ("float_mean" if self.is_float_mean else "mean")

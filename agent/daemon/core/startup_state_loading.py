@@ -22,6 +22,7 @@ from agent.drivers.database.store_opening import FINDING
 from agent.drivers.system.clock import wall, wall_s
 from agent.federation.job_state_machine import Restored
 from agent.federation.rounds.participant import COUNTS_KEY, DATA_KEY, Update
+from agent.federation.rounds.sum_contribution import SUM_KEY, StoredSums
 from agent.federation.state import tombstone
 from agent.federation.state.history import read_back
 from agent.federation.state.job_register_transitions import Contributions, JobValue
@@ -143,6 +144,7 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
     rows["rounds"] = await read_rows(store, "SELECT job, round, contributions FROM rounds")
     rows["counts"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{COUNTS_KEY}%")
     rows["reports"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{DATA_KEY}%")
+    rows["sums"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{SUM_KEY}%")
     peers = _decoded(
         rows["peers"],
         lambda row: Introduction(
@@ -215,6 +217,7 @@ def _jobs(
     updates = {row["job"]: row for row in rows["updates"] if row["state"] == "open"}
     counts = {row["key"].removeprefix(COUNTS_KEY): row["value"] for row in rows["counts"]}
     reports = {row["key"].removeprefix(DATA_KEY): row["value"] for row in rows["reports"]}
+    sums = {row["key"].removeprefix(SUM_KEY): row["value"] for row in rows["sums"]}
     rounds: defaultdict[str, dict[int, Digest]] = defaultdict(dict)
     for row in rows["rounds"]:
         if row["contributions"] in held:
@@ -232,12 +235,17 @@ def _jobs(
             if name in updates
             else None,
             counted,
+            sums=next(iter(_decoded([sums[name]] if name in sums else [], _sums)), None),
         )
     return found
 
 
 def _value(data: bytes) -> JobValue:
     return unpack(JobValue, data)
+
+
+def _sums(data: bytes) -> StoredSums:
+    return unpack(StoredSums, data)
 
 
 def read_small_blob(digest: Digest, blobs: BlobStore) -> bytes:

@@ -7,6 +7,8 @@ Phases, and what leads from one to the next:
     collecting   -- enough updates are here ----------------------------> averaging
     collecting   -- the same, in a job that only evaluates -------------> securing
     collecting   -- no more updates can come ---------------------------> committing
+    collecting, exporting -- enough keys of a secure sum are here ------> securing
+    summing      -- a step of the sum is done (``sum_collection``) -----> securing | exporting
     averaging    -- an update cannot be fetched or counted -------------> collecting
     averaging    -- the mean is made -----------------------------------> securing
     exporting    -- the result is evaluated, exported and checked -----> securing | committing
@@ -51,6 +53,8 @@ from agent.federation.rounds.evaluation import (
 from agent.federation.rounds.job_failure_conditions import StalledRound, ends_at_s, over_because
 from agent.federation.rounds.region_job_bridge import Plan, WholeJobLink
 from agent.federation.rounds.sharded_averaging import RangeCoordinator, RangesEnded, RangeWorker
+from agent.federation.rounds.sum_collection import Stall, SumCollection, SumOutcome
+from agent.federation.rounds.sum_contribution import SumContribution, terms_of
 from agent.federation.rounds.update_collection import (
     FETCH_TIMEOUT_S,
     INVITE_TIMEOUT_S,
@@ -124,7 +128,7 @@ FAILED_EPOCHS_MAX = 8
 fault."""
 Phase = Literal[
     "waiting", "initialising", "collecting", "averaging", "exporting", "securing", "committing",
-    "resigned",
+    "resigned", "summing",
 ]  # fmt: skip
 Work = Literal["initialise", "aggregate", "sum ranges", "join ranges", "export"]
 Timer = Literal[
@@ -143,6 +147,7 @@ class SharedParts:
     history: RoundHistory
     range_worker: RangeWorker
     evaluator: Evaluator
+    sums: SumContribution
     whole_job: WholeJobLink | None = None
     """None if this is not a region's part of a job."""
     sampled: Callable[[int, float], None] = lambda _round, _now: None
@@ -172,12 +177,14 @@ class Aggregator:
             env, parts.range_worker, parts.blob_pins.borrow, self._ranges_ended
         )
         self._replication = Replication(env, parts.register, self._secured)
-        self._evaluation = EvaluationRequests(env, parts.evaluator, self._finish)
+        self._evaluation = EvaluationRequests(env, parts.evaluator, self._evaluated)
+        self.sum = SumCollection(
+            env, parts.register, parts.blob_pins, parts.range_worker, parts.sums, self
+        )
         self._export_check = EvaluationRequests(env, parts.evaluator, self._finish)
         self.epoch = value.epoch
         self.phase: Phase = "collecting"
-        self.waiting_for = ""
-        """What the round waits for, shown to the operator; empty if the aggregator is at work itself."""
+        self._waiting_for = ""
         self.left_out: tuple[LeftOut, ...] = ()
         """Participants whose updates are not in the mean that is being computed."""
         self._value = value
@@ -214,6 +221,11 @@ class Aggregator:
         self._successor_search = SuccessorSearch(env, self._no_successor)
 
     @property
+    def waiting_for(self) -> str:
+        """What the round waits for, shown to the operator; empty if the aggregator is at work itself."""
+        return self.sum.waiting_for if self.phase == "summing" else self._waiting_for
+
+    @property
     def entries(self) -> Mapping[SiteId, CohortMember]:
         """Each site and region of this round."""
         return self._cohort.entries
@@ -225,12 +237,17 @@ class Aggregator:
         self.close()
         self._result, self._exported, self._not_exported_because = None, None, ""
         self._is_alone = False
-        self.waiting_for, self._token, self._work = "", -1, None
+        self._waiting_for, self._token, self._work = "", -1, None
         self._failures = self._resignations = 0
         self._stuck_since = NEVER
         self._made, self._change, self._counted = None, None, ()
         plan = "collect" if self._whole_job is None else self._whole_job.plan(value, now)
-        if plan != "collect":
+        if (
+            value.sum is not None
+        ):  # a region ends it, too: its sites join no other cohort in this round
+            self.phase = "summing"
+            self.sum.begin(value, now)
+        elif plan != "collect":
             self._between_rounds(plan, now)
         elif value.parameters is None:
             self._start("initialise", now)
@@ -248,6 +265,7 @@ class Aggregator:
         self._blob_pins.give_back()
         self._timers.clear()
         self._cohort.close()
+        self.sum.stop()
         self._range_coordinator.stop()
         self._replication.stop()
         self._evaluation.stop()
@@ -277,7 +295,8 @@ class Aggregator:
     def _end_job(self, parameters: Digest, now: float) -> None:
         """After the last round, have the sites evaluate the result while this one exports it."""
         self.phase = "exporting"
-        if not self._job.patience:
+        # Each step of a secure sum begins the phase anew, and would repeat the export.
+        if not self._job.patience and not self._job.privacy.secure_sum:
             self._export(parameters, now)
         notice = replace(self._notice(self._value), evaluate=parameters)
         self._evaluation.begin(self._cohort.evaluators(self._value.round), notice, now)
@@ -287,6 +306,15 @@ class Aggregator:
         self._result, self._chosen_at = result, now
         if self._job.publish and self._has_base(now):
             self._start("export", now)
+
+    def _evaluated(self, now: float) -> None:
+        """With secure sums the sites have sent keys, not metrics; if they are too few, the result has none."""
+        keys = self._evaluation.keys() if self._job.privacy.secure_sum else []
+        if self.phase == "exporting" and len(keys) >= terms_of(self._job).cohort_min:
+            _, findings = self._evaluation.combined()
+            self.sum.open(self._value, keys, now, is_personal=findings.is_personal)
+        else:
+            self._finish(now)
 
     def _finish(self, now: float) -> None:
         """End the job once its result is evaluated and, if it is to be published, exported and checked."""
@@ -299,14 +327,14 @@ class Aggregator:
             self._export(result_of(self._job, best, value.parameters), now)
         digest, size = self._exported or (None, 0)
         is_exported = not self._job.publish or digest or self._not_exported_because
-        self.waiting_for = evaluation.waiting_for or check.waiting_for
+        self._waiting_for = evaluation.waiting_for or check.waiting_for
         if self.phase != "exporting" or not evaluation.is_done or not is_exported:
             return
         if digest is not None and not check.is_done:
             if not check.has_begun:
                 notice = replace(self._notice(self._value), evaluate=self._result, model=digest)
                 check.begin(tuple(evaluation.replies), notice, now)
-                self.waiting_for = check.waiting_for
+                self._waiting_for = check.waiting_for
             return
         (metrics, findings), reason = evaluation.combined(), self._not_exported_because
         if digest is not None:
@@ -344,7 +372,7 @@ class Aggregator:
         self._cohort.open(now)
         above = None if whole.news is None else whole.news.value
         if plan == "adopt" and whole.news is not None and above is not None and above.parameters:
-            self.waiting_for = "the parameters of the whole job"
+            self._waiting_for = "the parameters of the whole job"
             if not self._context.is_held(above.parameters):
                 self._outbox.emit(FetchBlob(above.parameters, whole.news.sources))
                 self._later("adopt", now + FETCH_TIMEOUT_S)
@@ -356,7 +384,7 @@ class Aggregator:
         elif plan == "alone":
             self._commit(go_on_alone(value.round, self.epoch, self._outbox.operation()), now)
         else:
-            self.waiting_for = "the next round of the whole job"
+            self._waiting_for = "the next round of the whole job"
             if value.parameters is not None:
                 self._has_base(now)  # the whole job fetches from here what this region has made
             if (at := whole.alone_at(value)) != NEVER:
@@ -465,6 +493,7 @@ class Aggregator:
     def blob_arrived(self, digest: Digest, now: float) -> None:
         """Handle the arrival of an update or of the parameters."""
         self._range_coordinator.blob_arrived(digest, now)
+        self.sum.blob_arrived(digest, now)
         if self.phase == "waiting":
             self.whole_job_moved(now)
             return
@@ -477,6 +506,7 @@ class Aggregator:
     def blob_missing(self, digest: Digest, now: float) -> None:
         """Fetch the blob again after a growing pause."""
         self._range_coordinator.blob_missing(digest, now)
+        self.sum.blob_missing(digest, now)
         if digest in self._base() or self.phase == "waiting":
             for timer in self._timers.keys() & {"base", "adopt"}:
                 self._timers[timer] = now + RETRY_S
@@ -491,6 +521,7 @@ class Aggregator:
     def view_changed(self, now: float) -> None:
         """Handle a change of the set of living sites."""
         self._range_coordinator.view_changed(now)
+        self.sum.view_changed(now)
         self._soon("view", now)
         self._replication.look_again(now)
 
@@ -522,19 +553,19 @@ class Aggregator:
         if len(status.fetched) < self._job.sites_min:
             here, least = len(status.fetched), self._job.sites_min
             have = f"{here} of at least {least} updates"
-            self.waiting_for = f"at least {least} updates (sites_min), {here} here so far"
+            self._waiting_for = f"at least {least} updates (sites_min), {here} here so far"
             if all(entry.state == "out" for entry in self.entries.values()):
-                self.waiting_for += "; no site takes part yet: atoll job show says why"
+                self._waiting_for += "; no site takes part yet: atoll job show says why"
             self._timers["invite"] = now + INVITE_TIMEOUT_S
             self._fail_if_hopeless(have, now)
             return
         if status.open and self._is_worth_waiting(status, now):
             return
         if not self._has_base(now):
-            self.waiting_for = "the parameters of the round"
+            self._waiting_for = "the parameters of the round"
             return
         if not self._register.lease.is_held(now):
-            self.waiting_for = "the committee, which must confirm that this site still aggregates"
+            self._waiting_for = "the committee, which must confirm that this site still aggregates"
             self._read_again(now)
             return
         if self._cohort.refuse(
@@ -548,7 +579,7 @@ class Aggregator:
 
     def _is_worth_waiting(self, status: CohortStatus, now: float) -> bool:
         """Whether to wait for more updates; sites that train on most of the data get all the time they need."""
-        self.waiting_for = f"{len(status.open)} more site{'s' * (len(status.open) != 1)}"
+        self._waiting_for = f"{len(status.open)} more site{'s' * (len(status.open) != 1)}"
         again_at = status.close_at
         if not self._job.staleness_max:  # otherwise late updates count in a later round
             ask_at = status.close_at - ASK_BEFORE_S
@@ -558,7 +589,7 @@ class Aggregator:
                 for site in self._cohort.training_progress.to_ask(status.open, now):
                     self._ask_for_progress(site)
             if now >= status.close_at and self._cohort.have_most_data(status, now):
-                self.waiting_for += ", which still train on most of the data"
+                self._waiting_for += ", which still train on most of the data"
                 again_at = now + ASK_EVERY_S
         if now < again_at:
             self._timers["consider"] = again_at
@@ -621,7 +652,13 @@ class Aggregator:
 
     # --- work ------------------------------------------------------------------------------------
     def _average(self, sites: tuple[SiteId, ...], now: float) -> None:
-        self.waiting_for = ""
+        self._waiting_for = ""
+        if self._job.is_masked:
+            offered = self._cohort.counted(sites)
+            keys = [one.offer.key for one in offered if one.offer.key is not None]
+            data = self._cohort.data_check(self._value.round + 1, offered)
+            self.sum.open(self._value, keys, now, self.left_out, data)
+            return
         self._counted = self._all_counted = self._cohort.counted(sites)
         if self._job.evaluate_only:
             assert self._value.parameters is not None, "a round has parameters to start from"
@@ -640,7 +677,7 @@ class Aggregator:
             self._range_coordinator.begin(
                 round_, self.epoch, value.parameters, self._counted, now, is_alone=self._is_alone
             )
-            self.waiting_for = self._range_coordinator.waiting_for
+            self._waiting_for = self._range_coordinator.waiting_for
             self._outbox.emit(Progressed())
             return
         self._token = token = self._outbox.number()
@@ -679,7 +716,7 @@ class Aggregator:
 
     def _ranges_ended(self, ended: RangesEnded, now: float) -> None:
         """Join the ranges of the mean, or make them again."""
-        self.waiting_for = ""
+        self._waiting_for = ""
         if ended.ranges:
             self._summed = ended
             self._start("join ranges", now)
@@ -700,7 +737,7 @@ class Aggregator:
     ) -> bool:  # fmt: skip
         """Replicate a result, then commit it; return False if it is not wanted."""
         if token != self._token:
-            return False
+            return self.sum.work_done(token, digest, now)
         self._token, self._failures = -1, 0
         self._is_worth_sharing = size > (SHARED_CHUNKS_MIN - 1) * CHUNK_BYTES
         operation = self._outbox.operation()
@@ -719,8 +756,9 @@ class Aggregator:
         return True
 
     def _secure_round(
-        self, parameters: Digest, carried: Digest | None, operation: bytes, now: float
-    ) -> None:
+        self, parameters: Digest, carried: Digest | None, operation: bytes, now: float,
+        summed: SumOutcome | None = None,
+    ) -> None:  # fmt: skip
         value, round_ = self._value, self._value.round + 1
         assert value.parameters is not None
         if carried is not None:
@@ -740,6 +778,11 @@ class Aggregator:
             self.left_out, pooled, counts if self._whole_job else None,
             self._cohort.data_check(round_, self._counted),
         )  # fmt: skip
+        if summed is not None:
+            content = replace(
+                content, entries=summed.entries, left_out=summed.left_out, pooled=summed.metrics,
+                counts=summed.counts if self._whole_job else None, data=summed.record.data,
+            )  # fmt: skip
         metrics = () if self._whole_job else metrics_of_round(content).metrics
         is_stalled = has_stalled(self._job, value.best, value.round, metrics)
         rounds = round_ if is_stalled else self._job.rounds
@@ -755,7 +798,7 @@ class Aggregator:
         change = commit_round(
             round_, parameters, digest, self.epoch, operation,
             rounds=rounds, has_end=self._whole_job is None, base=value.parameters,
-            carried=kept, samples=sum(one.offer.samples for one in self._counted),
+            carried=kept, samples=max(1, sum(one.samples for one in content.entries)),
             metrics=metrics, best_by=self._job.best,
         )  # fmt: skip
         by_site = None
@@ -779,6 +822,7 @@ class Aggregator:
     ) -> None:
         """Average again without the updates that made the work fail; if none did, try again, then resign."""
         if token != self._token:
+            self.sum.work_failed(token, reason, culprits, now)
             return
         self._token = -1
         bad = {one.offer.update for one in self._counted if one.offer.update in culprits}
@@ -811,7 +855,7 @@ class Aggregator:
             return
         task = "make the first parameters" if self.phase == "initialising" else "average the round"
         self.phase = "resigned"
-        self.waiting_for = f"another site, because this one could not {task}: {reason}"[:400]
+        self._waiting_for = f"another site, because this one could not {task}: {reason}"[:400]
         self._resignations += 1
         self._later("work", now + RESIGNED_S)
         self._outbox.emit(Progressed())
@@ -826,7 +870,7 @@ class Aggregator:
     def _work_again(self, now: float) -> None:
         assert self._work is not None, "only work that has failed is repeated"
         if self._failures >= FAILURES_MAX:
-            self._failures, self.waiting_for = 0, ""
+            self._failures, self._waiting_for = 0, ""
             # No update is known to be at fault: leave out one after the other.
             every = self._all_counted
             if self._counted and len(every) > max(1, self._job.sites_min):
@@ -835,6 +879,47 @@ class Aggregator:
                 if self._work == "join ranges":
                     self._work = "sum ranges"  # the ranges are those of the former list
         self._start(self._work, now)
+
+    # --- secure sums (``SumListener``) -----------------------------------------------------------
+    def sum_advanced(self, blobs: tuple[Digest, ...], change: Change, now: float) -> None:
+        """Commit the next step of the sum; ``begin`` goes on from it."""
+        self._waiting_for = ""
+        self._secure(blobs, change, now)
+
+    def sum_ended(self, outcome: SumOutcome, now: float) -> None:
+        """Commit the round, or go on with the final metrics."""
+        value, result = self._value, outcome.result
+        assert value.parameters is not None, "a sum has parameters to start from"
+        self.sum.stop()
+        if value.state == "exporting":
+            self.phase = "exporting"
+            self._evaluation.summed(outcome)
+            self._finish(now)
+        elif result is None or result.parameters is None:
+            self._secure_round(
+                value.parameters, value.carried, self._outbox.operation(), now, outcome
+            )
+        else:
+            self._is_worth_sharing = result.bytes > (SHARED_CHUNKS_MIN - 1) * CHUNK_BYTES
+            self._blob_pins.made(result.parameters)
+            self._outbox.emit(Label(result.parameters, self._job.residency))
+            self._secure_round(
+                result.parameters, result.carried, self._outbox.operation(), now, outcome
+            )
+
+    def sum_stalled(self, stall: Stall, now: float) -> None:
+        """Commit an empty round, since its sites join no second cohort; else wait, or fail the job.
+
+        Once survivors are named, some aggregator may have opened their sum, and the difference to a new one from the
+        same parameters would be the updates of the missing sites. Two empty rounds in a row are no accident.
+        """
+        value = self._value
+        last = self._history.content(value.round)
+        may_be_empty = self._job.rounds > 1 and (last is None or bool(last.entries))
+        if value.state == "exporting" or (stall.is_unopened and may_be_empty):
+            self.sum_ended(stall.given_up, now)
+        elif stall.is_hopeless and self._whole_job is None:
+            self._fail_job(f"round {value.round + 1}: {stall.reason}", now)
 
     # --- securing and committing -----------------------------------------------------------------
     def _secure(self, blobs: tuple[Digest, ...], then: Change, now: float) -> None:
@@ -850,6 +935,7 @@ class Aggregator:
         """Drop work that is under way, and change the register; ``keepers`` as in ``_keepers``."""
         self._token = -1
         self._range_coordinator.stop()
+        self.sum.stop()
         self._timers.pop("work", None)
         self.phase, self._change, self._keepers, self._stuck_since = (
             "committing", change, keepers, now,
@@ -894,11 +980,13 @@ class Aggregator:
     def resigned_because(self, now: float) -> str:
         """Why another site should take over; empty while all goes well."""
         if self.phase == "resigned":
-            return self.waiting_for
+            return self._waiting_for
         if not self._context.may_run(self._job):
             return "the job's code may not run here any more, and the export needs it"
         if now - self._stuck_since > STUCK_S and self.phase in ("securing", "committing"):
             return "a majority of the committee has not answered for a while"
+        if self.phase == "summing":
+            return self.sum.resigned_because(now, OUT_OF_REACH_S)
         if self.phase == "collecting" and now - self._cohort.opened_at > OUT_OF_REACH_S:
             missing = self._job.sites_min - len(self._cohort.status().fetched)
             is_needed = (
@@ -916,6 +1004,7 @@ class Aggregator:
         """Do what is due."""
         self._cohort.woke(now, is_open=self.phase == "collecting")
         self._range_coordinator.woke(now)
+        self.sum.woke(now)
         self._replication.woke(now)
         self._evaluation.woke(now)
         self._export_check.woke(now)
@@ -952,7 +1041,7 @@ class Aggregator:
         return min(
             self._cohort.wake_at(), self._range_coordinator.wake_at(), self._replication.wake_at(),
             self._evaluation.wake_at(), self._export_check.wake_at(),
-            self._successor_search.wake_at(), *self._timers.values(),
+            self._successor_search.wake_at(), self.sum.wake_at(), *self._timers.values(),
         )  # fmt: skip
 
 

@@ -13,6 +13,8 @@ from dataclasses import dataclass, replace
 from heapq import heappop, heappush
 from typing import Annotated
 
+from agent.federation.rounds.sum_collection import SumOutcome
+from agent.federation.rounds.sum_contribution import SumContribution
 from agent.federation.state.effect_queue import JobEnv
 from agent.federation.state.events import (
     Check,
@@ -34,11 +36,13 @@ from agent.federation.state.metric_averaging import (
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.built_in_metrics import CountsPool, metrics_from
+from agent.training.secure_sums.agreement import OwnVector, is_signed_key
 from agent.wire.catalog_documents import Job
 from agent.wire.membership_records import Site
 from agent.wire.mesh_calls import JobName, Notice, NoticeReply, Reply
 from agent.wire.mesh_calls import Metrics as SentMetrics
 from agent.wire.messagepack_codec import AtMost
+from agent.wire.secure_sum_messages import SumKey
 
 ASK_TIMEOUT_S = 5.0
 PAUSE_S = 0.1
@@ -96,9 +100,17 @@ class Evaluator:
     """Evaluates parameters, or their export, on this site's hold-out when the aggregator asks for it."""
 
     def __init__(
-        self, env: JobEnv, sources: Callable[[], tuple[SiteId, ...]], regional: Job | None = None
+        self,
+        env: JobEnv,
+        sources: Callable[[], tuple[SiteId, ...]],
+        regional: Job | None = None,
+        sums: SumContribution | None = None,
     ) -> None:
-        """``sources`` returns the sites that may have the blobs. ``regional``: see ``Evaluate``."""
+        """``sources`` returns the sites that may have the blobs. ``regional``: see ``Evaluate``.
+
+        ``sums`` is given if the job has secure sums; no metric is told then.
+        """
+        self._sums = sums
         self._job, _, self._outbox, self._context = env
         self._sources, self._regional = sources, regional
         self._asked: tuple[Digest, Digest | None] | None = None
@@ -127,8 +139,9 @@ class Evaluator:
         if self._asked is None or self._missing:
             return
         parameters, model = self._asked
+        round_ = 0 if self._sums is None else self._sums.open_round
         self._outbox.emit(
-            Evaluate(self._job, parameters, self._regional)
+            Evaluate(self._job, parameters, self._regional, round_)
             if model is None
             else Check(self._job, parameters, model, self._regional)
         )
@@ -150,7 +163,15 @@ class Evaluator:
         """Note the result; it has no metrics if the evaluation was not possible."""
         if isinstance(event, Checked):
             if self._asked is not None and self._asked[1] == event.model:
-                self._reply = NoticeReply(True, event.reason[:400], verdict=event.verdict)
+                is_secret = self._sums is not None and event.verdict == "differs"
+                reason = "other metrics" if is_secret else event.reason[:400]
+                self._reply = NoticeReply(True, reason, verdict=event.verdict)
+        elif self._sums is not None:
+            if event.key:
+                self._sums.keep(OwnVector(self._sums.open_round, event.parameters, event.key, 1))
+            if self._asked == (event.parameters, None):
+                key = self._sums.offer() if event.key else None
+                self._reply = NoticeReply(True, is_personal=event.is_personal, key=key)
         elif self._asked == (event.parameters, None):
             self._reply = NoticeReply(
                 participates=True, metrics=finite(event.metrics), counts=event.counts,
@@ -181,6 +202,7 @@ class EvaluationRequests:
         self.replies: dict[SiteId, NoticeReply] = {}
         """The last reply of each site that takes part."""
         self._pool = CountsPool()
+        self._summed: tuple[Metrics, Findings] | None = None
         self.is_done = False
 
     @property
@@ -207,11 +229,33 @@ class EvaluationRequests:
 
     def combined(self) -> tuple[Metrics, Findings]:
         """The metrics of all sites together."""
-        replies = [one for one in self.replies.values() if one.metrics]
+        if self._summed is not None:
+            return self._summed
+        replies = [one for one in self.replies.values() if one.metrics or one.key]
         pooled = metrics_from(pooled_counts(self._pool, self.replies))
         found = combine_metrics(((0, dict(one.metrics), False) for one in replies), pooled).metrics
         findings = Findings(bool(pooled), any(one.is_personal for one in replies))
         return (*found, ("sites", float(len(replies)))) if found else (), findings
+
+    def keys(self) -> list[SumKey]:
+        """The keys that the sites have offered for a secure sum of their metrics."""
+        notice = self._notice
+        assert notice is not None, "begun"
+        assert notice.evaluate is not None, "asked about parameters"
+        job, round_, base = self._job.id, notice.round + 1, notice.evaluate
+        offered = (
+            one.key for site, one in self.replies.items() if one.key and one.key.site == site
+        )
+        return [key for key in offered if is_signed_key(self._context, job, round_, base, key)]
+
+    def summed(self, outcome: SumOutcome) -> None:
+        """Take the metrics from a secure sum, as if its sites had replied."""
+        self.stop()
+        found = outcome.metrics
+        metrics = (*found, ("sites", float(len(outcome.survivors)))) if found else ()
+        self._summed = metrics, Findings(outcome.counts is not None, outcome.record.is_personal)
+        self.replies = dict.fromkeys(outcome.record.cohort.sites, NoticeReply(participates=True))
+        self.is_done = True
 
     def begin(self, sites: Collection[SiteId], notice: Notice, now: float) -> None:
         """Ask ``sites`` about what ``notice`` names."""
@@ -227,7 +271,7 @@ class EvaluationRequests:
         """Drop all requests."""
         self.is_done, self._notice, self._until = False, None, NEVER
         self._open, self._pauses_s, self._silent, self.replies = set(), {}, {}, {}
-        self._pool, self._due = CountsPool(), []
+        self._pool, self._due, self._summed = CountsPool(), [], None
 
     def woke(self, now: float) -> None:
         """Ask the sites that are due; end when none is left or the time is up."""

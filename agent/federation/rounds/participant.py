@@ -8,8 +8,9 @@ next one.
 import json
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
+from agent.federation.rounds.sum_contribution import SumContribution
 from agent.federation.rounds.update_submission import (
     OFFER_TIMEOUT_S,
     RETRY_AFTER_S,
@@ -32,11 +33,12 @@ from agent.federation.state.events import (
     Train,
     Trained,
 )
-from agent.federation.state.job_register_transitions import Contributions, JobValue
+from agent.federation.state.job_register_transitions import Contributions, JobValue, blob_digest
 from agent.federation.state.metric_averaging import finite
 from agent.foundation.database_write_requests import Delete, Put, Scalar, Write
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
+from agent.training.secure_sums.agreement import OwnVector
 from agent.training.update_ranges import parts_of
 from agent.wire.data_report import DataReport
 from agent.wire.mesh_calls import Done, MetricCounts, Offer, Reply, Withdraw
@@ -53,6 +55,7 @@ ATTEMPTS_MAX = 3
 SEATS_KEPT = 4
 """Invitations that are remembered, as one of a replaced aggregator may come after that of its successor."""
 SOON_S = 0.001
+NO_KEY = "the update was not prepared for a secure sum"
 TRAINER_IDLE_S = 60.0
 """In a sampled job, the trainer ends this long after its work, and frees its memory until the site is sampled again."""
 
@@ -87,11 +90,14 @@ class Participant:
         listener: OfferListener,
         withdraw: Callable[[SiteId, Withdraw, float], None],
         known: Callable[[int], Contributions | None],
+        sums: SumContribution | None = None,
     ) -> None:
         """``withdraw`` tells this site's own aggregation that no update will come, if it is the aggregator.
 
         ``known`` returns what a committed round counted, or None if this site has not read it.
+        ``sums`` is given if the job has secure sums; only a key is offered then.
         """
+        self._sums = sums
         self._job, self._me, self._outbox, self._context = env
         self._sources, self._withdraw, self._known = sources, withdraw, known
         self._update_offer = UpdateOffer(env.me, env.outbox, listener, self.follow)
@@ -147,6 +153,8 @@ class Participant:
 
     def _is_here(self, update: Update) -> bool:
         """Whether other sites can fetch the update: they cannot if its parts are missing, or not known."""
+        if self._sums is not None:
+            return self._sums.keeps(update.round, update.base)
         has_parts_as_expected = bool(update.parts) == (parts_of(self._job) > 1)
         return has_parts_as_expected and all(map(self._context.is_held, update.blobs))
 
@@ -227,11 +235,13 @@ class Participant:
             return "not taking part"
         if self.is_paused:
             return "paused"
+        if value.sum is not None:  # its cohort is closed
+            return "waiting for the secure sum"
         return "waiting for the whole job" if value.is_waiting else ""
 
     def _is_late(self, round_: int, value: JobValue) -> bool:
         """Whether the open round may still count an update for ``round_``."""
-        return 0 < value.round + 1 - round_ <= self._job.staleness_max
+        return self._sums is None and 0 < value.round + 1 - round_ <= self._job.staleness_max
 
     def _prepare(self, round_: int, base: Digest, carried: Digest | None) -> None:
         needed = [one for one in (base, carried) if one is not None]
@@ -267,6 +277,12 @@ class Participant:
 
     def trained(self, event: Trained, now: float) -> None:
         """Make the update durable, then offer it."""
+        if self._sums is not None:
+            if not event.key:
+                self.attempt_ended(AttemptEnded(event.round, NO_KEY, NO_KEY, is_final=True), now)
+                return
+            self._sums.keep(OwnVector(event.round, event.base, event.key, event.samples))
+            event = replace(event, update=blob_digest(event.key), parts=(), counts=None)
         self._training, self.progress, self._is_stopping = None, None, False
         if self._job.sites_per_round:
             self._release_at = now + TRAINER_IDLE_S
@@ -429,5 +445,7 @@ class Participant:
             self._job.id, value.epoch, update.round, update.base, update.digest, update.samples,
             update.metrics, parts=update.parts, counts=update.counts, data=update.data,
         )  # fmt: skip
+        if self._sums is not None:
+            offer = replace(offer, metrics=(), key=self._sums.offer())
         self._update_offer.offer(offer, now)
         self._activity = "offering"

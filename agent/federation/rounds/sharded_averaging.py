@@ -29,6 +29,7 @@ from agent.federation.rounds.aggregator_watch import ENDED_HERE
 from agent.federation.rounds.update_weighting import CountedUpdate
 from agent.federation.state.effect_queue import SOURCES_MAX, JobEnv
 from agent.federation.state.events import (
+    AddMasked,
     AggregateRange,
     FetchBlob,
     ForgetBlob,
@@ -167,6 +168,10 @@ class RangeWorker:
             self._end(work, self._missing_reply(work), now)
             return
         wanted, work.token = work.wanted, self._outbox.number()
+        if self._job.is_masked:
+            parts = tuple(one.part for one in wanted.summands)
+            self._outbox.emit(AddMasked(work.token, self._job, wanted.round, parts))
+            return
         part = (wanted.part, wanted.parts)
         self._outbox.emit(
             AggregateRange(work.token, self._job, wanted.round, wanted.base, wanted.summands, part)

@@ -34,6 +34,7 @@ from agent.federation.state.region import region_id
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.built_in_metrics import CountsPool
+from agent.training.secure_sums.agreement import is_signed_key
 from agent.training.update_ranges import parts_of
 from agent.wire.data_report import ColumnInfo, DataCheck, DataReport
 from agent.wire.mesh_calls import PEERS_MAX, NoticeReply, Offer, OfferReply, Reply, UpdateParts
@@ -85,7 +86,7 @@ class CohortMember:
     after_s: float = 0.0
     """How long after the round's opening it was sampled; a replacement gets as much time as the others."""
     is_remote: bool = False
-    """True if its update is not fetched here, because other sites average it."""
+    """True if its update is not fetched here, because other sites average it or it is not masked yet."""
 
     @property
     def blobs(self) -> tuple[Digest, ...]:
@@ -454,11 +455,24 @@ class Cohort:
 
     def _may_offer(self, sender: SiteId, region: str, offer: Offer) -> bool:
         """Whether ``sender`` may make this offer: only a region offers several rounds, up to the job's limit."""
-        if not self._context.may_hold(self._job, sender) or not self._is_cut_right(offer):
+        if not self._context.may_hold(self._job, sender):
+            return False
+        if self._job.is_masked:
+            return self._is_key(sender, offer)
+        if offer.key is not None or not self._is_cut_right(offer):
             return False
         if not region:
-            return not offer.until
+            return not offer.until and not self._job.privacy.secure_sum
         return 0 < offer.until - offer.after <= 1 + self._job.local_rounds_max
+
+    def _is_key(self, sender: SiteId, offer: Offer) -> bool:
+        """Whether the offer is nothing but a key that all sites of a cohort will accept."""
+        key = offer.key
+        if key is None or offer.parts or offer.until or offer.update != blob_digest(key.key):
+            return False
+        return (key.site, key.weight) == (sender, offer.samples) and is_signed_key(
+            self._context, self._job.id, offer.round, offer.base, key
+        )
 
     def _is_cut_right(self, offer: Offer) -> bool:
         most = parts_of(self._job)
@@ -473,7 +487,7 @@ class Cohort:
     ) -> None:
         entry.state, entry.offer, entry.late_by, entry.fetches = "offered", offer, late, 0
         entry.reason = entry.objection = ""
-        entry.is_remote = bool(offer.parts) or self._is_large()
+        entry.is_remote = bool(offer.parts) or offer.key is not None or self._is_large()
         self._comparison.add(place, offer.data, offer.samples, entry.region)
         self.pool.put(entry.site, offer.counts)
         # Also for this site's own update, as it may make a newer one meanwhile.
@@ -496,6 +510,8 @@ class Cohort:
         open_round, most = value.round + 1, self._job.staleness_max
         if offer.round == open_round and offer.base == value.parameters:
             return 0
+        if self._job.is_masked:  # a late update would be alone in its sum
+            return None
         if region:
             return region_late_by(region, offer, open_round, most, self._known)
         return late_by(sender, offer.round, offer.base, open_round, most, self._known)

@@ -176,6 +176,8 @@ class BlobPins:
             self._step += 1
         for blob in value.blobs:
             self._guests.pop(blob, None)  # the site that requested it has become the aggregator
+        if value.sum is not None:  # a successor fetches them from the committee
+            self._outbox.emit(*(Label(blob, self._job.residency) for blob in value.sum.blobs))
         for made in (value.parameters, value.carried):
             if made is not None:
                 self._parameters[made] = self._step

@@ -10,6 +10,7 @@ from typing import NamedTuple, Protocol
 
 from agent.federation.state.events import Ask, JobEffect
 from agent.foundation.ids import Digest, SiteId
+from agent.foundation.signer_interface import Signer
 from agent.wire.catalog_documents import Job
 from agent.wire.mesh_calls import Call, Reply
 
@@ -20,8 +21,8 @@ CALLS_WAITING_MAX = 20_000
 """Two conversations with every member of the largest mesh; reached only through a defect."""
 
 
-class JobContext(Protocol):
-    """What a job's machine may know of its site and of the mesh; safety never depends on any of it."""
+class JobContext(Signer, Protocol):
+    """What a job's machine may know of its site and of the mesh; safety depends on nothing but the signatures."""
 
     def alive(self) -> Mapping[SiteId, float]:
         """Capacity of each site that seems alive, this one included, in the order of their ids.

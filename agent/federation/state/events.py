@@ -468,6 +468,7 @@ class Export:
 class Mask:
     """Mask the vector that was kept with ``key``: ``Masked`` or ``WorkFailed`` follows.
 
+    If this is repeated, also after a restart, the bytes are the same.
     A failure with a ``cause`` is final, as when the secret key is not on this disk. That also holds for ``OpenShares``.
     """
 

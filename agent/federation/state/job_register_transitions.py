@@ -19,7 +19,7 @@ from agent.election.committee_reconfiguration import CommitteeRoster, Members, r
 from agent.election.proposer import Refusal
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
-from agent.wire.catalog_documents import BlobDigest, Job
+from agent.wire.catalog_documents import SUM_SITES_MAX, BlobDigest, Job
 from agent.wire.data_report import DataCheck
 from agent.wire.limits import CHUNK_BYTES
 from agent.wire.membership_records import Counter, Name, Site
@@ -139,6 +139,25 @@ def evaluation(round_: int, parameters: Digest, metrics: Metrics) -> Evaluation:
 
 
 @dataclass(frozen=True, slots=True)
+class OpenSum:
+    """How far the secure sum of the open round is; after the last round, that of the final metrics."""
+
+    cohort: BlobDigest
+    """A ``CohortRecord``."""
+    survivors: Annotated[bytes, AtMost(SUM_SITES_MAX)] = b""
+    """Their places in the cohort; empty while the sites mask."""
+    tally: BlobDigest | None = None
+    """The survivors' masked metrics, added up, and their sealed shares."""
+    masked: BlobDigest | None = None
+    """The sum of their masked updates; None if only metrics are summed."""
+
+    @property
+    def blobs(self) -> tuple[Digest, ...]:
+        """All blobs that it names."""
+        return tuple(one for one in (self.cohort, self.tally, self.masked) if one is not None)
+
+
+@dataclass(frozen=True, slots=True)
 class JobValue:
     """The register's value: who aggregates, how far the job is, and digests of what was decided."""
 
@@ -170,6 +189,8 @@ class JobValue:
     """The best of all committed parameters that were evaluated, by the metric that ``Job.best`` names."""
     final: Evaluation | None = omitted(None)
     """Evaluation of the last parameters; None while the job runs, or if no site could evaluate them."""
+    sum: OpenSum | None = omitted(None)
+    """None until the cohort of a secure sum is committed."""
 
     @property
     def progress(self) -> tuple[int, ...]:
@@ -181,7 +202,8 @@ class JobValue:
         """The part of ``progress`` that counts work done, by any aggregator."""
         is_begun, up = self.parameters is not None, self.above
         above = (-1, -1, 0) if up is None else (up.recoveries, up.round, up.alone_from)
-        return (self.recoveries, self.round, _RANK[self.state], is_begun, *above)
+        step = 0 if self.sum is None else 1 + bool(self.sum.survivors)
+        return (self.recoveries, self.round, _RANK[self.state], is_begun, *above, step)
 
     @property
     def alone(self) -> int:
@@ -205,7 +227,8 @@ class JobValue:
         up = self.above
         of_above = () if up is None else (up.parameters, up.told)
         by_site = None if self.final is None else self.final.by_site
-        return {digest for digest in (*named, *of_above, by_site) if digest is not None}
+        of_sum = () if self.sum is None else self.sum.blobs
+        return {digest for digest in (*named, *of_above, by_site, *of_sum) if digest is not None}
 
     @property
     def named(self) -> set[Digest]:
@@ -271,7 +294,7 @@ class Contributions:
     """In a region: ``base`` is the result of the whole job's round before this one; 0: of the region's own."""
     left_out: Annotated[tuple[LeftOut, ...], AtMost(LEFT_OUT_MAX)] = omitted(())
     pooled: SentMetrics = omitted(())
-    """The built-in metrics of ``base`` on all hold-outs together."""
+    """The built-in metrics of ``base`` on all hold-outs together; all metrics if they come from a secure sum."""
     counts: MetricCounts | None = omitted(None)
     """In a region: the counts behind them, for the whole job."""
     data: DataCheck | None = omitted(None)
@@ -352,6 +375,19 @@ def initialise(parameters: Digest, epoch: int, operation: bytes) -> Change:
     return _fenced(epoch, operation, apply)
 
 
+def advance_sum(step: OpenSum, rounds: int, epoch: int, operation: bytes) -> Change:
+    """Name the cohort of the secure sum that follows ``rounds`` committed rounds, or then its survivors; each once."""
+
+    def apply(now: JobValue) -> JobValue | str:
+        if now.state in ENDED or now.round != rounds:
+            return f"round {now.round} is committed, state {now.state}"
+        if now.sum != (OpenSum(step.cohort) if step.survivors else None):
+            return "the secure sum is at another step"
+        return _with(now, operation, sum=step)
+
+    return _fenced(epoch, operation, apply)
+
+
 def commit_round(
     round_: int,
     parameters: Digest,
@@ -396,6 +432,7 @@ def commit_round(
             now, operation,
             round=round_, parameters=parameters, contributions=contributions, state=state,
             carried=carried, above=above, best=better(now.best, round_ - 1, base, metrics, best_by),
+            sum=None,
         )  # fmt: skip
 
     return _fenced(epoch, operation, apply)
@@ -481,7 +518,7 @@ def finish(
             final = replace(final, by_site=by_site, findings=findings)
         return _with(
             now, operation, state="failed" if reason else "finished", reason=reason[:400],
-            exported=exported, exported_bytes=exported_bytes, final=final,
+            exported=exported, exported_bytes=exported_bytes, final=final, sum=None,
             best=better(now.best, now.round, now.parameters, metrics, best_by),
         )  # fmt: skip
 
@@ -504,7 +541,7 @@ def fail(reason: str, epoch: int, operation: bytes) -> Change:
     def apply(now: JobValue) -> JobValue | str:
         if now.state in ENDED:
             return f"the job has {now.state}"
-        return _with(now, operation, state="failed", reason=reason[:400])
+        return _with(now, operation, state="failed", reason=reason[:400], sum=None)
 
     return _fenced(epoch, operation, apply)
 
@@ -574,7 +611,7 @@ def recover(
         return encode_value(
             _with(
                 base, operation, roster=roster, aggregator=me, epoch=epoch + EPOCH_JUMP,
-                recoveries=base.recoveries + 1,
+                recoveries=base.recoveries + 1, sum=None,
             )
         )  # fmt: skip
 

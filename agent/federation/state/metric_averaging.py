@@ -75,7 +75,8 @@ def combine_metrics(
     Args:
         entries: for each update its samples, the metrics that its site reports, and whether it was late. The
             metrics of a late one are those of older parameters.
-        pooled: the built-in metrics, which replace the means of the same names.
+        pooled: the built-in metrics, which replace the means of the same names. After a secure sum they are all
+            metrics, with ``holdout``, and the entries have none.
     """
     sums: dict[str, _Sum] = defaultdict(_Sum)
     chance = _Sum()
@@ -100,10 +101,13 @@ def combine_metrics(
     own = [name for name in sums if name not in dict(pooled)]
     named = sorted(own, key=lambda name: -sums[name].sites)[:METRICS_MAX]
     found = pooled + finite(tuple((name, one.mean) for name, one in sums.items() if name in named))
-    if found:
+    is_summed = "holdout" in dict(pooled)
+    if found and not is_summed:
         beside = (("holdout", holdout), ("chance", chance.mean if chance.sites else nan))
         found += finite(beside)
-    mean_loss = loss_sum / with_loss if with_loss else None
+    mean_loss = (
+        loss_sum / with_loss if with_loss else dict(pooled).get("loss") if is_summed else None
+    )
     return RoundMetrics(participants, samples, mean_loss, found, bool(pooled))
 
 

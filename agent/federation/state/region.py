@@ -140,6 +140,14 @@ class RegionContext:
         found = (site for site in self.alive() if site not in members and site != gone)
         return next((site for site in found if self.may_hold(job, site)), None)
 
+    def sign(self, body: bytes) -> bytes:
+        """See ``Signer``."""
+        return self._around.sign(body)
+
+    def is_signed_by(self, site: SiteId, body: bytes, signature: bytes) -> bool:
+        """Whether ``site`` is in the region and has signed ``body``."""
+        return self._is_within(site) and self._around.is_signed_by(site, body, signature)
+
     def _is_within(self, site: SiteId) -> bool:
         return self._around.region(site) == self._region
 

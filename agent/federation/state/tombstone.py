@@ -89,7 +89,7 @@ def ended(
         base, state=buried.end, round=buried.round,
         parameters=base.parameters if is_model else buried.result,
         exported=buried.result if is_model else None, exported_bytes=buried.model_bytes,
-        contributions=base.contributions if has_history else None, carried=None,
+        contributions=base.contributions if has_history else None, carried=None, sum=None,
     )  # fmt: skip
 
 

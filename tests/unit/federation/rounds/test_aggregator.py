@@ -15,6 +15,7 @@ from agent.federation.rounds.aggregator import (
 from agent.federation.rounds.deadline import SLACK_S
 from agent.federation.rounds.evaluation import Evaluator
 from agent.federation.rounds.sharded_averaging import RangeWorker
+from agent.federation.rounds.sum_contribution import SumContribution
 from agent.federation.state.blob_pins import BlobPins
 from agent.federation.state.effect_queue import JobEnv
 from agent.federation.state.events import Aggregate, Export, FetchBlob, Initialise
@@ -77,7 +78,14 @@ class Bench:
         range_worker = RangeWorker(env)
         range_worker.moved(self.value, 0.0)
         blob_pins, evaluator = BlobPins(env, lambda: self.value), Evaluator(env, lambda: (ANNA,))
-        parts = SharedParts(self.register, blob_pins, self.history, range_worker, evaluator)
+        parts = SharedParts(
+            self.register,
+            blob_pins,
+            self.history,
+            range_worker,
+            evaluator,
+            SumContribution(env, 1, tuple, lambda _now: None),
+        )
         self.aggregation = Aggregator(env, parts, self.value, lambda v, _: self.adopted.append(v))
         self.aggregation.begin(self.value, 0.0)
 

@@ -1,0 +1,278 @@
+"""Secure sums of simulated sites: blobs that name what was masked, and an aggregator that lies.
+
+Nothing is encrypted. A masked blob names its cohort and the keys of the vectors in it, and shares name the survivors
+that they are for, so it shows exactly whether masks would cancel and what an aggregator could open.
+"""
+
+from ast import literal_eval
+from collections import deque
+from hashlib import sha256
+from itertools import count
+from typing import TYPE_CHECKING, Any, Literal
+
+from agent.federation.rounds.sum_contribution import SUM_KEY, terms_of
+from agent.federation.state import events as job_events
+from agent.federation.state.events import JobEffect, JobEvent, SumEffect
+from agent.foundation.ids import Digest, JobId, SiteId
+from agent.simulation.job_checks import carried_of, mean_of, named, summed_metrics
+from agent.simulation.job_site import JOB, JobSite
+from agent.simulation.job_site_effects import SimulatedContext, SimulatedEffects, carries
+from agent.training.secure_sums.agreement import OwnVector, SumMember, SumMemory, signers
+from agent.training.update_ranges import parts_of
+from agent.wire.catalog_documents import Job
+from agent.wire.mesh_calls import NoticeReply, Offer
+from agent.wire.messagepack_codec import pack
+from agent.wire.secure_sum_messages import (
+    MaskedVector,
+    MaskWanted,
+    SharesReleased,
+    SharesWanted,
+    SignatureWanted,
+    SumCall,
+    SumCohort,
+    SurvivorsSigned,
+)
+
+if TYPE_CHECKING:
+    from agent.simulation.job_fleet import Fleet
+
+MASKED = b"masked\0"
+Lie = Literal["", "cohort", "split", "few", "restart", "backup"]
+"""What the aggregator tries: a second cohort; other survivors for half of the sites; too few survivors; other
+survivors once the sum is open, after all sites were restarted, or restored from a backup."""
+_WAITS_FOR = {
+    "cohort": MaskWanted, "split": SignatureWanted, "few": SignatureWanted, "restart": SharesReleased,
+    "backup": SharesReleased,
+}  # fmt: skip
+SIGNATURES_KEPT = 256
+ANSWER_S = 0.3
+"""Time that a liar gives the sites."""
+
+
+def _name(cohort: SumCohort) -> bytes:
+    return sha256(pack(cohort)).digest()[:8]
+
+
+class SimulatedSums:
+    """Carries out the effects of secure sums, and records what leaves the sites."""
+
+    def __init__(self, fleet: "Fleet", effects: SimulatedEffects) -> None:
+        """``effects`` holds the blobs."""
+        self._fleet, self._effects = fleet, effects
+        self._liar = Liar(fleet)
+
+    def watch(self, site: JobSite, effect: JobEffect) -> None:
+        """Look at an effect that is carried out in a job with secure sums."""
+        message: object = None
+        if isinstance(effect, job_events.Ask):
+            message = effect.message
+        elif isinstance(effect, job_events.SendReply):
+            message = effect.reply
+        elif isinstance(effect, job_events.ReleaseTrainer) and not effect.is_paused:
+            site.secrets = {one for one in site.secrets if one[0] != effect.job.id}
+        is_own = isinstance(message, Offer) and not message.until  # a region's are those of a sum
+        if (is_own or isinstance(message, NoticeReply)) and getattr(message, "metrics", ()):
+            self._fleet.evidence.leaks.append(f"site {site.index} tells its own metrics")
+        self._liar.hear(site, message)
+
+    def perform(self, site: JobSite, effect: SumEffect) -> None:
+        """Do the work after a random time; it may fail."""
+        job = effect.job
+        if isinstance(effect, job_events.ForgetSecrets):
+            site.secrets = {
+                one for one in site.secrets if one[0] != job.id or one[1] > effect.until
+            }
+            return
+        fleet, token = self._fleet, effect.token
+        try:
+            event, blobs = self._result(site, effect)
+        except _Unheld:
+            kind = type(effect).__name__
+            fleet.evidence.unheld.append(f"site {site.index}: {kind} of what it does not hold")
+            event, blobs = job_events.WorkFailed(token, "a blob is missing"), []
+        if self._effects.fails(fleet.scenario.work_failure):
+            event, blobs = job_events.WorkFailed(token, "it failed"), []
+        boot = site.boot_epoch
+
+        def end() -> None:
+            for data in blobs:
+                self._effects.hold(site, named(data), data)
+                fleet.feed(site, job_events.BlobStored(named(data)))
+            if fleet.lives(site, boot):
+                fleet.feed(site, event, job.id)
+
+        self._effects.after(fleet.rng.uniform(*fleet.scenario.work_s) / 4, site, end)
+
+    def _result(
+        self,
+        site: JobSite,
+        effect: job_events.Mask | job_events.SumWork | job_events.OpenShares | job_events.Unmask,
+    ) -> tuple[JobEvent, list[bytes]]:
+        token = effect.token
+        if isinstance(effect, job_events.Mask | job_events.OpenShares):
+            if (effect.job.id, effect.cohort.round, effect.key) not in site.secrets:
+                return job_events.WorkFailed(token, "the key is gone", cause="site"), []
+            if isinstance(effect, job_events.Mask):
+                return self._mask(site, effect)
+            return self._open(site, effect), []
+        if isinstance(effect, job_events.Unmask):
+            return self._unmask(site, effect)
+        return self._add(site, effect)
+
+    def _add(self, site: JobSite, effect: job_events.SumWork) -> tuple[JobEvent, list[bytes]]:
+        token = effect.token
+        if isinstance(effect, job_events.JoinMasked):
+            data = _blob([term for one in effect.ranges for term in self._read(site, one)])
+            return job_events.WorkDone(token, named(data)), [data]
+        if isinstance(effect, job_events.AddMasked):
+            inputs = effect.parts
+        else:
+            inputs = tuple(one for _, one in effect.envelopes)
+        terms = {one: self._read(site, one)[0] for one in inputs}
+        spoilt = tuple(one for one in inputs if self._effects.is_poisoned(named(terms[one][2][0])))
+        if spoilt:
+            return job_events.WorkFailed(token, "it is spoilt", spoilt), []
+        (kind, *others) = {term[:2] for term in terms.values()}
+        keys = sorted(key for term in terms.values() for key in term[2])
+        data = _blob([(*(("mixed", b"") if others else kind), keys)])
+        return job_events.WorkDone(token, named(data)), [data]
+
+    def _read(self, site: JobSite, digest: Digest) -> list[Any]:
+        if digest not in site.blobs:
+            raise _Unheld
+        terms: list[Any] = literal_eval(
+            self._fleet.evidence.blobs[digest].removeprefix(MASKED).decode()
+        )
+        return terms
+
+    def _mask(self, site: JobSite, effect: job_events.Mask) -> tuple[JobEvent, list[bytes]]:
+        cohort, book = effect.cohort, self._fleet.books[effect.job.id]
+        book.masked_for.setdefault((site.index, cohort.round), set()).add(cohort)
+        has_update = named(effect.key) in book.updates and not effect.job.evaluate_only
+        kinds = ["envelope", *range(parts_of(effect.job) if has_update else 0)]
+        blobs = [_blob([(kind, _name(cohort), [effect.key])]) for kind in kinds]
+        envelope, *parts = map(named, blobs)
+        return job_events.Masked(effect.token, MaskedVector(envelope, tuple(parts))), blobs
+
+    def _open(self, site: JobSite, effect: job_events.OpenShares) -> JobEvent:
+        self._read(site, effect.tally)
+        opened = self._fleet.books[effect.job.id].opened_for
+        opened.setdefault(effect.cohort, set()).add(effect.survivors)
+        return job_events.SharesOpened(
+            effect.token, _shares(site.id, effect.cohort, effect.survivors)
+        )
+
+    def _unmask(self, site: JobSite, effect: job_events.Unmask) -> tuple[JobEvent, list[bytes]]:
+        cohort, job = effect.cohort, effect.job
+        counted = [one for one in cohort.keys if one.site in effect.survivors]
+        found = [] if effect.masked is None else self._read(site, effect.masked)
+        kinds = ["envelope", *range(parts_of(job) if found else 0)]
+        wanted = [(kind, _name(cohort), sorted(one.key for one in counted)) for kind in kinds]
+        right = {
+            one for one, data in effect.shares if data == _shares(one, cohort, effect.survivors)
+        }
+        if self._read(site, effect.tally) + found != wanted or len(right) < cohort.threshold:
+            self._fleet.evidence.unheld.append(f"the masks of round {cohort.round} do not cancel")
+        metrics = summed_metrics(effect.survivors, cohort.base)
+        if not found:
+            return job_events.Unmasked(effect.token, None, metrics=metrics), []
+        if not {cohort.base, effect.carried or cohort.base} <= site.blobs:
+            raise _Unheld
+        weighted = [(named(one.key), one.weight, None) for one in counted]
+        mean = mean_of(cohort.base, [*weighted], effect.carried)
+        blobs = [mean, carried_of(mean)] if carries(job) else [mean]
+        carried = named(blobs[1]) if carries(job) else None
+        return job_events.Unmasked(effect.token, named(mean), len(mean), carried, metrics), blobs
+
+
+class _Unheld(Exception):
+    """Work needs a blob that is not on the site's disk."""
+
+
+def _blob(terms: list[Any]) -> bytes:
+    """``terms``: for each part or envelope in it, which one it is, its cohort, and the keys of its vectors."""
+    return MASKED + repr(terms).encode()
+
+
+def _shares(site: SiteId, cohort: SumCohort, survivors: tuple[SiteId, ...]) -> bytes:
+    return sha256(site + _name(cohort) + b"".join(survivors)).digest()
+
+
+class Liar:
+    """Calls sites in the aggregator's name beside the aggregator itself, once for each cohort.
+
+    It sees every message, and has the key of one site of the cohort, which signs anything.
+    """
+
+    def __init__(self, fleet: "Fleet") -> None:
+        self._fleet = fleet
+        self._signatures: deque[SurvivorsSigned] = deque(maxlen=SIGNATURES_KEPT)
+        self._lied: set[SumCohort] = set()
+        self._last: tuple[JobSite, SumCall] | None = None
+        self._backups: dict[int, Any] = {}
+        self._calls = count(-1, -1)
+
+    def hear(self, site: JobSite, message: object) -> None:
+        """Lie if ``site`` sends what the scenario's lie waits for."""
+        lie, network = self._fleet.scenario.lie, self._fleet.network
+        if isinstance(message, SurvivorsSigned):
+            self._signatures.append(message)
+        elif isinstance(message, MaskedVector) and lie == "backup":
+            self._backups[site.index] = site.disk["meta"][SUM_KEY + JOB,]
+        elif isinstance(message, SumCall):
+            self._last = site, message
+        if lie and self._last is not None and isinstance(message, _WAITS_FOR[lie]):
+            colluder, call = self._last
+            if call.cohort not in self._lied:
+                self._lied.add(call.cohort)
+                network.call_at(network.now, self._lie, colluder, call)
+
+    def _lie(self, colluder: JobSite, call: SumCall) -> None:
+        fleet, cohort, lie = self._fleet, call.cohort, self._fleet.scenario.lie
+        others = [fleet.sites[fleet.index[one]] for one in cohort.sites if one != colluder.id]
+        if isinstance(call, MaskWanted):
+            smaller = terms_of(fleet.job).cohort(cohort.round, cohort.base, cohort.keys[1:])
+            self._call(fleet.rng.sample(others, len(others) // 2), MaskWanted(call.job, smaller))
+            return
+        survivors = call.survivors[: 2 if lie == "few" else -1]
+        if lie == "split":
+            others = fleet.rng.sample(others, len(others) // 2)
+        elif lie != "few":
+            fleet.network.pause(colluder.index, fleet.network.now + 3 * ANSWER_S)
+            for site in others:
+                self._restart(site, from_backup=lie == "backup")
+        self._call(others, SignatureWanted(call.job, cohort, survivors, call.tally))
+        self._collude(colluder, fleet.job, cohort, survivors)
+
+        def ask_for_shares() -> None:
+            context = SimulatedContext(fleet, colluder)
+            good = tuple(
+                one for one in self._signatures if signers(context, cohort, survivors, (one,))
+            )
+            self._call(others, SharesWanted(call.job, cohort, survivors, call.tally, good))
+
+        fleet.network.call_at(fleet.network.now + ANSWER_S, ask_for_shares)
+
+    def _restart(self, site: JobSite, *, from_backup: bool) -> None:
+        self._fleet.crash(site)
+        # A member of the committee would be missed there, as a restored site does not vote.
+        if from_backup and site.index in self._backups and site.id not in self._fleet.job.committee:
+            site.disk["meta"][SUM_KEY + JOB,] = self._backups[site.index]
+            site.barred_because = "it was restored"
+        self._fleet.start(site)
+
+    def _collude(
+        self, site: JobSite, job: Job, cohort: SumCohort, survivors: tuple[SiteId, ...]
+    ) -> None:
+        for own in (one for one in cohort.keys if one.site == site.id):
+            memory = SumMemory(OwnVector(cohort.round, cohort.base, own.key, own.weight))
+            member = SumMember(site.id, SimulatedContext(self._fleet, site), terms_of(job), memory)
+            if isinstance(signed := member.sign(cohort, survivors), SurvivorsSigned):
+                self._signatures.append(signed)
+
+    def _call(self, sites: list[JobSite], call: SumCall) -> None:
+        for site in sites:
+            value = None if site.machine is None else site.machine.value
+            if value is not None and not self._fleet.network.paused_until(site.index):
+                called = job_events.Called(next(self._calls), value.aggregator, call)
+                self._fleet.feed(site, called, JobId(call.job))

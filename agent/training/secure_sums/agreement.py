@@ -1,0 +1,216 @@
+"""What a site agrees to in a secure sum, whatever the vectors are and whoever collects them.
+
+A site offers a key, masks its vector for a cohort, signs who has survived, and releases shares. It trusts the
+collector with none of this. Rules:
+
+- It joins one cohort a round. Two cohorts that overlap could each reach their threshold, and the difference of their
+  sums would be the vectors of the few sites that are in only one.
+- It signs one set of survivors, and only one that is large enough.
+- It releases shares only for a set that the threshold has signed. Two such groups have an honest site in common, so a
+  cohort has at most one such set.
+
+The caller makes ``SumMember.memory`` durable whenever it has changed, before any answer leaves.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from hashlib import sha256
+from typing import Annotated
+
+from agent.foundation.ids import Digest, SiteId
+from agent.foundation.signer_interface import Signer
+from agent.wire.catalog_documents import BlobDigest
+from agent.wire.membership_records import Counter
+from agent.wire.mesh_calls import Declined
+from agent.wire.messagepack_codec import AtMost, pack
+from agent.wire.secure_sum_messages import (
+    KEY_BYTES_MAX,
+    SumCohort,
+    SumKey,
+    SumRefused,
+    Survivors,
+    SurvivorsSigned,
+)
+
+Objection = Declined | SumRefused
+Key = Annotated[bytes, AtMost(KEY_BYTES_MAX)]
+
+
+@dataclass(frozen=True, slots=True)
+class Terms:
+    """What a site requires of every cohort; it knows them from the job, not from the collector."""
+
+    name: str
+    colluders: int
+    sites_min: int
+    has_equal_weights: bool = False
+    """The sites share the noise, and a larger weight would outweigh it."""
+
+    @property
+    def cohort_min(self) -> int:
+        """Fewest sites with which a sum can succeed."""
+        return max(self.sites_min, self.colluders + 2)
+
+    def cohort(self, round_: int, base: Digest, keys: Iterable[SumKey]) -> SumCohort:
+        """The cohort of the sites with these keys."""
+        ordered = tuple(sorted(keys, key=lambda one: one.site))
+        return SumCohort(self.name, round_, base, self.colluders, self.sites_min, ordered)
+
+
+@dataclass(frozen=True, slots=True)
+class OwnVector:
+    """A vector that this site keeps for a sum."""
+
+    round: Counter
+    base: BlobDigest
+    key: Key
+    weight: Counter
+
+
+@dataclass(frozen=True, slots=True)
+class Pledge:
+    """The last cohort that this site has joined."""
+
+    round: Counter
+    cohort: Annotated[bytes, AtMost(32)]
+    """Its hash; empty once this site has left it."""
+    key: Key
+    survivors: Survivors = ()
+    """The set that it has signed."""
+
+
+@dataclass(frozen=True, slots=True)
+class SumMemory:
+    """What a site must not forget."""
+
+    vector: OwnVector | None = None
+    pledge: Pledge | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class _KeyStatement:
+    name: str
+    site: SiteId
+    vector: OwnVector
+
+
+def _of_key(name: str, site: SiteId, vector: OwnVector) -> bytes:
+    return b"atoll secure sum key 1\0" + pack(_KeyStatement(name, site, vector))
+
+
+def _hash(cohort: SumCohort) -> bytes:
+    return sha256(pack(cohort)).digest()
+
+
+def _of_survivors(cohort: SumCohort, survivors: Survivors) -> bytes:
+    return b"atoll secure sum survivors 1\0" + _hash(cohort) + b"".join(survivors)
+
+
+def is_signed_key(signer: Signer, name: str, round_: int, base: Digest, key: SumKey) -> bool:
+    """Whether the site of ``key`` has offered it for this sum."""
+    statement = _of_key(name, key.site, OwnVector(round_, base, key.key, key.weight))
+    return signer.is_signed_by(key.site, statement, key.signature)
+
+
+def signers(
+    signer: Signer, cohort: SumCohort, survivors: Survivors, signatures: Iterable[SurvivorsSigned]
+) -> set[SiteId]:
+    """The sites of the cohort whose signatures of these survivors are among ``signatures``."""
+    statement, sites = _of_survivors(cohort, survivors), set(cohort.sites)
+    return {
+        one.site
+        for one in signatures
+        if one.site in sites and signer.is_signed_by(one.site, statement, one.signature)
+    }
+
+
+class SumMember:
+    """One site in the sums of one name, round after round."""
+
+    def __init__(self, me: SiteId, signer: Signer, terms: Terms, memory: SumMemory) -> None:
+        """``memory``: what was last made durable."""
+        self._me, self._signer, self._terms, self.memory = me, signer, terms, memory
+
+    def keep(self, vector: OwnVector) -> None:
+        """Offer this vector from now on; a cohort that was joined with another one stays as it is."""
+        self.memory = replace(self.memory, vector=vector)
+
+    def leave(self) -> None:
+        """Take no more part in an open sum: this site may have forgotten what it has agreed to."""
+        pledge = self.memory.pledge
+        self.memory = SumMemory(None, None if pledge is None else Pledge(pledge.round, b"", b""))
+
+    def offer(self) -> SumKey:
+        """The signed key of the vector that is kept."""
+        vector = self.memory.vector
+        assert vector is not None, "asked after ``keep``"
+        signature = self._signer.sign(_of_key(self._terms.name, self._me, vector))
+        return SumKey(self._me, vector.key, vector.weight, signature)
+
+    @property
+    def key(self) -> bytes:
+        """This site's key in the cohort that it has joined."""
+        assert self.memory.pledge is not None, "asked after ``join``"
+        return self.memory.pledge.key
+
+    def join(self, cohort: SumCohort) -> Objection | None:
+        """Join the cohort; unless this objects, the vector of ``key`` may be masked for it."""
+        pledge, vector = self.memory.pledge, self.memory.vector
+        if pledge is not None and pledge.cohort == _hash(cohort):
+            return None
+        if objection := self._spent(cohort) or self._unfit(cohort):
+            return objection
+        own = next((one for one in cohort.keys if one.site == self._me), None)
+        if own is None or vector != OwnVector(cohort.round, cohort.base, own.key, own.weight):
+            return SumRefused("it does not have the key that the cohort names")
+        for one in cohort.keys:
+            if not is_signed_key(self._signer, cohort.name, cohort.round, cohort.base, one):
+                # Its certificate may not have come yet.
+                return Declined("a key of the cohort is not signed by a known site")
+        self.memory = replace(self.memory, pledge=Pledge(cohort.round, _hash(cohort), own.key))
+        return None
+
+    def _spent(self, cohort: SumCohort) -> SumRefused | None:
+        pledge = self.memory.pledge
+        if pledge is None or pledge.round < cohort.round:
+            return None
+        return SumRefused(
+            f"it has joined another cohort, or left this one, in round {pledge.round}"
+        )
+
+    def _unfit(self, cohort: SumCohort) -> SumRefused | None:
+        terms = self._terms
+        if cohort != terms.cohort(cohort.round, cohort.base, cohort.keys):
+            return SumRefused("the cohort has other terms than this site")
+        if len(cohort.keys) < cohort.survivors_min:
+            return SumRefused("the cohort is too small")
+        if terms.has_equal_weights and len({one.weight for one in cohort.keys}) > 1:
+            return SumRefused("the weights of the cohort differ")
+        return None
+
+    def sign(self, cohort: SumCohort, survivors: Survivors) -> SurvivorsSigned | Objection:
+        """Sign that these are the survivors. A dropout may do so, too: it holds shares like any other site."""
+        if survivors != tuple(site for site in cohort.sites if site in survivors):
+            return SumRefused("the survivors are not sites of the cohort, each once and in order")
+        if len(survivors) < cohort.survivors_min:
+            return SumRefused(f"a sum needs at least {cohort.survivors_min} survivors")
+        if objection := self.join(cohort) or self._bind(survivors):
+            return objection
+        return SurvivorsSigned(self._me, self._signer.sign(_of_survivors(cohort, survivors)))
+
+    def _bind(self, survivors: Survivors) -> SumRefused | None:
+        pledge = self.memory.pledge
+        assert pledge is not None, "joined"
+        if pledge.survivors not in ((), survivors):
+            return SumRefused("it has signed another set of survivors")
+        self.memory = replace(self.memory, pledge=replace(pledge, survivors=survivors))
+        return None
+
+    def release(
+        self, cohort: SumCohort, survivors: Survivors, signatures: Iterable[SurvivorsSigned]
+    ) -> Objection | None:
+        """Unless this objects, the shares that unmask the sum of these survivors may leave."""
+        if len(signers(self._signer, cohort, survivors, signatures)) < cohort.threshold:
+            return Declined(f"fewer than {cohort.threshold} known sites have signed the survivors")
+        signed = self.sign(cohort, survivors)
+        return None if isinstance(signed, SurvivorsSigned) else signed
