@@ -31,6 +31,7 @@ class PrivacyTable:
     clip: Annotated[float, Between(1e-6, 1e6)] = 1.0
     unit: PrivacyUnit = "record"
     shards: Annotated[int, Between(2, SHARDS_MAX)] = 32
+    change_max: Annotated[float, Between(1e-3, 1e9)] = 8.0
 
     def document(self) -> Privacy:
         """The same, as a job's document has it."""
@@ -144,6 +145,7 @@ def _idle_keys(raw: Mapping[str, Any]) -> Iterator[Problem]:
     needs = {
         **dict.fromkeys(("delta", "clip", "unit"), ("epsilon", "epsilon" in privacy)),
         "colluders": ("secure_sum = true", privacy.get("secure_sum") is True),
+        "change_max": ("secure_sum = true", privacy.get("secure_sum") is True),
         "shards": ('unit = "shard"', privacy.get("unit") == "shard"),
     }
     for key, (needed, is_given) in needs.items():

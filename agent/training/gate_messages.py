@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 
+from agent.training.secure_sums.worker_messages import MaskUpdate
 from agent.training.trainer_messages import RequestFailed, TrainerReady
 from agent.wire.catalog_documents import Job
 from agent.wire.membership_records import Counter
@@ -25,5 +26,5 @@ class Released:
     """The update is written."""
 
 
-TO_GATE = Tagged({1: ReleaseUpdate})
+TO_GATE = Tagged({1: ReleaseUpdate, 10: MaskUpdate})
 FROM_GATE = Tagged({1: TrainerReady, 2: Released, 3: RequestFailed})

@@ -13,6 +13,7 @@ from agent.bundles.code_failure_location import CodeFault
 from agent.bundles.column_kinds import GpuState
 from agent.bundles.error_summary import Cause
 from agent.foundation.errors import UsageError
+from agent.training.secure_sums.worker_messages import AddWords, UnmaskSum
 from agent.wire.catalog_documents import RANGES_MAX, Job
 from agent.wire.data_report import ColumnInfo, Columns
 from agent.wire.membership_records import Counter
@@ -434,6 +435,15 @@ FROM_TRAINER = Tagged(
     }
 )  # fmt: skip
 TO_AGGREGATION = Tagged(
-    {1: BeginMean, 2: IncludeUpdate, 3: FinishMean, 4: FinishRange, 5: IncludeRange, 6: JoinRanges}
+    {
+        1: BeginMean,
+        2: IncludeUpdate,
+        3: FinishMean,
+        4: FinishRange,
+        5: IncludeRange,
+        6: JoinRanges,
+        10: AddWords,
+        11: UnmaskSum,
+    }
 )
 FROM_AGGREGATION = Tagged({1: TrainerReady, 2: Included, 3: Averaged, 4: RequestFailed})

@@ -240,6 +240,8 @@ class Privacy:
     """What is clipped. ``record`` and ``shard`` protect one record, ``site`` all of a site's data."""
     shards: Annotated[int, Range(2, SHARDS_MAX)] = 32
     """Parts of a site's rows that are trained apart; only for ``unit = "shard"``."""
+    change_max: Annotated[float, Range(1e-3, 1e9)] = 8.0
+    """Largest change of one value in a round with secure sums, which counts in steps of 2^-30 of it."""
     rounds: Annotated[int, Range(0, 10_000)] = omitted(0)
     """The rounds that ``epsilon`` covers, in a region's job, which has no end of its own; 0: the job's."""
 

@@ -10,6 +10,7 @@ from typing import Any, Protocol, TypeVar, assert_never
 from agent.bundles.error_summary import cause_of, summary_of
 from agent.config.settings import DatasetPart
 from agent.daemon.core.privacy_ledgers import PrivacyLedgers
+from agent.daemon.core.secure_sum_effects import SecureSumEffects, Step
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.mesh.client import MeshClient, RemoteBlobs
 from agent.drivers.mesh.gossip_transport import GossipSocket
@@ -118,6 +119,7 @@ class EffectRunner:
         self._me, self._gossip, self._mesh = me, gossip, mesh
         self._blobs, self._trainers, self.datasets = blobs, trainers, datasets
         self.ledgers = ledgers
+        self._sums = SecureSumEffects(trainers, blobs, self._verified, self._stored)
         self.inference: Serving | None = None
         self.permissions: Callable[[Job], Container[str]] = lambda _: ("code", "data")
         """``Site.permissions``, set later."""
@@ -185,6 +187,12 @@ class EffectRunner:
                 self._run(self._work(effect, self._join))
             case job.Export():
                 self._run(self._work(effect, self._export))
+            case job.Mask() | job.OpenShares() | job.Unmask():
+                self._run(self._sum_step(effect))
+            case job.AddMasked() | job.JoinMasked() | job.AddEnvelopes():
+                self._run(self._sum_step(effect))
+            case job.ForgetSecrets():
+                self._run(self._sums.forget(effect))
             case job.Progressed():
                 for changed in tuple(self._job_watchers):
                     changed()
@@ -424,18 +432,15 @@ class EffectRunner:
             )  # fmt: skip
             report = await self._trainers.report(the_job)
             trained = await self.ledgers.pay_for_update(the_job, trained)
-            digest, parts = await self._store_update(the_job, trained.update)
-            event: job.JobEvent = job.Trained(
-                effect.round,
-                effect.base,
-                digest,
-                trained.samples,
-                trained.metrics,
-                parts,
-                trained.counts,
-                data=report,
-            )
-            self._stored(digest, *parts)
+            if the_job.privacy.secure_sum:
+                event: job.JobEvent = await self._sums.kept_update(effect, trained, report)
+            else:
+                digest, parts = await self._store_update(the_job, trained.update)
+                event = job.Trained(
+                    effect.round, effect.base, digest, trained.samples, trained.metrics, parts,
+                    trained.counts, data=report,
+                )  # fmt: skip
+                self._stored(digest, *parts)
         except (AtollError, OSError) as error:
             _log.warning("job %s: no update for round %d: %s", the_job.id, effect.round, error)
             is_final = isinstance(error, TrainingTooLong | OverBudget)
@@ -458,7 +463,9 @@ class EffectRunner:
                 effect.regional or effect.job, self._required_data(effect.job), path, code
             )
             found = await self.ledgers.pay_for_metrics(effect.job, found)
-            event = job.Evaluated(effect.parameters, found.metrics, found.counts, found.is_personal)
+            plain = job.Evaluated(effect.parameters, found.metrics, found.counts, found.is_personal)
+            is_secure = effect.job.privacy.secure_sum
+            event = await self._sums.kept_metrics(effect, plain) if is_secure else plain
         except (AtollError, OSError) as error:
             _log.warning("job %s: the result was not evaluated here: %s", effect.job.id, error)
         self._feed(JobEventReceived(effect.job.id, event))
@@ -526,6 +533,10 @@ class EffectRunner:
             event = job.WorkFailed(
                 effect.token, summary_of(error), culprits, cause_of(error), str(error)
             )
+        self._feed(JobEventReceived(effect.job.id, event))
+
+    async def _sum_step(self, effect: Step) -> None:
+        event = await self._sums.result(effect)
         self._feed(JobEventReceived(effect.job.id, event))
 
     async def _path(self, digest: Digest | None) -> Path | None:

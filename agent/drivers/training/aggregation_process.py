@@ -8,6 +8,7 @@ from pathlib import Path
 
 from agent.drivers.processes.files_passed_to_workers import created, opened
 from agent.drivers.training.worker_process import WorkerProcess
+from agent.training.secure_sums.worker_messages import AddWords, UnmaskSum
 from agent.training.trainer_messages import (
     AttemptFailed,
     Averaged,
@@ -159,6 +160,16 @@ class AggregationProcess:
             with self._result_files(job, name, carried) as results:
                 await _finish_mean(worker, JoinRanges(), results, [])
             return self._aggregated(job, name)
+
+    async def ask(self, request: AddWords | UnmaskSum, descriptors: Sequence[int]) -> None:
+        """Have a step of a secure sum done.
+
+        Raises:
+            AttemptFailed: the files do not fit together, or the process failed.
+        """
+        async with self._lock:
+            worker = await self._live_process()
+            await worker.ask(request, descriptors, expect=Included, timeout_s=AVERAGE_S_MAX)
 
     def _result_name(self, round_: int) -> str:
         """Return a unique name for a result's files, which the caller deletes."""

@@ -28,6 +28,8 @@ from agent.drivers.training.aggregation_process import AggregationProcess
 from agent.drivers.training.code_resource_monitor import LIMITS, CodeLimits
 from agent.drivers.training.fork_server_client import ForkServerClient
 from agent.drivers.training.gate_process import Gate
+from agent.drivers.training.secure_sums import SecureSums
+from agent.drivers.training.sum_secrets import SumSecrets
 from agent.drivers.training.trainer_client import (
     PREPARE_S_MAX,
     JobFiles,
@@ -164,6 +166,7 @@ class Trainers:
         self._slots: dict[str, _Slot] = {}
         self.aggregation = AggregationProcess(self._start_aggregation, self._folder)
         self.gate = Gate(self._start_gate, self._path)
+        self.sums = SecureSums(self.gate, self.aggregation, SumSecrets(self._path), self._folder)
         self._single_use: dict[WorkerProcess, str] = {}
         """Trainers for a single request, with their job."""
         self._starting: dict[object, str] = {}

@@ -4,10 +4,10 @@ from dataclasses import dataclass
 from hashlib import sha256
 from typing import Annotated, Final
 
+from agent.wire.catalog_documents import SUM_SITES_MAX
 from agent.wire.messagepack_codec import AtMost, Length, Range, pack
 
-SITES_MAX: Final = 64
-"""Shares grow with the cube of the sites: 9 MB in all at this size."""
+SITES_MAX: Final = SUM_SITES_MAX
 KEY_BYTES: Final = 32
 
 

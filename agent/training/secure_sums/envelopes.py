@@ -8,8 +8,9 @@ from typing import Annotated, Final
 
 from agent.foundation.errors import Malformed
 from agent.training.secure_sums.cohort import SITES_MAX, Cohort
-from agent.training.secure_sums.masks import Mask, added
+from agent.training.secure_sums.masks import added
 from agent.training.secure_sums.shamir import SHARE_BYTES, combine, factors_of
+from agent.training.secure_sums.worker_messages import Mask
 from agent.wire.messagepack_codec import AtMost, Range
 
 CHECK_BYTES: Final = 16

@@ -5,14 +5,11 @@ into their widths, and a mask over the whole row hides every bit of it.
 """
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import Annotated
 
 from cryptography.hazmat.primitives.ciphers import Cipher, CipherContext, algorithms, modes
 
-from agent.training.secure_sums.shamir import SEED_BYTES
-from agent.wire.messagepack_codec import Length
+from agent.training.secure_sums.worker_messages import Mask
 
 
 class Stream(IntEnum):
@@ -22,14 +19,6 @@ class Stream(IntEnum):
     FIGURES = 1
     WIDE = 2
     SHARING = 3
-
-
-@dataclass(frozen=True, slots=True)
-class Mask:
-    """The key stream of a seed, added or subtracted."""
-
-    seed: Annotated[bytes, Length(SEED_BYTES)] = field(repr=False)
-    is_added: bool
 
 
 def key_stream(seed: bytes, stream: Stream) -> CipherContext:

@@ -17,8 +17,9 @@ from agent.training.secure_sums.envelopes import (
     check_of,
     seeds_to_open,
 )
-from agent.training.secure_sums.masks import Mask, Stream, key_stream
+from agent.training.secure_sums.masks import Stream, key_stream
 from agent.training.secure_sums.shamir import SEED_BYTES, SHARE_BYTES, split
+from agent.training.secure_sums.worker_messages import Mask
 
 SECRET_BYTES: Final = 32
 _NONCE: Final = bytes(12)

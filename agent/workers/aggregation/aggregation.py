@@ -14,6 +14,7 @@ import numpy as np
 from agent.drivers.processes.blocking_channel import BlockingChannel
 from agent.foundation.errors import UsageError
 from agent.training.parameter_header import CONTROL
+from agent.training.secure_sums.worker_messages import AddWords, UnmaskSum
 from agent.training.trainer_messages import (
     FROM_AGGREGATION,
     TO_AGGREGATION,
@@ -40,6 +41,7 @@ from agent.workers.aggregation.blockwise import (
     within,
 )
 from agent.workers.aggregation.joined_ranges import JoinedRanges
+from agent.workers.aggregation.masked_files import add_words, unmask_sum
 from agent.workers.aggregation.outer_optimizer import OuterOptimizer, state_outline
 from agent.workers.aggregation.parameter_files import (
     Floats,
@@ -98,6 +100,10 @@ class AggregationWorker:
                 return Averaged(self._take_round().finish_range(out))
             case JoinRanges(), [out, *state]:
                 return Averaged(self._take_round().join(out, state))
+            case AddWords(), [out, *parts]:
+                add_words(out, *parts)
+            case UnmaskSum() as request, [words, wide, base_file, out]:
+                unmask_sum(request, words, wide, base_file, out)
             case _:
                 raise AssertionError(
                     f"{type(message).__name__} with {len(descriptors)} descriptors"

@@ -16,13 +16,13 @@ from numpy.typing import NDArray
 from agent.foundation.errors import Malformed
 from agent.training.secure_sums.envelopes import ROW_BYTES_MAX
 from agent.training.secure_sums.masks import (
-    Mask,
     Stream,
     key_stream,
     masked,
     numbers_of,
     row_of,
 )
+from agent.training.secure_sums.worker_messages import Mask
 from agent.training.trainer_messages import AttemptFailed
 from agent.workers.aggregation.outer_optimizer import STATISTICS, places_of
 from agent.workers.aggregation.parameter_files import (
@@ -79,14 +79,21 @@ def mask(
     return masked(row_of(map(int, wide), [WIDE_BYTES] * len(wide)), masks, Stream.WIDE)
 
 
+def add(terms: Sequence[Words], out: Words) -> None:
+    """Add masked words to ``out``."""
+    for at in _blocks(len(out)):
+        for term in terms:
+            np.add(out[at], term[at], out=out[at])
+
+
 def unmask(
-    sums: Sequence[Words], wide: bytes, masks: Sequence[Mask], base: Stored, change_max: float,
+    words: Words, wide: bytes, masks: Sequence[Mask], base: Stored, change_max: float,
     share: float, out: Stored,
 ) -> None:  # fmt: skip
     """Write the survivors' weighted mean. Only single IEEE 754 operations are used, so all machines agree.
 
     Args:
-        sums: the parts of the sum of their words, in order.
+        words: the sum of their words.
         wide: the sum of their wide numbers.
         masks: undo those that are left in the sums.
         base: the round's parameters.
@@ -97,19 +104,16 @@ def unmask(
     Raises:
         Malformed: the sums have another size.
     """
-    if sum(map(len, sums)) != out.values.size or len(wide) != wide_bytes(out):
+    if len(words) != out.values.size or len(wide) != wide_bytes(out):
         raise Malformed("a masked sum does not have the size of the parameters")
-    streams, step, at = _Streams(masks), change_max / (1 << WORD_BITS) / share, 0
-    for block in (
-        one[n : n + BLOCK_WORDS] for one in sums for n in range(0, len(one), BLOCK_WORDS)
-    ):
-        words = block.copy()
-        streams.apply(words)
-        mean = words.view(np.int32) * step
-        before = base.values[at : at + len(mean)]  # control variates have no base
+    streams, step = _Streams(masks), change_max / (1 << WORD_BITS) / share
+    for at in _blocks(len(words)):
+        block = words[at].copy()
+        streams.apply(block)
+        mean = block.view(np.int32) * step
+        before = base.values[at]  # control variates have no base
         mean[: len(before)] += before
-        out.values[at : at + len(mean)] = mean
-        at += len(mean)
+        out.values[at] = mean
     numbers = numbers_of(masked(wide, masks, Stream.WIDE), [WIDE_BYTES] * (len(wide) // WIDE_BYTES))
     out.values[_wide_indices(out)] = np.array(list(map(float, numbers))) / (share * WIDE_UNIT)
 
@@ -139,13 +143,17 @@ class _Streams:
             (np.add if is_added else np.subtract)(block, self._words[: len(block)], out=block)
 
 
+def _blocks(size: int) -> Iterator[slice]:
+    return (slice(at, min(at + BLOCK_WORDS, size)) for at in range(0, size, BLOCK_WORDS))
+
+
 def _changes(
     update: Stored, base: Stored, change_max: float
 ) -> Iterator[tuple[slice, NDArray[np.float64]]]:
     """Return each block of the update's change, with 0 for wide numbers; the memory is reused."""
     wide, buffer = _wide_indices(update), np.empty(BLOCK_WORDS)
-    for start in range(0, update.values.size, BLOCK_WORDS):
-        at = slice(start, min(start + BLOCK_WORDS, update.values.size))
+    for at in _blocks(update.values.size):
+        start = at.start
         change, before = buffer[: at.stop - start], base.values[at]
         change[:] = update.values[at]
         with np.errstate(invalid="ignore"):  # refused below

@@ -4,7 +4,9 @@ import numpy as np
 
 from agent.drivers.processes.blocking_channel import BlockingChannel
 from agent.training.gate_messages import FROM_GATE, TO_GATE, Released, ReleaseUpdate
+from agent.training.secure_sums.worker_messages import MaskUpdate
 from agent.training.trainer_messages import ForkRequest, TrainerReady
+from agent.workers.aggregation.masked_files import mask_update
 from agent.workers.aggregation.training_request_loop import serve_requests
 from agent.workers.gate.release import release
 from agent.workers.sandbox.sandbox import confine
@@ -19,6 +21,9 @@ def answer(message: object, descriptors: list[int]) -> object:
     match message:
         case ReleaseUpdate():
             release(message, *descriptors)
+            return Released()
+        case MaskUpdate():
+            mask_update(message, *descriptors)
             return Released()
         case _:
             raise AssertionError(type(message).__name__)

@@ -10,6 +10,7 @@ from agent.foundation.errors import Malformed, UsageError
 from agent.training.gate_messages import ReleaseUpdate
 from agent.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job
+from agent.workers.aggregation.masking import check_range
 from agent.workers.aggregation.parameter_files import (
     Parameters,
     Stored,
@@ -33,12 +34,14 @@ def release(
 
     Raises:
         Malformed: the trainer's file does not fit the round's parameters.
-        AttemptFailed: it is not finite.
+        AttemptFailed: it is not finite, or too large for a secure sum.
     """
     job, start = request.job, read(base)
     update = _protected(job, start, mapped(trained))
     if not job.is_quantized:
-        _checked_copy(update, out)
+        copy = _checked_copy(update, out)
+        if job.privacy.secure_sum:  # now, so that the site does not join a cohort and then drop out
+            check_range(copy, start, job.privacy.change_max)
         return
     before = None if left_before < 0 else _remainder(left_before, start)
     write_quantized(_checked_copy(update, left), start, before, job.update_bits, request.round, out)

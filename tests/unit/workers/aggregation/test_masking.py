@@ -34,10 +34,10 @@ def masked(update, base, share, masks):
     return words, masking.mask(update, base, 8.0, share, masks, words)
 
 
-def mean_from(sums, masks, like, base, share, cuts=()):
+def mean_from(sums, masks, like, base, share):
     out = parse(bytearray(content(like)))
     words, wide = reduce(np.add, (one for one, _ in sums)), reduce(added, (one for _, one in sums))
-    masking.unmask(np.split(words, cuts), wide, masks, base, 8.0, share, out)
+    masking.unmask(words, wide, masks, base, 8.0, share, out)
     return out
 
 
@@ -48,7 +48,7 @@ def test_the_mean_has_the_bytes_of_one_without_masks_and_is_close_to_the_real_on
     plain = [masked(updates[n], base, shares[n], ()) for n in survivors]
     tally, share = tallied(sites, survivors), shares[list(survivors)].sum()
     masks = opening_masks(sites[0].cohort, tally, released(sites, tally))
-    mean = mean_from(hidden, masks, updates[0], base, share, cuts=(3, 20_001))
+    mean = mean_from(hidden, masks, updates[0], base, share)
     assert mean.content == mean_from(plain, (), updates[0], base, share).content
     for name, found in mean.tensors.items():
         real = sum(updates[n].tensors[name].astype(float) * shares[n] / share for n in survivors)

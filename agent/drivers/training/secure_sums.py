@@ -1,0 +1,285 @@
+"""The steps of a job's secure sum, from files to files.
+
+Keys, shares and metrics are handled in threads of the control process. Parameters are masked in the gate, and added and
+unmasked in the aggregation process. Results are temporary files in the job's folder, which the caller deletes.
+"""
+
+import asyncio
+import contextlib
+import shutil
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from hashlib import sha256
+from itertools import count
+from pathlib import Path
+from statistics import mode
+
+from agent.drivers.processes.files_passed_to_workers import created, opened
+from agent.drivers.training.aggregation_process import (
+    Aggregated,
+    AggregationProcess,
+    WeightedUpdate,
+)
+from agent.drivers.training.gate_process import RELEASE_S_MAX, Gate
+from agent.drivers.training.sum_secrets import Kept, SumSecrets
+from agent.foundation.errors import Malformed
+from agent.foundation.ids import SiteId
+from agent.training.gate_messages import Released
+from agent.training.secure_sums.cohort import Cohort
+from agent.training.secure_sums.envelopes import (
+    PACKED_BYTES_MAX,
+    Envelope,
+    SitesAtFault,
+    Tally,
+    opening_masks,
+    tally_of,
+)
+from agent.training.secure_sums.figures import Figures, RoundKey
+from agent.training.secure_sums.masks import Stream, masked
+from agent.training.secure_sums.site_secret import SiteSecret
+from agent.training.secure_sums.worker_messages import AddWords, Mask, MaskUpdate, UnmaskSum
+from agent.training.trainer_messages import AttemptFailed, Metrics, UpdatesRejected
+from agent.wire.catalog_documents import Job
+from agent.wire.mesh_calls import MetricCounts
+from agent.wire.messagepack_codec import pack, unpack
+from agent.wire.secure_sum_messages import SumCohort
+
+OTHER_SIZE = "its masked update has another size than most"
+
+
+@dataclass(frozen=True, slots=True)
+class MaskedFiles:
+    """What leaves a site."""
+
+    envelope: bytes
+    words: Path | None
+    """None if only metrics are summed."""
+
+
+@dataclass(frozen=True, slots=True)
+class Opened:
+    """The result of a secure sum."""
+
+    mean: Aggregated | None
+    metrics: Metrics
+    counts: MetricCounts | None
+
+
+class SecureSums:
+    """Every step raises ``AttemptFailed`` or ``OSError`` if it fails, and gives the same bytes when it is repeated."""
+
+    def __init__(
+        self, gate: Gate, aggregation: AggregationProcess, secrets: SumSecrets,
+        folder: Callable[[str], Path],
+    ) -> None:  # fmt: skip
+        """``folder`` creates and returns the folder of a job id."""
+        self._gate, self._aggregation, self._folder = gate, aggregation, folder
+        self._numbers = count()
+        self.secrets = secrets
+
+    async def mask(self, job: Job, cohort: SumCohort, key: bytes, base: Path | None) -> MaskedFiles:
+        """Mask what was kept with ``key``; ``base``: the cohort's parameters, which an update needs."""
+        terms = _Terms(cohort)
+        kept, site = await asyncio.to_thread(self._site, job, terms, key)
+        masks, words, wide = tuple(site.masks()), None, b""
+        if kept.has_update:
+            if base is None:
+                raise AttemptFailed("the round's parameters are not here")
+            request = MaskUpdate(job, terms.share([site.place]), masks)
+            plain = self.secrets.path(job.id, cohort.round, key, "update")
+            words = self._new_path(job, cohort.round)
+            with contextlib.ExitStack() as files:
+                row = files.enter_context(self._scratch(job, cohort.round))
+                given = (opened(plain), opened(base), created(words), created(row))
+                descriptors = [files.enter_context(one) for one in given]
+                async with self._gate.process(job) as worker:
+                    await worker.ask(request, descriptors, expect=Released, timeout_s=RELEASE_S_MAX)
+                wide = await asyncio.to_thread(row.read_bytes)
+
+        def envelope() -> bytes:
+            figures = masked(terms.figures.row(kept.metrics, kept.counts), masks, Stream.FIGURES)
+            return pack(Envelope(site.sealed_shares(), figures, wide))
+
+        return MaskedFiles(await asyncio.to_thread(envelope), words)
+
+    async def add_words(self, job: Job, round_: int, parts: Sequence[Path]) -> Path:
+        """Add the same part of several masked updates.
+
+        Raises:
+            UpdatesRejected: these have another size than most.
+        """
+        await asyncio.to_thread(_check_sizes, parts)
+        total = self._new_path(job, round_)
+        with contextlib.ExitStack() as files:
+            given = [files.enter_context(one) for one in (created(total), *map(opened, parts))]
+            await self._aggregation.ask(AddWords(), given)
+        return total
+
+    async def join(self, job: Job, round_: int, ranges: Sequence[Path]) -> Path:
+        """Put the sums of all parts together."""
+        whole = self._new_path(job, round_)
+
+        def copy() -> None:
+            with created(whole) as descriptor, open(descriptor, "wb", closefd=False) as out:
+                for path in ranges:
+                    with path.open("rb") as part:
+                        shutil.copyfileobj(part, out)
+
+        await asyncio.to_thread(copy)
+        return whole
+
+    async def add_envelopes(
+        self, cohort: SumCohort, envelopes: Sequence[tuple[SiteId, Path]]
+    ) -> bytes:
+        """Return the tally.
+
+        Raises:
+            UpdatesRejected: these envelopes do not fit the cohort.
+        """
+        return await asyncio.to_thread(_tally, _Terms(cohort), envelopes)
+
+    async def open_shares(
+        self, job: Job, cohort: SumCohort, key: bytes, survivors: Sequence[SiteId], tally: Path
+    ) -> bytes:
+        """Return this site's shares that unmask the sum of ``survivors``, which the cohort has signed."""
+        terms = _Terms(cohort)
+
+        def shares() -> bytes:
+            found = terms.tally(tally, survivors)
+            _, site = self._site(job, terms, key, survivors=bytes(found.survivors))
+            with _named(terms):
+                return site.release(found.survivors, found.boxes_for(site.place))
+
+        return await asyncio.to_thread(shares)
+
+    async def unmask(
+        self, job: Job, cohort: SumCohort, survivors: Sequence[SiteId], tally: Path,
+        shares: Sequence[tuple[SiteId, bytes]], words: Path | None, base: Path | None,
+        carried: Path | None,
+    ) -> Opened:  # fmt: skip
+        """Open the sum, and apply the job's rules to the mean; without ``words`` and ``base`` only metrics were summed."""
+        terms = _Terms(cohort)
+
+        def figures() -> tuple[Tally, tuple[Mask, ...], Metrics, MetricCounts | None]:
+            found = terms.tally(tally, survivors)
+            released = {terms.place(site): one for site, one in shares}
+            with _named(terms):
+                masks = tuple(opening_masks(terms.cohort, found, released))
+            return found, masks, *terms.figures.pooled(masked(found.figures, masks, Stream.FIGURES))
+
+        found, masks, metrics, counts = await asyncio.to_thread(figures)
+        if words is None or base is None:
+            return Opened(None, metrics, counts)
+        with self._scratch(job, cohort.round) as wide, self._scratch(job, cohort.round) as mean:
+            await asyncio.to_thread(wide.write_bytes, found.wide)
+            with contextlib.ExitStack() as files:
+                given = (opened(words), opened(wide), opened(base), created(mean))
+                request = UnmaskSum(job, terms.share(found.survivors), masks)
+                await self._aggregation.ask(request, [files.enter_context(one) for one in given])
+            update = WeightedUpdate(mean, terms.weight(found.survivors))
+            made = await self._aggregation.aggregate(job, cohort.round, [update], base, carried)
+        return Opened(made, metrics, counts)
+
+    def _site(
+        self, job: Job, terms: "_Terms", key: bytes, **more: bytes
+    ) -> tuple[Kept, SiteSecret]:
+        kept = self.secrets.use(job.id, terms.given.round, key)
+        if kept.base != terms.given.base:
+            what = "the cohort of a secure sum has other parameters than the site"
+            raise AttemptFailed(what, summary=what, cause="site")
+        with _named(terms):
+            site = SiteSecret(kept.secret, terms.cohort)
+        self.secrets.use(job.id, terms.given.round, key, cohort=terms.cohort.digest, **more)
+        return kept, site
+
+    def _new_path(self, job: Job, round_: int) -> Path:
+        """Its name is that of a mean, so that a later round deletes what a crash has left."""
+        return self._folder(job.id) / f"mean-{round_}-{next(self._numbers)}.masked"
+
+    @contextlib.contextmanager
+    def _scratch(self, job: Job, round_: int) -> Iterator[Path]:
+        path = self._new_path(job, round_)
+        try:
+            yield path
+        finally:
+            path.unlink(missing_ok=True)
+
+
+class _Terms:
+    """A job's cohort, as ``agent.training.secure_sums`` needs it."""
+
+    def __init__(self, given: SumCohort) -> None:
+        self.given = given
+        try:
+            keys = [unpack(RoundKey, one.key) for one in given.keys]
+        except Malformed as error:
+            what = "a key in the cohort of a secure sum cannot be read"
+            raise AttemptFailed(what, why=str(error), summary=what, cause="site") from None
+        publics = tuple(one.public for one in keys)
+        self.cohort = Cohort(sha256(pack(given)).digest(), publics, given.threshold)
+        self.figures = Figures(keys)
+
+    def place(self, site: SiteId) -> int:
+        if site not in self.given.sites:
+            what = "a site of a secure sum is not in its cohort"
+            raise AttemptFailed(what, summary=what, cause="site")
+        return self.given.sites.index(site)
+
+    def weight(self, places: Sequence[int]) -> int:
+        return sum(self.given.keys[place].weight for place in places)
+
+    def share(self, places: Sequence[int]) -> float:
+        return self.weight(places) / self.weight(self.cohort.places)
+
+    def tally(self, path: Path, survivors: Sequence[SiteId]) -> Tally:
+        """Read the tally, which must be that of exactly these sites."""
+        with _named(self):
+            found = unpack(Tally, _small_file(path), PACKED_BYTES_MAX)
+            places = sorted(map(self.place, survivors))
+            if [*found.survivors] != places or len(found.figures) != self.figures.bytes:
+                raise Malformed("the tally of a secure sum is not that of its survivors")
+        return found
+
+
+@contextlib.contextmanager
+def _named(terms: _Terms) -> Iterator[None]:
+    """Let other sites see what is wrong, and with whom; the texts of the library hold no data."""
+    try:
+        yield
+    except Malformed as error:
+        places = error.places if isinstance(error, SitesAtFault) else ()
+        sites = ", ".join(terms.given.sites[place].hex()[:8] for place in places[:8])
+        what = error.what + (f" (from {sites})" if sites else "")
+        raise AttemptFailed(what, why=error.why, summary=what) from None
+
+
+def _tally(terms: _Terms, envelopes: Sequence[tuple[SiteId, Path]]) -> bytes:
+    places = [terms.place(site) for site, _ in envelopes]
+
+    def read(index: int) -> Envelope:
+        try:
+            return unpack(Envelope, _small_file(envelopes[index][1]), PACKED_BYTES_MAX)
+        except Malformed as error:
+            raise UpdatesRejected(((index, error.what),)) from None
+
+    wide = mode(len(read(index).wide) for index in range(len(places)))  # as ``_check_sizes``
+    try:
+        each = ((place, read(index)) for index, place in enumerate(places))
+        return pack(tally_of(terms.cohort, each, terms.figures.bytes, wide))
+    except SitesAtFault as error:
+        rejected = tuple((places.index(place), error.what) for place in error.places)
+        raise UpdatesRejected(rejected) from None
+
+
+def _check_sizes(paths: Sequence[Path]) -> None:
+    """Most sites of a sum are honest, so the right size is the usual one."""
+    sizes = [path.stat().st_size for path in paths]
+    usual = mode(sizes)
+    if odd := tuple((index, OTHER_SIZE) for index, size in enumerate(sizes) if size != usual):
+        raise UpdatesRejected(odd)
+
+
+def _small_file(path: Path) -> bytes:
+    """Read as much as ``unpack`` needs to refuse a file that is too long."""
+    with path.open("rb") as file:
+        return file.read(min(path.stat().st_size, PACKED_BYTES_MAX + 1))

@@ -1,0 +1,194 @@
+"""The effects of a secure sum, with real gates, aggregation processes and blobs, and no machine."""
+
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from agent.daemon.core.secure_sum_effects import SecureSumEffects
+from agent.drivers.blobs.blob_store import BlobStore
+from agent.drivers.training.aggregation_process import WeightedUpdate
+from agent.drivers.training.processes import Trainers, TrainingResult
+from agent.drivers.training.sum_secrets import KEY_IS_GONE, UNUSED_MAX
+from agent.federation.state import events
+from agent.training.trainer_messages import AttemptFailed
+from agent.wire.catalog_documents import Privacy
+from agent.wire.mesh_calls import MetricCounts
+from agent.wire.secure_sum_messages import SumCohort, SumKey
+from agent.workers.aggregation.parameter_files import Parameters, parse
+from tests.unit.workers.stored_parameters import JOB, content
+
+pytestmark = pytest.mark.process
+
+SECURE = replace(JOB, privacy=Privacy(secure_sum=True), sites_min=3)
+SITES = [bytes([number]) * 32 for number in range(5)]
+SURVIVORS = (0, 1, 3, 4)
+
+
+def parameters(seed: int, prefixes=("",)) -> bytes:
+    rng = np.random.default_rng(seed)
+    shapes = {"norm.running_var": (3, 1e9), "weight": (150_000, 1)}
+    tensors = {
+        prefix + name: (scale * rng.uniform(1, 2, size)).astype(np.float32)
+        for prefix in prefixes
+        for name, (size, scale) in shapes.items()
+    }
+    return content(Parameters("m", tensors))
+
+
+class Rig:
+    """One driver plays all sites, which differ in their keys."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder, self.job = folder, SECURE
+        self.trainers = Trainers(jobs_dir=folder / "jobs", kept_warm_s=60)
+        self.blobs = BlobStore(folder / "blobs", reserve_bytes=0)
+        self.sums = SecureSumEffects(
+            self.trainers, self.blobs, self.blobs.verified_path, lambda *_: None
+        )
+        self.secure = folder / "jobs" / JOB.id / "secure"
+        self.secure.parent.mkdir(parents=True)
+
+    async def trained(self, site: int, prefixes=("",)) -> events.Trained:
+        self.base = await self.blobs.put_bytes(parameters(9))
+        (path := self.folder / "trained").write_bytes(parameters(site, prefixes))
+        update = await self.trainers.gate.release(self.job, 1, path, self.blobs.path(self.base))
+        metrics = ("dice", float(site)), ("holdout", 10.0), ("train_s", 1.0)
+        result = TrainingResult(update, 100 + site, metrics, MetricCounts(10, site, 1.0))
+        return await self.sums.kept_update(events.Train(self.job, 1, self.base), result, None)
+
+    def cohort(self, keys: list[bytes]) -> SumCohort:
+        each = (SumKey(SITES[at], key, 100 + at, bytes(64)) for at, key in enumerate(keys))
+        return SumCohort(JOB.id, 1, self.base, 1, 3, tuple(each))
+
+    async def do(self, kind, *arguments):
+        return await self.sums.result(kind(7, self.job, *arguments))
+
+    async def masked(self, prefixes=("",)):
+        keys = []
+        for site in range(len(SITES)):
+            keys.append((await self.trained(site, prefixes)).key)
+            for path in self.secure.glob(
+                "*.secret"
+            ):  # a real site has no others to push its key out
+                shutil.move(path, path.with_suffix(".aside"))
+        for path in self.secure.glob("*.aside"):
+            shutil.move(path, path.with_suffix(".secret"))
+        cohort = self.cohort(keys)
+        return cohort, [(await self.do(events.Mask, cohort, keys[at])).vector for at in SURVIVORS]
+
+    async def tally(self, cohort, vectors, places=SURVIVORS):
+        pairs = tuple((SITES[at], one.envelope) for at, one in zip(places, vectors, strict=True))
+        return await self.do(events.AddEnvelopes, cohort, pairs)
+
+    async def unmasked(self, cohort, vectors, holders) -> events.Unmasked:
+        columns = zip(*(one.parts for one in vectors), strict=True)
+        sums = [(await self.do(events.AddMasked, 1, parts)).digest for parts in columns]
+        whole = (await self.do(events.JoinMasked, 1, tuple(sums))).digest if sums else None
+        tally, survivors = (
+            (await self.tally(cohort, vectors)).digest,
+            tuple(SITES[at] for at in SURVIVORS),
+        )
+        shares = []
+        for at in holders:
+            opened = await self.do(events.OpenShares, cohort, cohort.keys[at].key, survivors, tally)
+            shares.append((SITES[at], opened.shares))
+        return await self.do(events.Unmask, cohort, survivors, whole, tally, tuple(shares))
+
+    def values(self, digest) -> np.ndarray:
+        return parse(self.blobs.path(digest).read_bytes()).values
+
+
+@pytest.fixture
+async def rig(tmp_path):
+    made = Rig(tmp_path)
+    yield made
+    await made.trainers.close()
+
+
+async def test_the_result_is_that_of_a_plain_round_also_with_ranges_and_an_optimizer(rig):
+    rig.job = replace(SECURE, ranges=3, outer="nesterov", correction="scaffold")
+    prefixes = ("", "~control/")
+    cohort, vectors = await rig.masked(prefixes)
+    assert [len(one.parts) for one in vectors] == [3] * 4
+    found = await rig.unmasked(cohort, vectors, (0, 1, 3, 4))
+    assert await rig.unmasked(cohort, vectors, (1, 2, 3, 4)) == found  # 2 has dropped out
+    plain = []
+    for site in SURVIVORS:
+        (path := rig.folder / f"plain-{site}").write_bytes(parameters(site, prefixes))
+        plain.append(WeightedUpdate(path, 100 + site))
+    assert not [*rig.secure.parent.glob("mean-*")]
+    wanted = await rig.trainers.aggregation.aggregate(rig.job, 1, plain, rig.blobs.path(rig.base))
+    for digest, path in ((found.parameters, wanted.parameters), (found.carried, wanted.carried)):
+        np.testing.assert_allclose(rig.values(digest), parse(path.read_bytes()).values, 3e-7, 1e-6)
+    assert dict(found.metrics) == {"dice": 2.0, "holdout": 40.0}
+    assert (found.counts.rows, found.counts.loss) == (40, 8.0)
+
+
+async def test_a_key_serves_one_cohort_and_one_set_of_survivors_with_the_same_bytes(rig):
+    cohort, vectors = await rig.masked()
+    key, tally = cohort.keys[0].key, (await rig.tally(cohort, vectors)).digest
+    assert (await rig.do(events.Mask, cohort, key)).vector == vectors[0]
+    other = await rig.do(events.Mask, replace(cohort, keys=cohort.keys[:4]), key)
+    assert other.cause
+    assert "change of its cohort" in other.reason
+    survivors = tuple(SITES[at] for at in SURVIVORS)
+    assert "not that of its survivors" in (
+        await rig.do(events.OpenShares, cohort, key, tuple(SITES), tally)
+    ).reason  # fmt: skip
+    assert (await rig.do(events.OpenShares, cohort, key, survivors, tally)).shares
+    late = (await rig.do(events.Mask, cohort, cohort.keys[2].key)).vector
+    with_late = (await rig.tally(cohort, [*vectors, late], (*SURVIVORS, 2))).digest
+    second = await rig.do(events.OpenShares, cohort, key, tuple(SITES), with_late)
+    assert "change of its survivors" in second.reason
+
+    junk = await rig.blobs.put_bytes(b"junk")
+    parts = (vectors[0].parts[0], junk, vectors[1].parts[0])
+    assert (await rig.do(events.AddMasked, 1, parts)).culprits == (junk,)
+    spoiled = [*vectors[:3], replace(vectors[3], envelope=junk)]
+    assert (await rig.tally(cohort, spoiled)).culprits == (junk,)
+
+    await rig.sums.forget(events.ForgetSecrets(rig.job, 0))
+    assert [*rig.secure.iterdir()]
+    await rig.sums.forget(events.ForgetSecrets(rig.job, 1))
+    assert not [*rig.secure.iterdir()]
+    gone = await rig.do(events.Mask, cohort, key)
+    assert (gone.reason, gone.cause) == (KEY_IS_GONE, "site")
+
+
+async def test_neither_the_machine_nor_the_blob_store_gets_an_update_or_its_metrics(rig):
+    for _ in range(UNUSED_MAX + 2):
+        trained = await rig.trained(0)
+    assert (trained.metrics, trained.counts) == ((("train_s", 1.0),), None)
+    assert rig.blobs.list() == [rig.base]
+    assert len([*rig.secure.glob("*.update")]) == UNUSED_MAX
+    assert {path.stat().st_mode & 0o077 for path in (rig.secure, *rig.secure.iterdir())} == {0}
+
+
+async def test_metrics_are_summed_without_parameters(rig):
+    rig.base, keys = bytes(32), []
+    for site in range(3):
+        plain = events.Evaluated(rig.base, (("dice", site), ("holdout", 1.0 + site)))
+        kept = await rig.sums.kept_metrics(events.Evaluate(rig.job, rig.base, round=1), plain)
+        assert not kept.metrics
+        keys.append(kept.key)
+    cohort, sites = rig.cohort(keys), tuple(SITES[:3])
+    vectors = [(await rig.do(events.Mask, cohort, key)).vector for key in keys]
+    tally = (await rig.tally(cohort, vectors, range(3))).digest
+    shares = [(await rig.do(events.OpenShares, cohort, key, sites, tally)).shares for key in keys]
+    pairs = tuple(zip(sites, shares, strict=True))
+    found = await rig.do(events.Unmask, cohort, sites, None, tally, pairs)
+    assert found == events.Unmasked(7, None, metrics=(("dice", 8 / 6), ("holdout", 6.0)))
+    assert (
+        "do not open" in (await rig.do(events.Unmask, cohort, sites, None, tally, pairs[1:])).reason
+    )
+
+
+async def test_the_gate_refuses_a_change_beyond_the_job_s_range_before_there_is_a_key(rig):
+    rig.job = replace(SECURE, privacy=Privacy(secure_sum=True, change_max=0.5))
+    with pytest.raises(AttemptFailed) as error:
+        await rig.trained(0)
+    assert "tensor 'weight' has changed by more than 0.5" in error.value.summary
+    assert not rig.secure.exists()
