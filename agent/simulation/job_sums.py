@@ -19,7 +19,6 @@ from agent.simulation.job_site import JOB, JobSite
 from agent.simulation.job_site_effects import SimulatedContext, SimulatedEffects, carries
 from agent.training.secure_sums.agreement import OwnVector, SumMember, SumMemory, signers
 from agent.training.update_ranges import parts_of
-from agent.wire.catalog_documents import Job
 from agent.wire.mesh_calls import NoticeReply, Offer
 from agent.wire.messagepack_codec import pack
 from agent.wire.secure_sum_messages import (
@@ -38,10 +37,10 @@ if TYPE_CHECKING:
 
 MASKED = b"masked\0"
 Lie = Literal["", "cohort", "split", "few", "restart", "backup"]
-"""What the aggregator tries: a second cohort; other survivors for half of the sites; too few survivors; other
+"""What the aggregator tries: a second cohort after a restart of all sites; other survivors for half of the sites; too few survivors; other
 survivors once the sum is open, after all sites were restarted, or restored from a backup."""
 _WAITS_FOR = {
-    "cohort": MaskWanted, "split": SignatureWanted, "few": SignatureWanted, "restart": SharesReleased,
+    "cohort": SignatureWanted, "split": SignatureWanted, "few": SignatureWanted, "restart": SharesReleased,
     "backup": SharesReleased,
 }  # fmt: skip
 SIGNATURES_KEPT = 256
@@ -208,7 +207,7 @@ class Liar:
         self._fleet = fleet
         self._signatures: deque[SurvivorsSigned] = deque(maxlen=SIGNATURES_KEPT)
         self._lied: set[SumCohort] = set()
-        self._last: tuple[JobSite, SumCall] | None = None
+        self._last: tuple[JobSite, SignatureWanted | SharesWanted] | None = None
         self._backups: dict[int, Any] = {}
         self._calls = count(-1, -1)
 
@@ -219,7 +218,7 @@ class Liar:
             self._signatures.append(message)
         elif isinstance(message, MaskedVector) and lie == "backup":
             self._backups[site.index] = site.disk["meta"][SUM_KEY + JOB,]
-        elif isinstance(message, SumCall):
+        elif isinstance(message, SignatureWanted | SharesWanted):
             self._last = site, message
         if lie and self._last is not None and isinstance(message, _WAITS_FOR[lie]):
             colluder, call = self._last
@@ -227,29 +226,44 @@ class Liar:
                 self._lied.add(call.cohort)
                 network.call_at(network.now, self._lie, colluder, call)
 
-    def _lie(self, colluder: JobSite, call: SumCall) -> None:
+    def _lie(self, colluder: JobSite, call: SignatureWanted | SharesWanted) -> None:
         fleet, cohort, lie = self._fleet, call.cohort, self._fleet.scenario.lie
         others = [fleet.sites[fleet.index[one]] for one in cohort.sites if one != colluder.id]
-        if isinstance(call, MaskWanted):
-            smaller = terms_of(fleet.job).cohort(cohort.round, cohort.base, cohort.keys[1:])
-            self._call(fleet.rng.sample(others, len(others) // 2), MaskWanted(call.job, smaller))
-            return
-        survivors = call.survivors[: 2 if lie == "few" else -1]
-        if lie == "split":
-            others = fleet.rng.sample(others, len(others) // 2)
-        elif lie != "few":
-            fleet.network.pause(colluder.index, fleet.network.now + 3 * ANSWER_S)
-            for site in others:
+        # The honest machine would end the round before the lie is told.
+        fleet.network.pause(colluder.index, fleet.network.now + 3 * ANSWER_S)
+        for site in others:
+            site.blobs.add(call.tally)
+            if lie in ("cohort", "restart", "backup"):
                 self._restart(site, from_backup=lie == "backup")
-        self._call(others, SignatureWanted(call.job, cohort, survivors, call.tally))
-        self._collude(colluder, fleet.job, cohort, survivors)
+        if lie == "cohort":
+            smaller = terms_of(fleet.job).cohort(cohort.round, cohort.base, cohort.keys[1:])
+            self._call(others, MaskWanted(call.job, smaller))
+        elif lie == "split":
+            fleet.rng.shuffle(others)
+            self._open(colluder, others[::2], call, call.survivors[:-1])
+            self._open(colluder, others[1::2], call, call.survivors)
+        else:
+            self._open(colluder, others, call, call.survivors[: 2 if lie == "few" else -1])
+
+    def _open(
+        self, colluder: JobSite, sites: list[JobSite], call: SignatureWanted | SharesWanted,
+        survivors: tuple[SiteId, ...],
+    ) -> None:  # fmt: skip
+        """Ask ``sites`` to sign these survivors, and then for their shares."""
+        fleet, cohort = self._fleet, call.cohort
+        context = SimulatedContext(fleet, colluder)
+        self._call(sites, SignatureWanted(call.job, cohort, survivors, call.tally))
+        for own in (one for one in cohort.keys if one.site == colluder.id):
+            memory = SumMemory(OwnVector(cohort.round, cohort.base, own.key, own.weight))
+            member = SumMember(colluder.id, context, terms_of(fleet.job), memory)
+            if isinstance(signed := member.sign(cohort, survivors), SurvivorsSigned):
+                self._signatures.append(signed)
 
         def ask_for_shares() -> None:
-            context = SimulatedContext(fleet, colluder)
             good = tuple(
                 one for one in self._signatures if signers(context, cohort, survivors, (one,))
             )
-            self._call(others, SharesWanted(call.job, cohort, survivors, call.tally, good))
+            self._call(sites, SharesWanted(call.job, cohort, survivors, call.tally, good))
 
         fleet.network.call_at(fleet.network.now + ANSWER_S, ask_for_shares)
 
@@ -260,15 +274,6 @@ class Liar:
             site.disk["meta"][SUM_KEY + JOB,] = self._backups[site.index]
             site.barred_because = "it was restored"
         self._fleet.start(site)
-
-    def _collude(
-        self, site: JobSite, job: Job, cohort: SumCohort, survivors: tuple[SiteId, ...]
-    ) -> None:
-        for own in (one for one in cohort.keys if one.site == site.id):
-            memory = SumMemory(OwnVector(cohort.round, cohort.base, own.key, own.weight))
-            member = SumMember(site.id, SimulatedContext(self._fleet, site), terms_of(job), memory)
-            if isinstance(signed := member.sign(cohort, survivors), SurvivorsSigned):
-                self._signatures.append(signed)
 
     def _call(self, sites: list[JobSite], call: SumCall) -> None:
         for site in sites:

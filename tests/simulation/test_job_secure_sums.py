@@ -1,0 +1,258 @@
+"""Simulated jobs with secure sums, under faults and lying aggregators; each mutant must break a rule."""
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import replace
+from random import Random
+
+import job_scenarios
+import pytest
+
+from agent.federation.rounds.aggregator import Aggregator
+from agent.federation.rounds.participant import Participant
+from agent.federation.rounds.sum_collection import SumCollection
+from agent.federation.rounds.sum_contribution import SumContribution
+from agent.federation.state import events
+from agent.federation.state.events import JobEffect
+from agent.federation.state.job_register_transitions import Contributions, JobValue
+from agent.simulation.job_checks import JobRecording, chain, secrecy
+from agent.simulation.job_fleet import JobScenario, JobsUnderTest
+from agent.simulation.job_site import JobSite
+from agent.simulation.job_sums import Lie
+from agent.simulation.job_world import JobReport, JobWorld, simulate
+from agent.training.secure_sums import agreement
+from agent.training.secure_sums.agreement import SumMember
+from agent.wire.secure_sum_messages import SumCohort
+from tests.effort import portion
+
+CALM = replace(job_scenarios.CALM, secure_sum=True, sites_min=4, rounds=3)
+BAD = replace(job_scenarios.BAD, secure_sum=True, sites_min=4)
+REGIONS = replace(
+    BAD, sites=12, regions=3, has_loners=False, gone=0, idle_sites=0, poison=0, sites_min=2, rounds=3
+)  # fmt: skip
+SEVEN = replace(
+    CALM, sites=7, sites_min=3, rounds=2, idle_sites=0, late=0, train_mean_s=0.05, seconds=1.0,
+    patience_s=100.0,
+)  # fmt: skip
+"""All seven sites are in each cohort, whose threshold is five."""
+
+
+def last_value(evidence: JobRecording) -> JobValue:
+    return max(evidence.chosen, key=lambda choice: choice.ballot).value
+
+
+def rounds_of(report: JobReport) -> list[Contributions]:
+    return [content for _, (_, content) in sorted(chain(report.evidence)[0].items())]
+
+
+# --- faults --------------------------------------------------------------------------------------
+SCENARIOS = {
+    "bad": BAD,
+    "lossy, slow disks": replace(BAD, loss=0.1, duplicate=0.1, commit_mean_s=0.2),
+    "ranges": replace(BAD, ranges=3, outer="momentum"),
+    "regions": REGIONS,
+    "regions that go on alone": replace(REGIONS, staleness_max=2, local_rounds_max=2, ranges=2),
+    "sampled": replace(BAD, sites=12, sites_per_round=5, correction="scaffold"),
+    "patience": replace(BAD, patience=1, rounds=6),
+    "committee replaced": replace(BAD, sites=10, gone=0, turnover=2),
+    "committee lost": replace(BAD, sites=10, gone=0, recover=True),
+    "only evaluates": replace(BAD, evaluate_only=True, has_code=True, rounds=1, publish="", poison=0, gone=0),
+    "cancelled": replace(BAD, cancel=True),
+    "buried": replace(BAD, jobs_kept=0),
+    "behind routers": replace(CALM, sites=5, hub="other", seconds=30.0, kills=3, idle_sites=0, late=0),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("name", SCENARIOS)
+def test_every_rule_holds_under_faults(name: str) -> None:
+    for seed in range(1, 1 + portion(10, 10)):
+        report = simulate(seed, SCENARIOS[name])
+        assert report.violations == [], f"seed {seed}"
+        assert name == "cancelled" or last_value(report.evidence).state == "finished"
+
+
+@pytest.mark.parametrize("ranges", [1, 3])
+def test_a_calm_job_has_all_its_sums_and_leaves_nothing_behind(ranges: int) -> None:
+    report = simulate(1, replace(CALM, ranges=ranges))
+    assert report.violations == []
+    assert report.evidence.leftovers == []
+    assert all(len(one.entries) >= 4 and one.pooled for one in rounds_of(report))
+    assert last_value(report.evidence).final is not None
+
+
+@pytest.mark.slow
+def test_a_sum_holds_at_most_64_sites() -> None:
+    report = simulate(1, replace(SEVEN, sites=66, sites_min=64, rounds=1, publish=""))
+    assert report.violations == []
+    (only,) = rounds_of(report)
+    assert len(only.entries) == 64
+
+
+# --- a fault at each step ------------------------------------------------------------------------
+class Stepwise(JobWorld):
+    """Calls ``before`` ahead of each effect; a site that it has destroyed does not carry the effect out."""
+
+    def __init__(
+        self, scenario: JobScenario, before: Callable[["Stepwise", JobSite, JobEffect], None]
+    ) -> None:
+        super().__init__(Random(1), scenario, JobsUnderTest())
+        self._before = before
+
+    def _perform(self, site: JobSite, effect: JobEffect) -> None:
+        self._before(self, site, effect)
+        if site.is_up:
+            super()._perform(site, effect)
+
+
+def step_of(site: JobSite, effect: JobEffect) -> str:
+    """Names an effect of the first round's aggregator once the cohort is committed."""
+    machine = site.machine
+    if machine is None or machine.aggregation is None or machine.value is None:
+        return ""
+    if machine.value.round or machine.value.sum is None:
+        return ""
+    what = effect.message if isinstance(effect, events.Ask) else effect
+    return f"{'opening' if machine.value.sum.survivors else 'masking'} {type(what).__name__}"
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        "masking MaskWanted", "masking FetchBlob", "masking AddMasked", "masking Keep", "masking Prepare",
+        "opening SignatureWanted", "opening SharesWanted", "opening Unmask", "opening Keep", "opening Accept",
+    ],
+)  # fmt: skip
+def test_a_successor_finishes_the_sum_and_no_site_trains_again(step: str) -> None:
+    lost: list[JobSite] = []
+
+    def kill(world: Stepwise, site: JobSite, effect: JobEffect) -> None:
+        if not lost and step_of(site, effect) == step:
+            lost.append(site)
+            world._destroy(site)
+
+    report = Stepwise(SEVEN, kill).run()
+    assert report.violations == []
+    first, _ = rounds_of(report)
+    counted = {one.site for one in first.entries}
+    # Once the survivors are named, the dead aggregator's own update is in the sum for good.
+    assert (lost[0].id in counted) == step.startswith("opening")
+    assert len(counted | {lost[0].id}) == 7
+    assert set(Counter(origin[:2] for origin in report.evidence.updates.values()).values()) == {1}
+
+
+def losing(step: str, sites: int, *, is_revoked: bool = False) -> JobReport:
+    """Destroy so many sites outside the committee when the aggregator first takes that step."""
+
+    def kill(world: Stepwise, site: JobSite, effect: JobEffect) -> None:
+        if step_of(site, effect) == step and not any(one.is_gone for one in world.sites):
+            others = [one for one in world.sites if one.id not in (site.id, *world.job.committee)]
+            for one in others[:sites]:
+                world._destroy(one)
+                if is_revoked:
+                    world._revoke(one.id)
+
+    return Stepwise(replace(SEVEN, patience_s=300.0), kill).run()
+
+
+def test_a_sum_goes_on_without_dropouts_and_names_them() -> None:
+    first, _ = rounds_of(losing("masking MaskWanted", 2))
+    assert len(first.entries) == 5
+    assert ["dropped out of the secure sum" in one.reason for one in first.left_out] == [True] * 2
+
+
+def test_a_cohort_that_loses_its_threshold_ends_in_an_empty_round() -> None:
+    report = losing("masking MaskWanted", 3)
+    assert report.violations == []
+    first, second = rounds_of(report)
+    assert (first.entries, first.parameters, len(first.left_out)) == ((), first.base, 7)
+    assert len(second.entries) == 4
+
+
+def test_a_sum_with_survivors_is_never_replaced_by_another() -> None:
+    waiting = last_value(losing("opening SignatureWanted", 3).evidence)
+    assert (waiting.state, waiting.round) == ("running", 0)
+    failed = last_value(losing("opening SignatureWanted", 3, is_revoked=True).evidence)
+    assert (failed.state, failed.round) == ("failed", 0)
+    assert "0 of the 5 shares" in failed.reason
+
+
+# --- lies ----------------------------------------------------------------------------------------
+def leaks(lie: Lie, seeds: int, scenario: JobScenario = SEVEN) -> list[str]:
+    lying = replace(scenario, lie=lie, committee=1, gone=0, patience_s=30.0)
+    found = ([*secrecy(simulate(seed, lying).evidence)] for seed in range(1, 1 + seeds))
+    return next(filter(None, found), [])
+
+
+@pytest.mark.parametrize("lie", ["cohort", "split", "few", "restart", "backup"])
+def test_a_lying_aggregator_opens_at_most_one_sum(lie: Lie) -> None:
+    assert leaks(lie, portion(10, 5)) == []
+    assert leaks(lie, portion(5), BAD) == []
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "mutant", "lie", "saying"),
+    [
+        (SumMember, "_spent", lambda *_: None, "cohort", "masked for 2 cohorts"),
+        (SumMember, "_bind", lambda *_: None, "restart", "2 sets of survivors"),
+        (agreement, "signers", lambda _, cohort, *__: set(cohort.sites), "split", "2 sets of survivors"),
+        (SumCohort, "threshold", property(lambda one: len(one.keys) // 2 + 1), "split", "2 sets of survivors"),
+        (SumCohort, "survivors_min", property(lambda _: 1), "few", "only 2 survivors"),
+        (SumContribution, "leave", lambda _: None, "backup", "2 sets of survivors"),
+    ],
+    ids=[
+        "joins a second cohort", "signs twice", "counts no signatures", "forgets the colluders",
+        "signs for any number", "trusts its backup",
+    ],
+)  # fmt: skip
+def test_a_site_without_a_safeguard_is_caught(
+    monkeypatch: pytest.MonkeyPatch, owner: object, name: str, mutant: object, lie: Lie, saying: str
+) -> None:
+    monkeypatch.setattr(owner, name, mutant)
+    assert any(saying in one for one in leaks(lie, 20))
+
+
+def test_a_signature_that_is_not_on_disk_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+    save = SumContribution._save
+
+    def unless_signed(self: SumContribution) -> None:
+        if (pledge := self._member.memory.pledge) is None or not pledge.survivors:
+            save(self)
+
+    monkeypatch.setattr(SumContribution, "_save", unless_signed)
+    assert any("2 sets of survivors" in one for one in leaks("restart", 20))
+
+
+# --- mutants of the rounds -----------------------------------------------------------------------
+def test_survivors_that_are_named_before_the_committee_has_their_sum_are_caught(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(
+        Aggregator, "sum_advanced", lambda self, _, change, now: self._commit(change, now)
+    )
+    assert job_scenarios.first_violations(CALM, "committee disks held what it names")
+
+
+def test_survivors_that_are_not_those_of_the_sum_are_caught(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    added = SumCollection._added
+
+    def with_all(self: SumCollection, *arguments: object) -> None:
+        self._adding = self._cohort.sites
+        added(self, *arguments)
+
+    monkeypatch.setattr(SumCollection, "_added", with_all)
+    assert job_scenarios.first_violations(BAD, "do not cancel")
+
+
+def test_metrics_that_leave_beside_the_sum_are_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+    offer = Participant._offer
+
+    def with_metrics(self: Participant, update, value, now) -> None:
+        send = self._update_offer.offer
+        self._update_offer.offer = lambda one, at: send(replace(one, metrics=update.metrics), at)
+        offer(self, update, value, now)
+        del self._update_offer.offer
+
+    monkeypatch.setattr(Participant, "_offer", with_metrics)
+    assert job_scenarios.first_violations(CALM, "tells its own metrics")
