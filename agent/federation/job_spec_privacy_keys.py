@@ -158,9 +158,6 @@ def _idle_keys(raw: Mapping[str, Any]) -> Iterator[Problem]:
 
 def _unfinished(raw: Mapping[str, Any]) -> Iterator[Problem]:
     """Keys that nothing enforces yet."""
-    if _privacy(raw).get("secure_sum"):
-        yield Problem(("privacy", "secure_sum"), "secure_sum is not available yet")
-
     if "epsilon" in _privacy(raw):
         yield Problem(("privacy", "epsilon"), "epsilon is not available yet")
 

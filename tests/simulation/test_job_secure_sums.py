@@ -15,6 +15,7 @@ from agent.federation.rounds.sum_contribution import SumContribution
 from agent.federation.state import events
 from agent.federation.state.events import JobEffect
 from agent.federation.state.job_register_transitions import Contributions, JobValue
+from agent.simulation.job_chaos import scenario_of
 from agent.simulation.job_checks import JobRecording, chain, secrecy
 from agent.simulation.job_fleet import JobScenario, JobsUnderTest
 from agent.simulation.job_site import JobSite
@@ -69,6 +70,24 @@ def test_every_rule_holds_under_faults(name: str) -> None:
         report = simulate(seed, SCENARIOS[name])
         assert report.violations == [], f"seed {seed}"
         assert name == "cancelled" or last_value(report.evidence).state == "finished"
+
+
+def secure(one: JobScenario) -> JobScenario:
+    """The same faults, with so many sites that every cohort keeps its threshold for good."""
+    if one.regions:
+        one = replace(one, sites=4 * one.regions + 1, has_loners=False, idle_sites=0, sites_min=1)
+        return replace(one, secure_sum=True, poison=0, recover=False)
+    lost = one.gone + one.turnover + (one.committee // 2 + 1 if one.recover else 0)
+    least = 2 * lost + 3
+    return replace(
+        one, secure_sum=True, sites=max(one.sites, least + lost + 2), sites_min=least, staleness_max=0,
+        sites_per_round=one.sites_per_round and least + 1, poison=0,
+    )  # fmt: skip
+
+
+def test_every_rule_holds_under_the_faults_of_each_seed() -> None:
+    for seed in range(1, 1 + portion(60, 15)):
+        assert simulate(seed, secure(scenario_of(seed))).violations == [], f"seed {seed}"
 
 
 @pytest.mark.parametrize("ranges", [1, 3])
