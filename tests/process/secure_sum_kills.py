@@ -1,0 +1,130 @@
+"""Five real sites whose aggregator dies at chosen steps of secure sums."""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import numpy as np
+from daemon_cluster import Daemon, that_met, wait_for
+
+BEFORE_SURVIVORS = {
+    "Train+Keep": "the committee stores the cohort",
+    "MaskWanted": "sites mask",
+    "AddEnvelopes": "it adds",
+    "AddEnvelopes+Keep": "the committee stores the masked sum",
+}
+AFTER_SURVIVORS = {
+    "SignatureWanted": "sites sign the survivors",
+    "SharesWanted": "sites release shares",
+    "Unmask": "it unmasks",
+    "Unmask+Keep": "the committee stores the result",
+}
+STEPS = BEFORE_SURVIVORS | AFTER_SURVIVORS
+"""By their names in ``dying_aggregator``."""
+CODE = """
+import torch
+
+def model():
+    line = torch.nn.Linear(1, 1)
+    torch.nn.init.zeros_(line.weight)
+    torch.nn.init.zeros_(line.bias)
+    return line
+
+def load(table):
+    return table["x"][:, None], table["y"][:, None]
+
+def train(model, data):
+    ((model(data[0]) - data[1]) ** 2).mean().backward()
+    with torch.no_grad():
+        for one in model.parameters():
+            one -= 0.2 * one.grad
+
+def evaluate(model, data):
+    return {"values": model(data[0]), "targets": data[1]}
+"""
+"""Without random numbers, so two jobs have the same parameters if they count the same sites."""
+
+
+@dataclass(frozen=True)
+class Outcome:
+    job: dict
+    """As ``job show`` has it at the end."""
+    killed: list[str]
+    trained_again: int
+
+    @property
+    def parameters(self) -> list[str]:
+        return [one["parameters"] for one in self.job["rounds_done"]]
+
+
+@contextmanager
+def five_sites() -> Iterator[list[Daemon]]:
+    """Each has the data set ``line``, with another number of rows and another slope."""
+    rng = np.random.default_rng(0)
+
+    def bind(site: Daemon) -> None:
+        number, path = int(site.name[1:]), site.folder / "line.csv"
+        rows = (f"{x},{number * x + 1}" for x in rng.standard_normal(200 * number))
+        path.write_text("\n".join(["x,y", *rows]))
+        (site.folder / "line.py").write_text(CODE)
+        _plan(site).mkdir(exist_ok=True)
+        site.script = (str(Path(__file__).with_name("dying_aggregator.py")), str(_plan(site)))
+        site.program = site.program and (site.program[0], *site.script)
+        site.configure(f'[datasets.line]\npath = "{path}"\ncode = "signers"')
+
+    with that_met({f"s{number}": "DE" for number in range(1, 6)}, bind) as sites:
+        yield sites
+
+
+def run(
+    sites: Sequence[Daemon], steps: Sequence[str], *, is_secure: bool = True, **keys: object
+) -> Outcome:
+    """Run a job of one round for each of ``steps``, at which its aggregator dies; empty: it lives.
+
+    By default every round needs all sites. The dead site is then started again at once if the survivors are not named yet,
+    and otherwise only when the others have committed the round.
+    """
+    keys = {"rounds": len(steps), "sites_min": len(sites), **keys}
+    lines = [f"{key} = {value!r}" for key, value in keys.items()]
+    lines += ["[privacy]", "secure_sum = true"] if is_secure else []
+    file = sites[0].folder / "job.toml"
+    file.write_text("\n".join(['name = "line"', 'code = "line.py"', 'dataset = "line"', *lines]))
+    for number, step in enumerate(steps, 1):
+        if step:
+            (_plan(sites[0]) / f"{number} {step}").touch()
+    job, killed = sites[0].json("job", "submit", str(file))["id"], []
+
+    def living() -> list[Daemon]:
+        return [one for one in sites if one.process and one.process.poll() is None]
+
+    def view() -> dict:
+        found = max((one.get(f"/1/jobs/{job}") for one in living()), key=lambda one: one["round"])
+        assert found["state"] != "failed", found["reason"]
+        return found
+
+    for number, step in enumerate(steps, 1):
+        if not step:
+            continue
+        wait_for(lambda: len(living()) < len(sites), 90, f"a site dies at {step}", sites)
+        victim = next(one for one in sites if one not in living())
+        victim.process = None
+        killed.append(victim.name)
+        if step in AFTER_SURVIVORS or keys["sites_min"] != len(sites):
+            wait_for(lambda at=number: view()["round"] >= at, 90, f"a commit after {step}", sites)
+        victim.start().wait_ready()
+
+    def ended() -> dict | None:
+        found = view()
+        is_whole = found["state"] == "finished" and len(found["rounds_done"]) == keys["rounds"]
+        return found if is_whole else None
+
+    found = wait_for(ended, 120, "the job ends", sites)
+    log = (_plan(sites[0]) / "trained").read_text().splitlines()
+    times = Counter(line for line in log if line.startswith(job))
+    return Outcome(found, killed, times.total() - len(times))
+
+
+def _plan(site: Daemon) -> Path:
+    return site.folder.parent / "plan"
