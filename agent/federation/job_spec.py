@@ -47,6 +47,7 @@ from agent.foundation.toml_reading import (
     read_table,
 )
 from agent.foundation.valid_name_patterns import JURISDICTION, MODEL, NAME
+from agent.training.budget.noise_shares import range_problem
 from agent.training.data_statistics.request import Columns
 from agent.wire import messagepack_codec
 from agent.wire.catalog_documents import Correction, Job, OuterOptimizer, Precision, Region
@@ -318,6 +319,8 @@ def parse_job_spec(raw: Mapping[str, Any], text: str = "") -> JobSpec:
     raw = {**{key: least for key, (least, _) in fewest_sites(raw).items()}, **raw}
     spec, problems = read_table(_KEYS, JobSpec, raw)
     problems += _problems_together(raw)
+    if spec is not None and not problems:
+        problems += _problems_of_noise(spec)
     if spec is None or problems:
         raise UsageError(
             f"the job has {counted(problems)}",
@@ -337,6 +340,13 @@ def parse_job_spec(raw: Mapping[str, Any], text: str = "") -> JobSpec:
 def _unique(names: tuple[str, ...]) -> tuple[str, ...]:
     """Without repetitions, in the order given."""
     return tuple(dict.fromkeys(names))
+
+
+def _problems_of_noise(spec: JobSpec) -> Iterator[Problem]:
+    least = spec.region_sites_min if spec.regions else spec.sites_min
+    summed = replace(spec, code="", base="", wheels="", start="", sites_min=least)
+    if text := range_problem(summed.job(identifier=JobId(spec.name), committee=())):
+        yield Problem(("privacy", "change_max"), text)
 
 
 def _problems_of_sampling(raw: Mapping[str, Any]) -> Iterator[Problem]:

@@ -60,7 +60,6 @@ def problems_of_privacy(raw: Mapping[str, Any]) -> Iterator[Problem]:
     """Problems of these keys with each other, and with the job's other keys."""
     yield from _idle_keys(raw)
     yield from _problems_of_budget(raw)
-    yield from _unfinished(raw)
     for key, (least, why) in fewest_sites(raw).items():
         if (given := _number(raw, key, least)) < least:
             yield Problem((key,), f"{key} is {given}, but {why}; make it at least {least}")
@@ -94,6 +93,13 @@ def _conflicts(raw: Mapping[str, Any]) -> Iterator[tuple[str, dict[str, str]]]:
             "correction": "control variates would leave without noise",
             "processes": "clipping and noise happen in one process",
         }  # fmt: skip
+        if (unit := privacy.get("unit", "record")) != "site":
+            yield f'epsilon with unit = "{unit}"', {
+                "group_column": "it protects single rows, and one row can move a whole group",
+                "time_column": "it protects single rows, and a row of a series is part of several samples",
+            }  # fmt: skip
+        if unit == "record":
+            yield "epsilon", {"precision": "the norms of gradients need float32"}
     if "rule" in used:
         yield f'rule = "{raw["rule"]}"', {
             "ranges": "the rule compares whole updates",
@@ -110,7 +116,7 @@ def _conflicts(raw: Mapping[str, Any]) -> Iterator[tuple[str, dict[str, str]]]:
 
 _WITHOUT_EFFECT: Mapping[str, object] = {
     "is_float_mean": False, "update_bits": 32, "staleness_max": 0, "rule": "mean", "correction": "none", "processes": 1,
-    "ranges": 1,
+    "ranges": 1, "group_column": "", "time_column": "", "precision": "float32",
 }  # fmt: skip
 
 
@@ -154,12 +160,6 @@ def _idle_keys(raw: Mapping[str, Any]) -> Iterator[Problem]:
     if raw.get("bad_sites_max") and raw.get("rule", "mean") == "mean":
         text = 'bad_sites_max does nothing without a robust rule, e.g. rule = "trimmed"'
         yield Problem(("bad_sites_max",), text)
-
-
-def _unfinished(raw: Mapping[str, Any]) -> Iterator[Problem]:
-    """Keys that nothing enforces yet."""
-    if "epsilon" in _privacy(raw):
-        yield Problem(("privacy", "epsilon"), "epsilon is not available yet")
 
 
 def _has_regions(raw: Mapping[str, Any]) -> bool:

@@ -47,7 +47,27 @@ NOT_PUBLISHED: Final = "a job cannot publish this model of transformers; atoll j
 NO_MEMORY: Final = "the job's code needs more memory than there is"
 EXCEEDED: Final = "the job's code exceeded this site's resource limits"
 COLUMN_UNCLEAR: Final = "the site's data are unclear in a column that the code uses"
-SUMMARIES: Final = frozenset(
+KEEPS_STATISTICS: Final = "with epsilon, no layer may keep statistics of the rows: use LayerNorm or GroupNorm instead of BatchNorm"
+CHANGES_BUFFERS: Final = "with epsilon, forward may change no buffer and no parameter, because the change would have no noise"
+TRAINED_NOT_SHARED: Final = (
+    "with epsilon, every trained parameter must be shared: add it to share, or freeze it"
+)
+NOISY_CONSTANTS: Final = 'with unit "shard" or "site", all that is shared gets noise: leave buffers and frozen parameters out of share'
+MORE_SAMPLES: Final = "with epsilon, load must return samples, and at most one for each row"
+NO_ROWS: Final = (
+    "with epsilon, train gets no rows: write `for _ in data.gradients(): optimizer.step()`"
+)
+STEPS_SPENT: Final = "data.gradients() gives all steps of a round, and can be called only once; set epochs in the job file"
+BUILT_WITHOUT_DATA: Final = "with epsilon, the model is built without data: write its sizes into Model, which takes no table"
+EXPORTED_WITHOUT_DATA: Final = "with epsilon, the model is exported without data: define example, which returns a made-up input"
+ACROSS_ROWS: Final = "with epsilon, load and evaluate must convert each row by itself, and this code computes across rows"
+ROWS_UNCHECKED: Final = "with epsilon, load must convert each row by itself; to test that, it must also take a sample of at least 12 rows"
+ROWS_TOGETHER: Final = 'group_column and time_column go with epsilon only if unit = "site"'
+OF_PRIVACY: Final = frozenset(
+    {KEEPS_STATISTICS, CHANGES_BUFFERS, TRAINED_NOT_SHARED, NOISY_CONSTANTS, MORE_SAMPLES, NO_ROWS, STEPS_SPENT,
+     ROWS_TOGETHER, BUILT_WITHOUT_DATA, EXPORTED_WITHOUT_DATA}
+)  # fmt: skip
+SUMMARIES: Final = OF_PRIVACY | frozenset(
     {COLUMN_UNCLEAR, NOTHING_SHARED, NO_METRICS, NO_MODEL, NEEDS_DATA, CANNOT_TRAVEL, DIVERGED, NO_LOSS, MISSING_VALUES, NOT_PAIRS, OWN_LOOP,
      NOT_SCORES, NO_PREDICTION, NOT_EQUAL, NOT_RUN, NO_EXAMPLE, NO_SHAPE, BASE_DIFFERS, START_DIFFERS, NOT_EXPORTED, EXCEEDED,
      NOT_MERGED, NOT_PUBLISHED}

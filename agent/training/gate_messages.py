@@ -19,6 +19,8 @@ class ReleaseUpdate:
 
     job: Job
     round: Counter
+    is_noiseless: bool = False
+    """As in ``TrainRequest``."""
 
 
 @dataclass(frozen=True, slots=True)

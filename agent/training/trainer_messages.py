@@ -14,7 +14,7 @@ from agent.bundles.column_kinds import GpuState
 from agent.bundles.error_summary import Cause
 from agent.foundation.errors import UsageError
 from agent.training.secure_sums.worker_messages import AddWords, UnmaskSum
-from agent.wire.catalog_documents import RANGES_MAX, Job
+from agent.wire.catalog_documents import RANGES_MAX, SHARDS_MAX, Job
 from agent.wire.data_report import ColumnInfo, Columns
 from agent.wire.membership_records import Counter
 from agent.wire.mesh_calls import MetricCounts
@@ -54,6 +54,8 @@ class LocalData:
     part: Annotated[int, Range(0, 9_999)] = 0
     parts: Annotated[int, Range(1, 10_000)] = 1
     """``atoll job try`` divides the data among this many pretended sites; this one gets share ``part``, from 0."""
+    is_shard: bool = omitted(False)
+    """The file was written for ``ShardRequest``, and all its rows are trained on."""
 
 
 class AttemptFailed(UsageError):
@@ -139,6 +141,18 @@ class TrainRequest:
     """How much may be written to the job's folder, checkpoints included."""
     whole_round: Counter = 0
     """The number that the job's code gets, if not ``round``: a region counts its own rounds."""
+    is_noiseless: bool = False
+    """Clip, but add no noise: ``atoll job try`` shows what the noise costs."""
+
+
+@dataclass(frozen=True, slots=True)
+class ShardRequest:
+    """Instead of ``LoadRequest``: write the rows of one of the job's shards; ``PrepareReply`` has their number."""
+
+    number: Annotated[int, Range(0, SHARDS_MAX - 1)]
+    key: Annotated[bytes, AtMost(32)] = field(repr=False)
+    """Decides which rows fall into which shard."""
+    file: FileName
 
 
 @dataclass(frozen=True, slots=True)
@@ -426,6 +440,7 @@ TO_TRAINER = Tagged(
         7: CheckRequest,
         10: UseRequest,
         11: LoadCheckRequest,
+        20: ShardRequest,
     }
 )
 FROM_TRAINER = Tagged(

@@ -245,6 +245,21 @@ class Privacy:
     rounds: Annotated[int, Range(0, 10_000)] = omitted(0)
     """The rounds that ``epsilon`` covers, in a region's job, which has no end of its own; 0: the job's."""
 
+    @property
+    def is_dp_sgd(self) -> bool:
+        """Whether the trainer clips and adds the noise, so that the job's code must be trusted."""
+        return bool(self.epsilon) and self.unit == "record"
+
+    @property
+    def is_enforced(self) -> bool:
+        """Whether the gate clips and adds the noise, whatever the job's code does."""
+        return bool(self.epsilon) and self.unit != "record"
+
+    @property
+    def parts(self) -> int:
+        """How many changes the gate clips for each update."""
+        return self.shards if self.unit == "shard" else 1
+
 
 NO_PRIVACY = Privacy()
 

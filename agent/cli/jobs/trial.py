@@ -20,6 +20,7 @@ from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
 from agent.cli.jobs.metrics_formatting import note_on, number
 from agent.cli.jobs.model_use import model_use, names_in
+from agent.cli.jobs.noise_cost import FEW_SITES, SITES_LEAST, NoiseCost
 from agent.cli.jobs.portability import (
     column_problems,
     read_columns,
@@ -73,6 +74,7 @@ class _Results:
     rounds: list[TriedRound] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    cost: NoiseCost | None = None
 
 
 def try_job(args: argparse.Namespace) -> int:
@@ -115,6 +117,8 @@ async def _try(
             await _train(trial, results, job, as_json=args.json)
             _show_printed(trial, 0)
             results.warnings = await _warnings(trial)
+            if job.privacy.epsilon and not job.evaluate_only:
+                await _compare_without_noise(trial, results, job, as_json=args.json)
             if not job.evaluate_only:
                 if job.publish or not trial.kind:
                     await _export(trial, results, publish=job.publish, as_json=args.json)
@@ -157,6 +161,17 @@ async def _train(trial: JobTrial, results: _Results, job: Job, *, as_json: bool)
             _show_round(one, is_first=len(results.rounds) == 1)
     if trial.means and not as_json:
         print(note_on([*trial.means]))
+
+
+async def _compare_without_noise(
+    trial: JobTrial, results: _Results, job: Job, *, as_json: bool
+) -> None:
+    reached, exact = results.rounds[-1].metrics, await trial.without_noise(len(results.rounds))
+    results.cost = NoiseCost(job, min(results.samples), measured(reached), measured(exact))
+    if not as_json:
+        print(*results.cost.lines(), sep="\n")
+    if job.privacy.unit == "site" and len(results.samples) < SITES_LEAST:
+        results.warnings.append(FEW_SITES)
 
 
 def _sampling(sites_per_round: int, sites: int) -> str:
@@ -260,6 +275,7 @@ def _conclude(trial: JobTrial, job: Job, results: _Results, args: argparse.Names
                 "best": None if best is None else best.round, "problems": results.problems,
                 "mean_over_sites": [*trial.means],
                 "warnings": results.warnings,
+                **({} if results.cost is None else {"privacy": results.cost.as_json()}),
             }
         )  # fmt: skip
         return

@@ -27,7 +27,7 @@ from agent.federation.state.metric_averaging import combine_metrics, measured, p
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.training.built_in_metrics import CountsPool, metrics_from
 from agent.training.trainer_messages import AttemptFailed, LocalData, Metrics
-from agent.wire.catalog_documents import Job
+from agent.wire.catalog_documents import NO_PRIVACY, Job
 from agent.wire.data_report import DataReport
 
 T = TypeVar("T")
@@ -77,6 +77,7 @@ class JobTrial:
             jobs_dir=folder / "jobs",
             threads=max(1, cores // sites),
             code_limits=replace(LIMITS, processes=PROCESSES_MAX),
+            is_trial=True,
         )
         self._at_once = asyncio.Semaphore(cores)
         self.best: Evaluation | None = None
@@ -137,7 +138,8 @@ class JobTrial:
         for number in range(1, job.rounds + 1):
             # A cluster learns a round's metrics only at the end of the next one.
             began, is_last = time.monotonic(), is_stalled
-            now, metrics = await self._round(number, now)
+            now = await self._round(number, now)
+            metrics = await self._evaluate(now.parameters)
             self._keep("final.safetensors", now.parameters)
             is_stalled = has_stalled(job, self.best, number, metrics)
             best = better(self.best, number, NO_DIGEST, metrics, job.best)
@@ -148,29 +150,46 @@ class JobTrial:
             if is_last:
                 return
 
+    async def without_noise(self, rounds: int) -> Metrics:
+        """Train so many rounds again, with clipping and without noise; return the metrics of the result.
+
+        Raises:
+            SiteFailed: training or evaluation failed.
+        """
+        making = self._trainers.initialise(self._jobs[0], self._data[0], self._code, self._start)
+        now = Aggregated(await self._at(0, making), None)
+        for number in range(1, rounds + 1):
+            now = await self._round(number, now, is_noiseless=True)
+        return await self._evaluate(now.parameters)
+
     def cohort(self, round_: int) -> list[int]:
         """The sites that train in a round, from 0."""
         sites = {SiteId(b"%d" % number): number for number in range(len(self._jobs))}
         order = sampling_order(self._job, round_, sites)
         return sorted(sites[one] for one in order[: self._job.sites_per_round or None])
 
-    async def _round(self, number: int, start: Aggregated) -> tuple[Aggregated, Metrics]:
+    async def _round(
+        self, number: int, start: Aggregated, *, is_noiseless: bool = False
+    ) -> Aggregated:
         base, code, trainers = start.parameters, self._code, self._trainers
         state = start.carried if self._jobs[0].correction != "none" else None
         updates = await self._everywhere(
-            lambda job, data: trainers.train(job, data, number, base, data.part, state, code=code),
+            lambda job, data: trainers.train(
+                job, data, number, base, data.part, state, code=code, is_noiseless=is_noiseless
+            ),
             self.cohort(number),
         )
         weighted = [WeightedUpdate(one.update, one.samples) for one in updates]
         averaging = trainers.aggregation.aggregate(
             self._jobs[0], number, weighted, base, start.carried
         )
-        made = await self._at(0, averaging)
-        return made, await self._evaluate(made.parameters)
+        return await self._at(0, averaging)
 
     async def _evaluate(self, parameters: Path) -> Metrics:
         found = await self._everywhere(
-            lambda job, data: self._trainers.evaluate(job, data, parameters, self._code)
+            lambda job, data: self._trainers.evaluate(
+                _evaluating(job), data, parameters, self._code
+            )
         )
         pooled = metrics_from(pooled_counts(CountsPool(), dict(enumerate(found))))
         metrics = combine_metrics(((0, dict(one.metrics), False) for one in found), pooled).metrics
@@ -185,10 +204,15 @@ class JobTrial:
             SiteFailed: PyTorch cannot export the model, or its outputs or metrics differ.
         """
         final, data = self._result(), self._data[0]
-        made = await self._at(0, self._trainers.export(self._jobs[0], final, data, self._code))
+        # With epsilon the export gets no data, so the columns' names come from the sites' report.
+        report = await self.report() if self._job.privacy.epsilon else None
+        columns = report.columns if report else ()
+        made = await self._at(
+            0, self._trainers.export(self._jobs[0], final, data, self._code, columns)
+        )
         model = made.path.rename(self._folder / "model.onnx")
         found = await self._everywhere(
-            lambda job, data: self._trainers.check(job, data, final, model, self._code)
+            lambda job, data: self._trainers.check(_evaluating(job), data, final, model, self._code)
         )
         for site, difference in enumerate(found):
             if difference:
@@ -229,7 +253,7 @@ class JobTrial:
         work = self._folder / "jobs" / self._jobs[site].id / "work"
         log = work.with_suffix(".log")
         text = log.read_text(errors="replace") if log.exists() else ""
-        return re.sub(rf"{re.escape(str(work))}/code[^/]*/", "", text)
+        return re.sub(rf"{re.escape(str(work.parent))}/[^/]+/code[^/]*/| {{9,}}(?=\n)", "", text)
 
     async def _everywhere(
         self, work: Callable[[Job, LocalData], Awaitable[T]], sites: Sequence[int] = ()
@@ -245,3 +269,9 @@ class JobTrial:
             return await work
         except AttemptFailed as error:
             raise SiteFailed(site, error) from None
+
+
+def _evaluating(job: Job) -> Job:
+    """Real sites give no metrics for a job whose code is not trusted; the author may see those of their own data."""
+    is_hidden = job.privacy.is_enforced
+    return replace(job, id=JobId(f"{job.id}-metrics"), privacy=NO_PRIVACY) if is_hidden else job

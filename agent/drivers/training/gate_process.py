@@ -42,7 +42,9 @@ class Gate:
         finally:
             await worker.end()
 
-    async def release(self, job: Job, round_: int, trained: Path, base: Path) -> Path:
+    async def release(
+        self, job: Job, round_: int, trained: Path, base: Path, *, is_noiseless: bool = False
+    ) -> Path:
         """Return the update that may leave, and delete ``trained``; the job's next update replaces it.
 
         Raises:
@@ -59,7 +61,7 @@ class Gate:
                 if (folder / REMAINDER).exists():
                     given.append(files.enter_context(opened(folder / REMAINDER)))
             async with self.process(job) as worker:
-                request = ReleaseUpdate(job, round_)
+                request = ReleaseUpdate(job, round_, is_noiseless)
                 await worker.ask(request, given, expect=Released, timeout_s=RELEASE_S_MAX)
             if (
                 job.is_quantized

@@ -28,6 +28,7 @@ from agent.drivers.training.aggregation_process import AggregationProcess
 from agent.drivers.training.code_resource_monitor import LIMITS, CodeLimits
 from agent.drivers.training.fork_server_client import ForkServerClient
 from agent.drivers.training.gate_process import Gate
+from agent.drivers.training.isolated_training import READER, WEIGHT, IsolatedRound
 from agent.drivers.training.secure_sums import SecureSums
 from agent.drivers.training.sum_secrets import SumSecrets
 from agent.drivers.training.trainer_client import (
@@ -42,7 +43,8 @@ from agent.drivers.training.worker_process import WorkerProcess
 from agent.foundation.errors import Malformed
 from agent.foundation.valid_name_patterns import JOB_ID
 from agent.training import built_in_metrics
-from agent.training.code_report_filter import START_DIFFERS
+from agent.training.budget.noise_shares import range_problem
+from agent.training.code_report_filter import ACROSS_ROWS, ROWS_UNCHECKED, START_DIFFERS
 from agent.training.safetensors_header import HEAD_BYTES_MAX, check_start
 from agent.training.trainer_messages import (
     SILENCE_S_MIN,
@@ -78,6 +80,7 @@ recipes would have it too."""
 EXPORT_S_MAX = 300.0
 """Typically 6 s on a desktop, forty times that on a busy small board."""
 FILE_BYTES_MAX = 9 << 30
+WORK = "work"
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,14 +145,15 @@ class Trainers:
         gpu: int = -1,
         packages_dir: Path | None = None,
         secret: bytes = b"",
+        is_trial: bool = False,
     ) -> None:
         """``jobs_dir`` is created if missing; ``memory_bytes`` limits each process's private memory.
 
         ``kept_warm_s``: how long the fork server stays after the last job. ``code_limits``: for jobs' own code.
         ``gpu``: the one that trainers may use; -1: none. ``packages_dir``: for packages that jobs bring; None: in ``jobs_dir``.
-        ``secret``: the site's, for the jobs' random numbers.
+        ``secret``: the site's, for the jobs' random numbers. ``is_trial``: as in ``IsolatedRound``.
         """
-        self._secret = secret
+        self._secret, self._is_trial = secret, is_trial
         self._jobs_dir = jobs_dir.absolute()
         self._packages = UnpackedWheels(packages_dir or self._jobs_dir / ".packages")
         self._threads, self._code_limits = threads, code_limits
@@ -204,6 +208,8 @@ class Trainers:
         advanced: Callable[[TrainProgress], object] = lambda _: None,
         code: JobFiles | None = None,
         whole_round: int = 0,
+        *,
+        is_noiseless: bool = False,
     ) -> TrainingResult:
         """Train from ``base`` for one round, as long as it makes progress or the job's ``round_s_max`` allows.
 
@@ -211,7 +217,7 @@ class Trainers:
         the time that this site grants.
 
         ``carried``: the state after the previous round, for jobs with SCAFFOLD. ``advanced``: called with the
-        progress. ``code``: as for ``warm``. ``whole_round``: as in ``TrainRequest``.
+        progress. ``code``: as for ``warm``. ``whole_round``, ``is_noiseless``: as in ``TrainRequest``.
 
         Raises:
             AttemptFailed: training failed; a later call starts again.
@@ -221,8 +227,19 @@ class Trainers:
             room_bytes = await asyncio.to_thread(trainer.room_bytes)
             start = " ".join(one.name for one in (base, carried) if one)
             request = TrainRequest(
-                round, site_seed, f"update-{round}.safetensors", start, room_bytes, whole_round
+                round,
+                site_seed,
+                f"update-{round}.safetensors",
+                start,
+                room_bytes,
+                whole_round,
+                is_noiseless,
             )
+            if job.privacy.is_enforced:
+                return await self._train_isolated(job, trainer, request, base, advanced)
+            if job.privacy.is_dp_sgd and code is not None and not trainer.has_independent_rows:
+                await self._require_independent_rows(job, data, code)
+                trainer.has_independent_rows = True
             with contextlib.ExitStack() as files:
                 given = [files.enter_context(opened(one)) for one in (base, carried) if one]
                 async with _time_for_round(job):
@@ -237,6 +254,30 @@ class Trainers:
                 update = await self.gate.release(job, round, update, base)
         return TrainingResult(update, trainer.samples, metrics, reply.counts)
 
+    async def _train_isolated(
+        self, job: Job, reader: JobTrainer, request: TrainRequest, base: Path,
+        advanced: Callable[[TrainProgress], object],
+    ) -> TrainingResult:  # fmt: skip
+        if problem := range_problem(job):
+            raise AttemptFailed(problem, summary=problem, cause="code")
+        code = reader.code and reader.code.files
+        isolated = IsolatedRound(
+            job, reader, self._path(job.id), lambda data, folder: self._single_use_trainer(job, data, code, folder=folder),
+            partial(self._result, job), self._is_trial,
+        )  # fmt: skip
+        async with _time_for_round(job):
+            parts = await isolated.train(request, base, advanced)
+        update = await self.gate.release(
+            job, request.round, parts, base, is_noiseless=request.is_noiseless
+        )
+        return TrainingResult(update, WEIGHT, ())
+
+    async def _require_independent_rows(self, job: Job, data: LocalData, code: JobFiles) -> None:
+        """DP-SGD bounds what one sample does, so a row may change no other sample than its own."""
+        if (verdict := (await self.check_load(job, data, code)).verdict) != "independent":
+            what = ROWS_UNCHECKED if verdict == "unknown" else ACROSS_ROWS
+            raise AttemptFailed(what, summary=what, cause="code")
+
     async def evaluate(
         self, job: Job, data: LocalData, parameters: Path, code: JobFiles | None = None
     ) -> EvaluateReply:
@@ -245,6 +286,8 @@ class Trainers:
         Raises:
             AttemptFailed: they belong to another model, or the process failed.
         """
+        if job.privacy.is_enforced:  # the code could put any row into a metric
+            return EvaluateReply(())
         async with self._warm_trainer(job, data, code) as trainer:
             with opened(parameters) as descriptor:
                 reply = await trainer.ask(
@@ -266,6 +309,8 @@ class Trainers:
         Raises:
             AttemptFailed: it cannot be run, or the process failed.
         """
+        if job.privacy.is_enforced:  # as in ``evaluate``
+            return ""
         async with self._warm_trainer(job, data, code) as trainer:
             with opened(parameters) as first, opened(model) as second:
                 reply = await trainer.ask(
@@ -330,9 +375,10 @@ class Trainers:
         """
         if start is not None:
             await asyncio.to_thread(_check_start, start, job)
+        data = _for_result(job, data)
         holder = (
-            self._single_use_trainer(job, None, code)
-            if data is None
+            self._single_use_trainer(job, data, code)
+            if data is None or job.privacy.is_enforced
             else self._warm_trainer(job, data, code)
         )
         async with holder as trainer:
@@ -364,7 +410,8 @@ class Trainers:
             AttemptFailed: they belong to another model, or the outputs differ.
         """
         request = ExportRequest("model.onnx", columns=columns)
-        async with self._single_use_trainer(job, data if code else None, code) as trainer:
+        data = _for_result(job, data) if code else None
+        async with self._single_use_trainer(job, data, code) as trainer:
             with opened(parameters) as descriptor:
                 try:
                     reply = await trainer.ask(
@@ -380,7 +427,7 @@ class Trainers:
     ) -> Path | None:
         """As ``export``, but as a tar file of a folder for transformers; None if the model is not one of theirs."""
         request = ExportRequest("folder.tar", as_folder=True)
-        async with self._single_use_trainer(job, data, code) as trainer:
+        async with self._single_use_trainer(job, _for_result(job, data), code) as trainer:
             if not trainer.loaded.has_folder:
                 return None
             with opened(parameters) as descriptor:
@@ -451,7 +498,7 @@ class Trainers:
             slot.used = self._uses
             try:
                 trainer = await self._trainer(slot, job, data, await self._own_code(code))
-                await trainer.prepare(job, self._secret)
+                await trainer.prepare(job, self._secret, is_loaded=not job.privacy.is_enforced)
                 yield trainer
             except OutOfMemory as error:
                 self._check_open()  # a stopping site also kills its trainers, which looks like an out-of-memory kill
@@ -470,7 +517,8 @@ class Trainers:
             slot.trainer = None  # free its place while this waits
         await self._make_room()
         slot.memory_bytes = self._memory_bytes
-        slot.trainer = trainer = await self._start(job, data, code)
+        folder = READER if job.privacy.is_enforced else WORK
+        slot.trainer = trainer = await self._start(job, data, code, folder)
         if self._is_closed or self._slots.get(job.id) is not slot:
             await trainer.end()
             raise AttemptFailed("the job was released while its trainer started")
@@ -486,7 +534,13 @@ class Trainers:
 
     @contextlib.asynccontextmanager
     async def _single_use_trainer(
-        self, job: Job, data: LocalData | None, code: JobFiles | None, *, is_loaded: bool = True
+        self,
+        job: Job,
+        data: LocalData | None,
+        code: JobFiles | None,
+        *,
+        is_loaded: bool = True,
+        folder: str = WORK,
     ) -> AsyncIterator[JobTrainer]:
         """Start a trainer for one request; ``is_loaded``: see ``JobTrainer.prepare``."""
         self._check_open()
@@ -496,7 +550,7 @@ class Trainers:
             if own is not None and own.files.base is not None:
                 with opened(own.files.base) as base:
                     own = replace(own, limits=own.limits.with_model(os.fstat(base).st_size))
-            trainer = await self._start(job, data, own, is_alone=True)
+            trainer = await self._start(job, data, own, folder, is_alone=True)
         finally:
             is_released = self._starting.pop(start, None) is None
         (worker,) = trainer.workers
@@ -524,9 +578,15 @@ class Trainers:
         return replace(code, packages=await self._packages.folder(code.bundle, files.wheels))
 
     async def _start(
-        self, job: Job, data: LocalData | None, code: OwnCode | None, *, is_alone: bool = False
+        self,
+        job: Job,
+        data: LocalData | None,
+        code: OwnCode | None,
+        name: str = WORK,
+        *,
+        is_alone: bool = False,
     ) -> JobTrainer:
-        """Start a trainer; ``is_alone``: as one process, also if the job wants several."""
+        """Start a trainer in the job's subfolder ``name``; ``is_alone``: as one process, also if the job wants several."""
         dataset = None if data is None else Path(data.path)
         if dataset is not None and not await asyncio.to_thread(dataset.exists):
             raise AttemptFailed(
@@ -536,22 +596,21 @@ class Trainers:
                 summary="the file or folder of the site's data set is missing",
                 cause="site",
             )
-        folder, limits = self._folder(job.id) / "work", None if code is None else code.limits
+        folder, limits = self._folder(job.id, name) / name, None if code is None else code.limits
         bytes_max = [one for one in (self._memory_bytes, limits and limits.memory_bytes) if one]
-        processes = 1 if code is None or is_alone else code.processes
+        processes = 1 if code is None or is_alone or job.privacy.epsilon else code.processes
         start = partial(
             self._fork_server.fork,
             "trainer",
             folder=folder,
             dataset=dataset,
-            packages=None if code is None else code.packages,
+            # A package of the job could take the place of one that reads the data.
+            packages=None if code is None or name == READER else code.packages,
             base=None if code is None else code.base_for_folder,
             memory_bytes=min(bytes_max, default=None),
             file_bytes=0 if limits is None else min(limits.update_bytes, limits.disk_bytes),
             threads=0 if code is None else max(1, code.threads // processes),
-            uses_optimizers=code is not None
-            # DistributedDataParallel loads the compiler, too; the default training does not use it.
-            and ("optim" in code.words or (processes > 1 and "train" in code.words))
+            uses_optimizers=_loads_compiler(job, code, processes)
             and (self._memory_bytes is None or self._memory_bytes >= OPTIMIZERS_BYTES_LEAST),
         )
         if processes == 1:
@@ -603,17 +662,17 @@ class Trainers:
             )
         return self._jobs_dir / job_id
 
-    def _folder(self, job_id: str) -> Path:
+    def _folder(self, job_id: str, name: str = WORK) -> Path:
         folder = self._path(job_id)
         try:
-            (folder / "work").mkdir(mode=0o700, parents=True, exist_ok=True)
+            (folder / name).mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
             raise AttemptFailed(f"cannot make {folder}", why=error.strerror or "") from None
         return folder
 
-    def _result(self, job: Job, file: str) -> Path:
+    def _result(self, job: Job, file: str, folder: str = WORK) -> Path:
         """Return the path of a trainer's result, which must be a regular file."""
-        path = self._path(job.id) / "work" / Path(file).name
+        path = self._path(job.id) / folder / Path(file).name
         try:
             found = path.lstat()
         except OSError as error:
@@ -626,7 +685,7 @@ class Trainers:
         """Delete updates and means that are two rounds old: each is as large as the model."""
         folder = self._path(job.id)
         recent = {round_ - 1, round_}
-        for path in (*folder.glob("mean-*"), *(folder / "work").glob("update-*")):
+        for path in (*folder.glob("mean-*"), *(folder / WORK).glob("update-*")):
             number = path.name.split("-")[1].split(".")[0]
             if number.isdigit() and int(number) not in recent:
                 path.unlink(missing_ok=True)
@@ -668,6 +727,18 @@ async def _start_together(
             for one in workers:
                 await one.end()
     return workers
+
+
+def _for_result(job: Job, data: LocalData | None) -> LocalData | None:
+    """The data from which a file may be made that leaves without noise; a recipe takes only the size of its images."""
+    return None if job.privacy.epsilon and job.code else data
+
+
+def _loads_compiler(job: Job, code: OwnCode | None, processes: int) -> bool:
+    """Opacus and DistributedDataParallel load PyTorch's compiler, too; the default training does not use it."""
+    return job.privacy.is_dp_sgd or (
+        code is not None and ("optim" in code.words or (processes > 1 and "train" in code.words))
+    )
 
 
 def _check_start(start: Path, job: Job) -> None:

@@ -147,6 +147,8 @@ class JobTrainer:
                 one.idle_looks = WAITING_LOOKS
         self.samples = self.holdout = 0
         self.loaded = LoadReply()
+        self.has_independent_rows = code is None
+        """It is known that ``load`` converts each row by itself."""
         self._columns: Sequence[ColumnInfo] = ()
         self._job: Job | None = None
         self._folder = folder
@@ -184,11 +186,10 @@ class JobTrainer:
                 files = (self.code.files.code, self.code.files.base)
                 given = [opening.enter_context(opened(one)) for one in files if one is not None]
                 await self._read_data(request, given)
-            if not is_loaded:
-                return
-            self.loaded = await self.ask(
-                LoadRequest(), expect=LoadReply, timeout_s=self.code.limits.request_s
-            )
+            if is_loaded:
+                self.loaded = await self.ask(
+                    LoadRequest(), expect=LoadReply, timeout_s=self.code.limits.request_s
+                )
         self._job = job
 
     async def _read_data(self, request: PrepareRequest, code: Sequence[int]) -> None:
@@ -202,7 +203,11 @@ class JobTrainer:
         Raises:
             AttemptFailed: the process does not answer.
         """
-        use = await self.ask(UseRequest(has_gpu), expect=UseReply, timeout_s=PREPARE_S_MAX)
+        if self._job is not None and self._job.privacy.is_enforced:
+            # Which columns the code reads could depend on a row, so it counts as having copied all.
+            use = UseReply(tuple(range(len(self._columns))), (), is_copied=True)
+        else:
+            use = await self.ask(UseRequest(has_gpu), expect=UseReply, timeout_s=PREPARE_S_MAX)
         words = None if self.code is None else self.code.words
         return await asyncio.to_thread(data_report, self._columns, use, words)
 

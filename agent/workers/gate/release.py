@@ -6,7 +6,7 @@ that were copied before they were checked.
 
 import numpy as np
 
-from agent.foundation.errors import Malformed, UsageError
+from agent.foundation.errors import Malformed
 from agent.training.gate_messages import ReleaseUpdate
 from agent.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job
@@ -23,6 +23,7 @@ from agent.workers.aggregation.parameter_files import (
     with_controls,
 )
 from agent.workers.aggregation.quantized_updates import write_quantized
+from agent.workers.gate.clipped_noise import noised
 
 NOT_FINITE = "the update is not finite: training diverged"
 
@@ -37,7 +38,7 @@ def release(
         AttemptFailed: it is not finite, or too large for a secure sum.
     """
     job, start = request.job, read(base)
-    update = _protected(job, start, mapped(trained))
+    update = _protected(job, start, mapped(trained), is_noiseless=request.is_noiseless)
     if not job.is_quantized:
         copy = _checked_copy(update, out)
         if job.privacy.secure_sum:  # now, so that the site does not join a cohort and then drop out
@@ -47,10 +48,10 @@ def release(
     write_quantized(_checked_copy(update, left), start, before, job.update_bits, request.round, out)
 
 
-def _protected(job: Job, base: Stored, trained: memoryview) -> Parameters:
+def _protected(job: Job, base: Stored, trained: memoryview, *, is_noiseless: bool) -> Parameters:
     """Return the site's parameters, clipped and with noise if that is the gate's task."""
-    if job.privacy.epsilon and job.privacy.unit != "record":
-        raise UsageError(f"the gate cannot add noise for unit {job.privacy.unit!r}")
+    if job.privacy.is_enforced:
+        return noised(job, base, trained, is_noiseless=is_noiseless)
     update = parse(trained)
     check_like(update, base if job.correction == "none" else with_controls(base))
     return update

@@ -55,7 +55,7 @@ def train_locally(
 
     Source: McMahan et al. 2017, Algorithm 1, ClientUpdate.
     """
-    count, is_lazy = _count(data), is_dataset(data)
+    count, is_lazy = count_of(data), is_dataset(data)
     processes = processes or Processes()
     generator = torch.Generator().manual_seed(seed)
     trained = [parameter for parameter in model.parameters() if parameter.requires_grad]
@@ -77,7 +77,7 @@ def train_locally(
             every = torch.split(block, job.batch)
             own = [processes.part_of(one) for one in every]
             rows, sizes = torch.cat(own), [len(one) for one in own]
-            inputs, targets = _rows(data, rows)
+            inputs, targets = pairs_of(data, rows)
             batches = torch.split(scaled(inputs.to(device)), sizes)
             wanted = torch.split(targets.to(device), sizes)
             for all_rows, batch, answers in zip(every, batches, wanted, strict=True):
@@ -101,9 +101,9 @@ def evaluate(model: nn.Module, data: object, batch: int = EVALUATION_BATCH) -> C
     Raises:
         AttemptFailed: the data are not ``(inputs, targets)``, or no loss can be computed.
     """
-    count, device = _count(data), device_of(model)
+    count, device = count_of(data), device_of(model)
     size = batch if is_dataset(data) else EVALUATION_BATCH
-    pairs = (_rows(data, slice(at, at + size)) for at in range(0, count, size))
+    pairs = (pairs_of(data, slice(at, at + size)) for at in range(0, count, size))
     blocks = ((prediction(model(scaled(some.to(device)))).cpu(), wanted) for some, wanted in pairs)
     try:
         if (first := next(blocks, None)) is None:
@@ -140,7 +140,12 @@ def device_of(model: nn.Module) -> torch.device:
     return next((one.device for one in model.parameters()), torch.device("cpu"))
 
 
-def _count(data: object) -> int:
+def count_of(data: object) -> int:
+    """Return the number of samples.
+
+    Raises:
+        AttemptFailed: the data are not ``(inputs, targets)``.
+    """
     match data:
         case (Tensor() as inputs, Tensor() as targets) if len(inputs) == len(targets):
             return len(inputs)
@@ -150,7 +155,7 @@ def _count(data: object) -> int:
             raise _not_pairs()
 
 
-def _rows(data: Any, rows: Tensor | slice) -> tuple[Tensor, Tensor]:
+def pairs_of(data: Any, rows: Tensor | slice) -> tuple[Tensor, Tensor]:
     """Return the inputs and targets of some rows."""
     if not is_dataset(data):
         return data[0][rows], data[1][rows]

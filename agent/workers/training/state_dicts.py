@@ -78,6 +78,13 @@ def freeze_statistics(model: nn.Module, share: Sequence[str]) -> None:
 
     Otherwise each site would train the rest of the model for statistics of its own, which the result lacks.
     """
+    for layer in frozen_statistics(model, share):
+        layer.register_forward_pre_hook(_evaluation_mode)
+
+
+def frozen_statistics(model: nn.Module, share: Sequence[str]) -> list[nn.Module]:
+    """The layers that ``freeze_statistics`` keeps in evaluation mode."""
+    found: list[nn.Module] = []
     for path, layer in model.named_modules():
         if not isinstance(layer, _NormBase) or layer.running_mean is None:
             continue
@@ -89,7 +96,8 @@ def freeze_statistics(model: nn.Module, share: Sequence[str]) -> None:
         # If no parameter says so, the statistics do: those of a new layer are zeros.
         is_frozen = bool(own and not trained) or layer.running_mean.any()
         if is_frozen and all(is_shared(start + name, share) for name in trained):
-            layer.register_forward_pre_hook(_evaluation_mode)
+            found.append(layer)
+    return found
 
 
 def _evaluation_mode(layer: nn.Module, _inputs: object) -> None:

@@ -27,14 +27,18 @@ from agent.drivers.processes.blocking_channel import BlockingChannel
 from agent.foundation.errors import Malformed, UsageError
 from agent.serving.named.model_names import NOTE
 from agent.serving.onnx.metadata_props import encoded_notes
+from agent.training.budget.plan import plan_for
 from agent.training.built_in_metrics import all_metrics
 from agent.training.code_report_filter import (
     BASE_DIFFERS,
+    BUILT_WITHOUT_DATA,
     DIVERGED,
+    EXPORTED_WITHOUT_DATA,
     NEEDS_DATA,
     NO_EXAMPLE,
     NO_SHAPE,
     OWN_LOOP,
+    ROWS_TOGETHER,
 )
 from agent.training.data_format_detection import paths_read
 from agent.training.trainer_messages import (
@@ -56,6 +60,7 @@ from agent.training.trainer_messages import (
     PrepareReply,
     PrepareRequest,
     Rank,
+    ShardRequest,
     TrainerReady,
     TrainProgress,
     TrainReply,
@@ -102,6 +107,9 @@ from agent.workers.training.load_check import check_load
 from agent.workers.training.metrics_validation import compared, differing, results
 from agent.workers.training.naming.name_search import find_names
 from agent.workers.training.naming.row_tables import Sample, kept_rows, made_up_sample, real_sample
+from agent.workers.training.private.dp_sgd import PrivateData, train_privately
+from agent.workers.training.private.model_check import check_model
+from agent.workers.training.private.shard_files import read_shard, rows_of_shard, write_shard
 from agent.workers.training.recipes import shipped as recipes
 from agent.workers.training.seeding import seed_everything, seed_secretly
 from agent.workers.training.start_parameters import start_from
@@ -204,6 +212,8 @@ class Trainer:
                 return self._use.reply(has_gpu=has_gpu)
             case LoadCheckRequest(), []:
                 return self._check_load()
+            case ShardRequest(number, key, file), []:
+                return self._write_shard(number, key, file)
             case InitialiseRequest(file=file), [*start]:
                 return self._initialise(file, start)
             case TrainRequest() as train, [base, *carried]:
@@ -227,11 +237,21 @@ class Trainer:
     def _prepare(self, prepare: PrepareRequest, files: list[int]) -> PrepareReply:
         self._job = self._code = self._base = None
         self._bundle = _bundle(files[0]) if files else recipes.bundle_of(prepare.job.recipe)
+        privacy, bundle = prepare.job.privacy, self._bundle
+        if (
+            privacy.epsilon
+            and privacy.unit != "site"
+            and (bundle.group_column or bundle.time_column)
+        ):
+            # The site that drafts a job sees only the bundle's digest.
+            raise AttemptFailed(ROWS_TOGETHER, summary=ROWS_TOGETHER)
         if files[1:]:
             self._base = _base(files[1], is_folder=self._bundle.has_base_folder)
             if self._bundle.has_base_folder:
                 write_vocabularies(self._source, self._base.files)
-        if prepare.data is not None and prepare.data != self._data:
+        if prepare.data is not None and prepare.data.is_shard:
+            self._data, self._tables = prepare.data, read_shard(Path(prepare.data.path))
+        elif prepare.data is not None and prepare.data != self._data:
             with overwritten():  # the code must not find in memory what a query leaves out
                 self._tables = read_for_job(
                     prepare.data,
@@ -267,12 +287,15 @@ class Trainer:
                 self._seed("load")
                 try:
                     with code.reported():
-                        self._loaded = load(self._tables[0]), load(self._tables[1])
+                        trained, is_evaluated = load(self._tables[0]), not job.privacy.is_enforced
+                        self._loaded = trained, load(self._tables[1]) if is_evaluated else None
                 except AttemptFailed:
                     _explain_classes(self._tables[0], [one.column for one in self._bundle.classes])
                     raise
         self._code = code
-        reply = self._described(self._initial()[0])
+        reply = self._described(
+            self._initial_for_privacy() if job.privacy.epsilon else self._initial()[0]
+        )
         if self._unused:
             print(f"the model lacks these tensors of the base: {', '.join(self._unused)}")  # noqa: T201 - into the job's log
         if self._tables and job.code and code.builder and not takes_table(code.builder):
@@ -282,6 +305,29 @@ class Trainer:
                 ColumnTable({}, self._tables[1].count),
             )
         return reply
+
+    def _initial_for_privacy(self) -> nn.Module:
+        """Build the model, and fail now if it cannot have the job's privacy, or be published without data."""
+        job, code = self._prepared_job(), self._loaded_code()
+        try:
+            model = self._initial()[0]
+        except AttemptFailed as error:
+            if error.summary == NEEDS_DATA:
+                raise AttemptFailed(BUILT_WITHOUT_DATA, summary=BUILT_WITHOUT_DATA) from None
+            raise
+        if not job.evaluate_only:
+            check_model(model, self._share, job.privacy)
+        if job.code and job.publish and not job.publish_as and not code.function("example"):
+            raise AttemptFailed(EXPORTED_WITHOUT_DATA, summary=EXPORTED_WITHOUT_DATA)
+        return model
+
+    def _write_shard(self, number: int, key: bytes, file: str) -> PrepareReply:
+        if self._tables is None:
+            raise UsageError("this trainer was given no data")
+        table = self._tables[0]
+        rows = rows_of_shard(table.count, self._prepared_job().privacy.shards, number, key)
+        write_shard(table.take(rows), self._place(file))
+        return PrepareReply(len(rows), 0)
 
     def _described(self, model: nn.Module) -> LoadReply:
         """Tell what kind of model it is; fail now if the job could not publish it in the end."""
@@ -363,7 +409,7 @@ class Trainer:
             raise UsageError("this trainer was given no data")
         parameters = read(base)
         model = self._model(parameters, train.round)
-        found = self._evaluate(model, train.round)
+        found = EvaluateReply(()) if job.privacy.is_enforced else self._evaluate(model, train.round)
         if job.evaluate_only:  # an update with the round's own digest travels nowhere
             self._write(parameters, train.file)
             return TrainReply(found.metrics, 0.0, found.counts)
@@ -385,13 +431,12 @@ class Trainer:
         with (
             checkpoints.removed_after(checkpoint) if self._is_first else nullcontext(),
             code.reported(),
-            proximal_term(model, job.proximal),
+            proximal_term(model, 0.0 if job.privacy.is_dp_sgd else job.proximal),
         ):
-            if (own := code.function("train")) is not None:
-                more = site_arguments(own, checkpoint, train.whole_round or train.round)
-                own(model, self._loaded[0], **more | code.arguments)
-                if distributed.is_initialized():  # the next round does it again
-                    distributed.destroy_process_group()
+            if job.privacy.is_dp_sgd:
+                self._train_with_dp_sgd(model, train, checkpoint)
+            elif (own := code.function("train")) is not None:
+                self._train_with(own, model, self._loaded[0], train, checkpoint)
             else:
                 extra = () if corrected is None else corrected.gradients(model)
                 room_bytes = train.room_bytes if self._is_first else 0  # the others only read it
@@ -429,6 +474,28 @@ class Trainer:
         if personal.tensors and self._is_first:
             self._personal.keep(train.round, personal)
         return TrainReply(found.metrics, train_s, found.counts)
+
+    def _train_with_dp_sgd(self, model: nn.Module, train: TrainRequest, checkpoint: Path) -> None:
+        job, code = self._prepared_job(), self._loaded_code()
+        assert self._tables is not None, "the caller has checked it"
+        rows = self._tables[0].count
+        plan = plan_for(job, rows)
+        plan = replace(plan, deviation=0.0) if train.is_noiseless else plan
+        data = PrivateData(model, self._loaded[0], rows, job, plan, self._report_progress)
+        if (own := code.function("train")) is None:
+            train_privately(model, data, job.learning_rate)
+            return
+        # The steps of an interrupted attempt would come on top of those that the round pays for.
+        checkpoints.remove(self._folder.glob(f"{checkpoint.name}*"))
+        self._train_with(own, model, data, train, checkpoint)
+
+    def _train_with(
+        self, own: Callable[..., Any], model: nn.Module, data: object, train: TrainRequest, checkpoint: Path
+    ) -> None:  # fmt: skip
+        more = site_arguments(own, checkpoint, train.whole_round or train.round)
+        own(model, data, **more | self._loaded_code().arguments)
+        if distributed.is_initialized():  # the next round does it again
+            distributed.destroy_process_group()
 
     def _evaluate(self, model: nn.Module, round_: int = 0) -> EvaluateReply:
         """Evaluate the model on the hold-out, with the code's function or the default one; round 0: at the end."""

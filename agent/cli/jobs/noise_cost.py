@@ -1,0 +1,47 @@
+"""What ``atoll job try`` says about a job with ``epsilon``: how much noise it gets, and what that costs."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from agent.cli.jobs.metrics_formatting import number
+from agent.training.budget.plan import plan_for
+from agent.wire.catalog_documents import Job
+
+SITES_LEAST = 100
+"""With 16 sites, a linear model for MNIST reaches 29 % at epsilon 3; with 100 sites 87 %."""
+FEW_SITES = (
+    f'unit = "site" needs about {SITES_LEAST} sites or more; with fewer, the noise drowns what they learn.'
+    ' To protect single rows, use "record" or "shard".'
+)
+
+
+@dataclass(frozen=True, slots=True)
+class NoiseCost:
+    """A job's last metrics, beside those of a run that clips alike and adds no noise."""
+
+    job: Job
+    rows: int
+    """Of the smallest site."""
+    with_noise: dict[str, float]
+    without_noise: dict[str, float]
+
+    def as_json(self) -> dict[str, object]:
+        """For ``--json``."""
+        privacy, plan = self.job.privacy, plan_for(self.job, self.rows)
+        return {
+            "epsilon": privacy.epsilon, "delta": privacy.delta, "unit": privacy.unit,
+            "noise_multiplier": plan.noise, "steps": plan.steps, "without_noise": self.without_noise,
+        }  # fmt: skip
+
+    def lines(self) -> Iterator[str]:
+        """For people."""
+        privacy, plan = self.job.privacy, plan_for(self.job, self.rows)
+        when = f"in each of {plan.steps} steps a round" if privacy.is_dp_sgd else "once a round"
+        yield f"epsilon {privacy.epsilon:g} for rounds = {self.job.rounds} takes noise of {plan.deviation / privacy.clip:.3g} times clip, {when}"
+        yield f"{'':<12}{'with noise':>12}{'without':>12}"
+        for name, value in self.without_noise.items():
+            if name in self.with_noise:
+                yield f"{name:<12}{number(self.with_noise[name]):>12}{number(value):>12}"
+        if "accuracy" in self.with_noise and "accuracy" in self.without_noise:
+            lost = 100 * (self.without_noise["accuracy"] - self.with_noise["accuracy"])
+            yield f"the noise costs {lost:.1f} points of accuracy here; more rows and more sites lower that"

@@ -1,0 +1,159 @@
+"""Trains a round of a job whose privacy must hold against its own code: ``unit = "shard"`` or ``"site"``.
+
+The job's warm trainer only reads the data, and never runs the code. Each shard, or the whole site, gets a new process with
+a new folder and log, which are gone before the next one starts. Its parameters go to the gate, and nothing else that it
+says is used. In particular its failure counts as no change, because code could fail on purpose when it meets a certain row.
+"""
+
+import asyncio
+import secrets
+import shutil
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+
+from agent.drivers.processes.files_passed_to_workers import opened
+from agent.drivers.processes.job_logs import end_of, shorten
+from agent.drivers.training.trainer_client import PREPARE_S_MAX, JobTrainer
+from agent.training.parameter_header import LENGTH_BYTES
+from agent.training.trainer_messages import (
+    SILENCE_S_MIN,
+    AttemptFailed,
+    LocalData,
+    PrepareReply,
+    ShardRequest,
+    TrainProgress,
+    TrainReply,
+    TrainRequest,
+)
+from agent.wire.catalog_documents import Job
+
+READER = "work.reader"
+"""The reader's folder, in which no code of the job may leave a module for it to import. Its log is ``work.log``."""
+SHARD = "shard"
+"""The one file of a shard's rows; beside others, their sizes would tell about other rows."""
+JOINED = "parts"
+JOINED_BYTES_MAX = 2 << 30
+"""The noise ruins models of this size long before."""
+LOG_BYTES = 4000
+"""Each round adds exactly so much to the job's log. The sandbox does not hide a file's size, by which one shard could tell all later ones."""
+WEIGHT = 1
+"""Of each site's update: the noise is made for equal weights."""
+
+
+@dataclass(frozen=True, slots=True)
+class IsolatedRound:
+    """One round at this site."""
+
+    job: Job
+    reader: JobTrainer
+    folder: Path
+    """The job's."""
+    start: Callable[[LocalData, str], AbstractAsyncContextManager[JobTrainer]]
+    """Gives a new trainer with these data, in the job's subfolder of this name."""
+    result: Callable[[str, str], Path]
+    """Gives a plain file by its name and subfolder."""
+    is_trial: bool = False
+    """The data are the author's own, so a failure is raised."""
+
+    async def train(
+        self, request: TrainRequest, base: Path, advanced: Callable[[TrainProgress], object]
+    ) -> Path:
+        """Train from ``base``; return a file with the values of each part's parameters in turn, for the gate alone.
+
+        Raises:
+            AttemptFailed: the reader failed, or the model is too large for so many shards.
+        """
+        parts, joined, key = self.job.privacy.parts, self.folder / JOINED, secrets.token_bytes(32)
+        size = await asyncio.to_thread(_value_bytes, base)
+        if parts > 1 and parts * size > JOINED_BYTES_MAX:
+            what = f"{parts} shards of this model take more than {JOINED_BYTES_MAX >> 30} GiB"
+            mend = 'use fewer shards, share fewer parameters, or use unit = "record"'
+            raise AttemptFailed(what, mend=mend, summary=what, cause="code")
+        await asyncio.to_thread(joined.write_bytes, b"")
+        failures: list[AttemptFailed] = []
+        printed = b""
+        for number in range(parts):
+            name, update = f"part-{secrets.token_hex(8)}", base
+            report = partial(advanced, TrainProgress(number / parts, WEIGHT, is_guess=parts == 1))
+            report()
+            data = self.reader.data if parts == 1 else await self._shard(number, key)
+            try:
+                try:
+                    update = (
+                        await self._attempt(data, name, request, base, report) if data else base
+                    )
+                except AttemptFailed as error:
+                    failures.append(error)
+                await asyncio.to_thread(_append_end, update, size, joined)
+            finally:
+                last = await asyncio.to_thread(self._remove, name)
+            printed = last if update == base or not failures else printed  # a traceback stays
+            if failures and self.is_trial:
+                break
+        summary = f"round {request.round}: {len(failures)} of {parts} parts failed"
+        summary += f", and count as no change: {failures[-1]}" if failures else ""
+        if failures or printed or not self.is_trial:
+            await asyncio.to_thread(self._log, printed, summary)
+        if failures and self.is_trial:
+            raise failures[0]
+        if not all(one.is_alive for one in self.reader.workers):
+            raise AttemptFailed("the job was released while it trained")
+        return joined
+
+    async def _shard(self, number: int, key: bytes) -> LocalData | None:
+        """Have a shard written; None if no row falls into it."""
+        request = ShardRequest(number, key, SHARD)
+        written = await self.reader.ask(request, expect=PrepareReply, timeout_s=PREPARE_S_MAX)
+        data = LocalData(str(self.folder / READER / SHARD), part=number, is_shard=True)
+        return data if written.samples else None
+
+    async def _attempt(
+        self, data: LocalData, name: str, request: TrainRequest, base: Path,
+        report: Callable[[], object],
+    ) -> Path:  # fmt: skip
+        """Return the trained parameters, which no process can change any more."""
+        silence_s = max(self.job.round_timeout_s, SILENCE_S_MIN)
+        request = replace(request, room_bytes=0)  # it tells the size of the last shard
+        async with self.start(data, name) as trainer:
+            with opened(base) as descriptor:
+                await trainer.ask(
+                    request,
+                    [descriptor],
+                    expect=TrainReply,
+                    timeout_s=silence_s,
+                    advanced=lambda _: report(),
+                )
+        update = self.result(request.file, name)
+        await trainer.check_update(update, base, has_controls=False)
+        return update
+
+    def _remove(self, name: str) -> bytes:
+        """Delete a part's folder and log; return the end of the log."""
+        log = self.folder / f"{name}.log"
+        printed = end_of(log)[-LOG_BYTES:]
+        log.unlink(missing_ok=True)
+        shutil.rmtree(self.folder / name, ignore_errors=True)
+        return printed
+
+    def _log(self, printed: bytes, summary: str) -> None:
+        log, text = self.folder / "work.log", printed.decode(errors="replace") + summary
+        with suppress(OSError), log.open("ab") as file:  # unless the disk is full
+            file.write(
+                text.encode("ascii", "backslashreplace")[-LOG_BYTES:].ljust(LOG_BYTES) + b"\n"
+            )
+        shorten(log)
+
+
+def _value_bytes(parameters: Path) -> int:
+    with parameters.open("rb") as file:
+        header = int.from_bytes(file.read(LENGTH_BYTES), "little")
+    return max(0, parameters.stat().st_size - LENGTH_BYTES - header)
+
+
+def _append_end(source: Path, size: int, joined: Path) -> None:
+    with source.open("rb") as file, joined.open("ab") as out:
+        file.seek(max(0, source.stat().st_size - size))
+        shutil.copyfileobj(file, out)

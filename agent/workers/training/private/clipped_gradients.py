@@ -1,0 +1,129 @@
+"""Sums the gradients of a batch's rows, each cut to a largest norm.
+
+Opacus finds the norms of all rows in one backward pass (ghost clipping), and a second pass gives the weighted sum. For some
+models its norms are too small, without any error: if a weight is used outside its layer, if the rows are not the
+first dimension of a layer's input, or if the model mixes rows. So they are first compared with those of single rows. A model
+that fails this, or that Opacus refuses, gets its rows one by one, which is slow and right for every model.
+"""
+
+import warnings
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+from torch.nn.modules.dropout import _DropoutNd
+
+Losses = Callable[[Tensor, Tensor], Tensor]
+"""Runs the model on inputs, and returns a loss for each of the targets."""
+
+TOLERANCE = 1e-3
+"""Share by which two ways to compute a norm may differ in float32."""
+NORM_MIN = 1e-6
+"""Added to a norm before dividing by it, as in Opacus."""
+ONE_BY_ONE = "DP-SGD takes the rows one by one, which is slow, because Opacus"
+
+
+class ClippedGradients:
+    """For one model; ``close`` removes what Opacus has attached to it."""
+
+    def __init__(
+        self, model: nn.Module, clip: float, trial: tuple[Tensor, Tensor], losses: Losses
+    ) -> None:
+        """``trial``: inputs and targets of a few rows, on which Opacus is checked; their gradients are not used."""
+        self._model, self._clip, self._losses = model, clip, losses
+        self.trained = [one for one in model.parameters() if one.requires_grad]
+        self._hooks: Any = None
+        try:
+            self._attach_opacus(trial)
+        except Exception as error:  # noqa: BLE001 - an error of the model itself comes again without Opacus
+            self._give_up_opacus(error)
+
+    def of(self, inputs: Tensor, targets: Tensor) -> Sequence[Tensor]:
+        """Return the sum of these rows' clipped gradients, in the order of ``trained``."""
+        if self._hooks is not None:
+            try:
+                losses, norms = self._norms_by_opacus(inputs, targets)
+                return self._gradients((losses * self._factor(norms.norm(dim=0))).sum())
+            except Exception as error:  # noqa: BLE001 - as above
+                self._give_up_opacus(error)
+        totals = [torch.zeros_like(one) for one in self.trained]
+        for row in zip(inputs.split(1), targets.split(1), strict=True):
+            gradients = self._gradients(self._losses(*row).sum())
+            factor = float(self._factor(_norms(gradients).norm()))
+            for total, one in zip(totals, gradients, strict=True):
+                total.add_(one, alpha=factor)
+        return totals
+
+    def close(self) -> None:
+        """Leave the model as it was."""
+        if self._hooks is not None:
+            self._hooks.cleanup()
+        self._hooks = None
+
+    def _attach_opacus(self, trial: tuple[Tensor, Tensor]) -> None:
+        from opacus.grad_sample import GradSampleHooksFastGradientClipping  # noqa: PLC0415 - a second, and optional
+
+        for layer in self._model.modules():
+            if getattr(layer, "inplace", False) is True:
+                layer.inplace = False  # type: ignore[assignment]  # hooks forbid changing a layer's output
+        random = [
+            one for one in self._model.modules() if isinstance(one, _DropoutNd) and one.training
+        ]
+        try:
+            for layer in random:
+                layer.eval()
+            rows = zip(trial[0].split(1), trial[1].split(1), strict=True)
+            exact = torch.stack(
+                [_norms(self._gradients(self._losses(*one).sum())) for one in rows], 1
+            )
+            self._hooks = GradSampleHooksFastGradientClipping(self._model, loss_reduction="sum")
+            found = self._norms_by_opacus(*trial)[1]
+        finally:
+            for layer in random:
+                layer.train()
+        if not torch.allclose(found, exact, rtol=TOLERANCE, atol=NORM_MIN * float(exact.max())):
+            raise ValueError("its norms are not those of single rows")
+
+    def _give_up_opacus(self, error: Exception) -> None:
+        self.close()
+        reason = "is not installed" if isinstance(error, ImportError) else "cannot take this model"
+        print(f"{ONE_BY_ONE} {reason}: {str(error)[:200]}")  # noqa: T201 - into the job's log
+
+    def _norms_by_opacus(self, inputs: Tensor, targets: Tensor) -> tuple[Tensor, Tensor]:
+        """Return the rows' losses, and the norms of their gradients with the shape (parameters, rows)."""
+        for one in self.trained:
+            vars(one).pop("_norm_sample", None)
+        self._hooks.enable_hooks()
+        try:
+            with warnings.catch_warnings():
+                warnings.filterwarnings("ignore", "Full backward hook is firing")
+                losses = self._losses(inputs, targets)
+                used = torch.autograd.grad(
+                    losses.sum(), self.trained, retain_graph=True, allow_unused=True
+                )
+        finally:
+            self._hooks.disable_hooks()
+        nothing = losses.new_zeros(len(inputs))
+        norms = [
+            nothing if gradient is None else vars(one).get("_norm_sample")
+            for one, gradient in zip(self.trained, used, strict=True)
+        ]
+        if any(one is None or one.shape != nothing.shape for one in norms):
+            raise ValueError("a parameter has no norm for each row")
+        return losses, torch.stack(norms)  # type: ignore[arg-type]
+
+    def _gradients(self, loss: Tensor) -> Sequence[Tensor]:
+        with warnings.catch_warnings():
+            warnings.filterwarnings("ignore", "Full backward hook is firing")
+            found = torch.autograd.grad(
+                loss, self.trained, allow_unused=True, materialize_grads=True
+            )
+        return [one.to_dense() for one in found]
+
+    def _factor(self, norms: Tensor) -> Tensor:
+        return (self._clip / (norms + NORM_MIN)).clamp(max=1.0)
+
+
+def _norms(gradients: Sequence[Tensor]) -> Tensor:
+    return torch.stack([one.norm() for one in gradients])

@@ -1,0 +1,49 @@
+"""Refuses models that cannot learn with differential privacy, before any budget is spent on them."""
+
+from collections.abc import Sequence
+
+from torch import nn
+from torch.nn.modules.batchnorm import _NormBase
+
+from agent.training.code_report_filter import (
+    KEEPS_STATISTICS,
+    NOISY_CONSTANTS,
+    TRAINED_NOT_SHARED,
+)
+from agent.training.trainer_messages import AttemptFailed
+from agent.wire.catalog_documents import Privacy
+from agent.workers.training.state_dicts import frozen_statistics, is_shared
+
+NAMES_SHOWN = 5
+
+
+def check_model(model: nn.Module, share: Sequence[str], privacy: Privacy) -> None:
+    """Check a model; ``share``: patterns of the tensors that travel.
+
+    Raises:
+        AttemptFailed: it cannot have this privacy; the text names the tensors.
+    """
+    frozen = frozen_statistics(model, share)
+    counting = [
+        name for name, one in model.named_modules()
+        if isinstance(one, _NormBase) and one.running_mean is not None and one not in frozen
+    ]  # fmt: skip
+    _refuse(counting, KEEPS_STATISTICS)
+    trained = {
+        name: one
+        for name, one in model.named_parameters(remove_duplicate=False)
+        if one.requires_grad
+    }
+    # They would carry over what a round has learnt that never left, and that no ledger has counted.
+    shared = {id(one) for name, one in trained.items() if is_shared(name, share)}
+    _refuse([name for name, one in trained.items() if id(one) not in shared], TRAINED_NOT_SHARED)
+    if privacy.is_enforced:  # the gate cannot tell them from the others
+        fixed = [
+            name for name in model.state_dict() if name not in trained and is_shared(name, share)
+        ]
+        _refuse(fixed, NOISY_CONSTANTS)
+
+
+def _refuse(names: Sequence[str], what: str) -> None:
+    if names:
+        raise AttemptFailed(what, why=f"see {', '.join(names[:NAMES_SHOWN])}", summary=what)
