@@ -1,7 +1,7 @@
 """One site's job machine for tests: rows are durable at once, and the test plays the other sites."""
 
 from collections.abc import Mapping
-from hashlib import sha256
+from hashlib import sha256, sha512
 from itertools import count
 from random import Random
 from typing import Any, TypeVar
@@ -87,6 +87,7 @@ class Around:
         self.gone: set[SiteId] = set()
         self.away = False
         self.regions: dict[SiteId, str] = {}
+        self.me = ME
 
     def alive(self) -> Mapping[SiteId, float]:
         return self.living
@@ -130,6 +131,12 @@ class Around:
 
     def name(self, site: SiteId) -> str:
         return site.hex()[:4]
+
+    def sign(self, body: bytes) -> bytes:
+        return sha512(self.me + body).digest()
+
+    def is_signed_by(self, site: SiteId, body: bytes, signature: bytes) -> bool:
+        return signature == sha512(site + body).digest()
 
     def is_gone(self, site: SiteId) -> bool:
         return site in self.gone

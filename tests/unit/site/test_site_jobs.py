@@ -25,9 +25,12 @@ from agent.site.site_events_and_effects import (
     WallClock,
 )
 from agent.site.transfer_hours import TransferHours
+from agent.wire.catalog_documents import Privacy, Region
 from agent.wire.membership_records import Closed
 from agent.wire.mesh_calls import Buried, Read
 from tests.unit.site.sites_of_one_cluster import NOW, Node, World, a_job
+
+ELSEWHERE = (Region("elsewhere", (SiteId(bytes(32)),)),)
 
 
 @pytest.mark.parametrize(
@@ -36,6 +39,8 @@ from tests.unit.site.sites_of_one_cluster import NOW, Node, World, a_job
         ({}, ""),
         ({"dataset": "other"}, "no data set 'other' here"),
         ({"residency": ("FR",)}, "restricted to FR"),
+        ({"regions": ELSEWHERE}, ""),
+        ({"regions": ELSEWHERE, "privacy": Privacy(secure_sum=True)}, "none of the job's regions"),
     ],
 )
 def test_a_site_says_why_it_does_not_train(changes: dict[str, object], said: str) -> None:
