@@ -45,8 +45,9 @@ from agent.simulation.job_site_effects import (
     carries,
     parts_named,
 )
-from agent.simulation.job_sums import Lie, SimulatedSums
 from agent.simulation.network import Faults, Network
+from agent.simulation.secure_sums.effects import SimulatedSums
+from agent.simulation.secure_sums.liar import Lie
 from agent.site.jobs import SiteJobs
 from agent.training.parameter_header import header_of
 from agent.training.safetensors_header import start_label

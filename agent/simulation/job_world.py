@@ -31,7 +31,7 @@ from agent.simulation.job_fleet import (
     TightLoop,
 )
 from agent.simulation.job_site import JobSite
-from agent.simulation.job_sums import MASKED
+from agent.simulation.secure_sums.effects import MASKED
 
 JUMP_S = 1e7
 """Wall clocks jump by up to four months when a site was stopped."""

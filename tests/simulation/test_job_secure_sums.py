@@ -19,8 +19,8 @@ from agent.simulation.job_chaos import scenario_of
 from agent.simulation.job_checks import JobRecording, chain, secrecy
 from agent.simulation.job_fleet import JobScenario, JobsUnderTest
 from agent.simulation.job_site import JobSite
-from agent.simulation.job_sums import Lie
 from agent.simulation.job_world import JobReport, JobWorld, simulate
+from agent.simulation.secure_sums.liar import Lie
 from agent.training.secure_sums import agreement
 from agent.training.secure_sums.agreement import SumMember
 from agent.wire.secure_sum_messages import SumCohort

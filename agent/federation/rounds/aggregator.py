@@ -53,8 +53,9 @@ from agent.federation.rounds.evaluation import (
 from agent.federation.rounds.job_failure_conditions import StalledRound, ends_at_s, over_because
 from agent.federation.rounds.region_job_bridge import Plan, WholeJobLink
 from agent.federation.rounds.sharded_averaging import RangeCoordinator, RangesEnded, RangeWorker
-from agent.federation.rounds.sum_collection import Stall, SumCollection, SumOutcome
+from agent.federation.rounds.sum_collection import SumCollection
 from agent.federation.rounds.sum_contribution import SumContribution, terms_of
+from agent.federation.rounds.sum_outcome import Stall, SumOutcome
 from agent.federation.rounds.update_collection import (
     FETCH_TIMEOUT_S,
     INVITE_TIMEOUT_S,

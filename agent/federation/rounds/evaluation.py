@@ -13,8 +13,8 @@ from dataclasses import dataclass, replace
 from heapq import heappop, heappush
 from typing import Annotated
 
-from agent.federation.rounds.sum_collection import SumOutcome
 from agent.federation.rounds.sum_contribution import SumContribution
+from agent.federation.rounds.sum_outcome import SumOutcome
 from agent.federation.state.effect_queue import JobEnv
 from agent.federation.state.events import (
     Check,

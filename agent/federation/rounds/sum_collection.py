@@ -14,10 +14,11 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from hashlib import sha256
-from typing import Annotated, Literal, Protocol
+from typing import Literal, Protocol
 
 from agent.federation.rounds.sharded_averaging import RangeCoordinator, RangesEnded, RangeWorker
 from agent.federation.rounds.sum_contribution import SumContribution, terms_of
+from agent.federation.rounds.sum_outcome import CohortRecord, Stall, SumOutcome
 from agent.federation.rounds.update_weighting import CountedUpdate
 from agent.federation.state.blob_pins import BlobPins
 from agent.federation.state.effect_queue import JobEnv, sources
@@ -37,25 +38,21 @@ from agent.federation.state.job_register import Register
 from agent.federation.state.job_register_transitions import (
     LEFT_OUT_MAX,
     Change,
-    Contribution,
     JobValue,
     LeftOut,
-    Metrics,
     OpenSum,
     advance_sum,
     blob_digest,
 )
-from agent.federation.state.metric_averaging import combine_metrics, finite
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.training.built_in_metrics import metrics_from
 from agent.training.secure_sums.agreement import signers
 from agent.training.update_ranges import parts_of
 from agent.wire.catalog_documents import SUM_SITES_MAX
 from agent.wire.data_report import DataCheck
-from agent.wire.mesh_calls import Declined, MetricCounts, Offer, Reply
-from agent.wire.messagepack_codec import AtMost, pack, unpack
+from agent.wire.mesh_calls import Declined, Offer, Reply
+from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.secure_sum_messages import (
     MaskedVector,
     MaskWanted,
@@ -79,65 +76,7 @@ PATIENCE_MIN_S = 60.0
 """Least time for which a step waits for its sites: one that is restarted is back by then."""
 WORK_FAILURES_MAX = 3
 """Then another site should try."""
-METRICS_MAX = 16
-"""As ``agent.wire.mesh_calls.Metrics``."""
 DROPPED_OUT = "it dropped out of the secure sum"
-
-
-@dataclass(frozen=True, slots=True)
-class CohortRecord:
-    """A cohort, and what else its aggregator knew of the round; a blob that the register names."""
-
-    cohort: SumCohort
-    left_out: Annotated[tuple[LeftOut, ...], AtMost(LEFT_OUT_MAX)] = ()
-    data: DataCheck | None = None
-    is_personal: bool = False
-    """The final metrics depend on tensors that stay at the sites."""
-
-
-@dataclass(frozen=True, slots=True)
-class SumOutcome:
-    """A sum that is opened, or one that is given up and has no survivors."""
-
-    record: CohortRecord
-    survivors: tuple[SiteId, ...] = ()
-    result: Unmasked | None = None
-    dropouts: tuple[LeftOut, ...] = ()
-
-    @property
-    def entries(self) -> tuple[Contribution, ...]:
-        """What a round says of its survivors: a key stands for each update."""
-        counted = (one for one in self.record.cohort.keys if one.site in self.survivors)
-        return tuple(Contribution(one.site, blob_digest(one.key), one.weight) for one in counted)
-
-    @property
-    def left_out(self) -> tuple[LeftOut, ...]:
-        """Sites that took part and are not counted."""
-        return (*self.dropouts, *self.record.left_out)[:LEFT_OUT_MAX]
-
-    @property
-    def counts(self) -> MetricCounts | None:
-        """The counts behind the built-in metrics."""
-        return None if self.result is None else self.result.counts
-
-    @property
-    def metrics(self) -> Metrics:
-        """Of all survivors together."""
-        own = () if self.result is None else finite(self.result.metrics)
-        found = combine_metrics([(0, dict(own), False)], metrics_from(self.counts)).metrics
-        return found[:METRICS_MAX]
-
-
-@dataclass(frozen=True, slots=True)
-class Stall:
-    """A sum lacks sites, and has waited for them."""
-
-    reason: str
-    is_hopeless: bool
-    """They will never be enough."""
-    given_up: SumOutcome
-    is_unopened: bool
-    """No survivors are named, so no aggregator has asked for shares."""
 
 
 class SumListener(Protocol):

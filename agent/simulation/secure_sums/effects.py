@@ -1,51 +1,32 @@
-"""Secure sums of simulated sites: blobs that name what was masked, and an aggregator that lies.
+"""Secure sums of simulated sites, with blobs that name what was masked.
 
 Nothing is encrypted. A masked blob names its cohort and the keys of the vectors in it, and shares name the survivors
 that they are for, so it shows exactly whether masks would cancel and what an aggregator could open.
 """
 
 from ast import literal_eval
-from collections import deque
 from hashlib import sha256
-from itertools import count
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any
 
-from agent.federation.rounds.sum_contribution import SUM_KEY, terms_of
 from agent.federation.state import events as job_events
 from agent.federation.state.events import JobEffect, JobEvent, SumEffect
-from agent.foundation.ids import Digest, JobId, SiteId
+from agent.foundation.ids import Digest, SiteId
 from agent.simulation.job_checks import carried_of, mean_of, named, summed_metrics
-from agent.simulation.job_site import JOB, JobSite
-from agent.simulation.job_site_effects import SimulatedContext, SimulatedEffects, carries
-from agent.training.secure_sums.agreement import OwnVector, SumMember, SumMemory, signers
+from agent.simulation.job_site import JobSite
+from agent.simulation.job_site_effects import SimulatedEffects, carries
+from agent.simulation.secure_sums.liar import Liar
 from agent.training.update_ranges import parts_of
 from agent.wire.mesh_calls import NoticeReply, Offer
 from agent.wire.messagepack_codec import pack
 from agent.wire.secure_sum_messages import (
     MaskedVector,
-    MaskWanted,
-    SharesReleased,
-    SharesWanted,
-    SignatureWanted,
-    SumCall,
     SumCohort,
-    SurvivorsSigned,
 )
 
 if TYPE_CHECKING:
     from agent.simulation.job_fleet import Fleet
 
 MASKED = b"masked\0"
-Lie = Literal["", "cohort", "split", "few", "restart", "backup"]
-"""What the aggregator tries: a second cohort after a restart of all sites; other survivors for half of the sites; too few survivors; other
-survivors once the sum is open, after all sites were restarted, or restored from a backup."""
-_WAITS_FOR = {
-    "cohort": SignatureWanted, "split": SignatureWanted, "few": SignatureWanted, "restart": SharesReleased,
-    "backup": SharesReleased,
-}  # fmt: skip
-SIGNATURES_KEPT = 256
-ANSWER_S = 0.3
-"""Time that a liar gives the sites."""
 
 
 def _name(cohort: SumCohort) -> bytes:
@@ -69,8 +50,8 @@ class SimulatedSums:
             message = effect.reply
         elif isinstance(effect, job_events.ReleaseTrainer) and not effect.is_paused:
             site.secrets = {one for one in site.secrets if one[0] != effect.job.id}
-        is_own = isinstance(message, Offer) and not message.until  # a region's are those of a sum
-        if (is_own or isinstance(message, NoticeReply)) and getattr(message, "metrics", ()):
+        is_of_region = isinstance(message, Offer) and message.until
+        if isinstance(message, Offer | NoticeReply) and message.metrics and not is_of_region:
             self._fleet.evidence.leaks.append(f"site {site.index} tells its own metrics")
         self._liar.hear(site, message)
 
@@ -195,89 +176,3 @@ def _blob(terms: list[Any]) -> bytes:
 
 def _shares(site: SiteId, cohort: SumCohort, survivors: tuple[SiteId, ...]) -> bytes:
     return sha256(site + _name(cohort) + b"".join(survivors)).digest()
-
-
-class Liar:
-    """Calls sites in the aggregator's name beside the aggregator itself, once for each cohort.
-
-    It sees every message, and has the key of one site of the cohort, which signs anything.
-    """
-
-    def __init__(self, fleet: "Fleet") -> None:
-        self._fleet = fleet
-        self._signatures: deque[SurvivorsSigned] = deque(maxlen=SIGNATURES_KEPT)
-        self._lied: set[SumCohort] = set()
-        self._last: tuple[JobSite, SignatureWanted | SharesWanted] | None = None
-        self._backups: dict[int, Any] = {}
-        self._calls = count(-1, -1)
-
-    def hear(self, site: JobSite, message: object) -> None:
-        """Lie if ``site`` sends what the scenario's lie waits for."""
-        lie, network = self._fleet.scenario.lie, self._fleet.network
-        if isinstance(message, SurvivorsSigned):
-            self._signatures.append(message)
-        elif isinstance(message, MaskedVector) and lie == "backup":
-            self._backups[site.index] = site.disk["meta"][SUM_KEY + JOB,]
-        elif isinstance(message, SignatureWanted | SharesWanted):
-            self._last = site, message
-        if lie and self._last is not None and isinstance(message, _WAITS_FOR[lie]):
-            colluder, call = self._last
-            if call.cohort not in self._lied:
-                self._lied.add(call.cohort)
-                network.call_at(network.now, self._lie, colluder, call)
-
-    def _lie(self, colluder: JobSite, call: SignatureWanted | SharesWanted) -> None:
-        fleet, cohort, lie = self._fleet, call.cohort, self._fleet.scenario.lie
-        others = [fleet.sites[fleet.index[one]] for one in cohort.sites if one != colluder.id]
-        # The honest machine would end the round before the lie is told.
-        fleet.network.pause(colluder.index, fleet.network.now + 3 * ANSWER_S)
-        for site in others:
-            site.blobs.add(call.tally)
-            if lie in ("cohort", "restart", "backup"):
-                self._restart(site, from_backup=lie == "backup")
-        if lie == "cohort":
-            smaller = terms_of(fleet.job).cohort(cohort.round, cohort.base, cohort.keys[1:])
-            self._call(others, MaskWanted(call.job, smaller))
-        elif lie == "split":
-            fleet.rng.shuffle(others)
-            self._open(colluder, others[::2], call, call.survivors[:-1])
-            self._open(colluder, others[1::2], call, call.survivors)
-        else:
-            self._open(colluder, others, call, call.survivors[: 2 if lie == "few" else -1])
-
-    def _open(
-        self, colluder: JobSite, sites: list[JobSite], call: SignatureWanted | SharesWanted,
-        survivors: tuple[SiteId, ...],
-    ) -> None:  # fmt: skip
-        """Ask ``sites`` to sign these survivors, and then for their shares."""
-        fleet, cohort = self._fleet, call.cohort
-        context = SimulatedContext(fleet, colluder)
-        self._call(sites, SignatureWanted(call.job, cohort, survivors, call.tally))
-        for own in (one for one in cohort.keys if one.site == colluder.id):
-            memory = SumMemory(OwnVector(cohort.round, cohort.base, own.key, own.weight))
-            member = SumMember(colluder.id, context, terms_of(fleet.job), memory)
-            if isinstance(signed := member.sign(cohort, survivors), SurvivorsSigned):
-                self._signatures.append(signed)
-
-        def ask_for_shares() -> None:
-            good = tuple(
-                one for one in self._signatures if signers(context, cohort, survivors, (one,))
-            )
-            self._call(sites, SharesWanted(call.job, cohort, survivors, call.tally, good))
-
-        fleet.network.call_at(fleet.network.now + ANSWER_S, ask_for_shares)
-
-    def _restart(self, site: JobSite, *, from_backup: bool) -> None:
-        self._fleet.crash(site)
-        # A member of the committee would be missed there, as a restored site does not vote.
-        if from_backup and site.index in self._backups and site.id not in self._fleet.job.committee:
-            site.disk["meta"][SUM_KEY + JOB,] = self._backups[site.index]
-            site.barred_because = "it was restored"
-        self._fleet.start(site)
-
-    def _call(self, sites: list[JobSite], call: SumCall) -> None:
-        for site in sites:
-            value = None if site.machine is None else site.machine.value
-            if value is not None and not self._fleet.network.paused_until(site.index):
-                called = job_events.Called(next(self._calls), value.aggregator, call)
-                self._fleet.feed(site, called, JobId(call.job))
