@@ -39,8 +39,8 @@ class Steady(SimulatedEffects):
         self.attempts[effect.round] += 1
         super().train(site, effect)
 
-    def _after(self, takes_s, site, action) -> None:  # noqa: ARG002
-        super()._after(3.0, site, action)
+    def after(self, takes_s, site, action) -> None:  # noqa: ARG002
+        super().after(3.0, site, action)
 
     def fetch(self, site, digest, sources) -> None:
         self.fetched[site.index] += self._fleet.evidence.blobs[digest].startswith(
@@ -255,8 +255,8 @@ def test_means_of_groups_keep_every_rule_under_faults(
 
 def test_an_aggregator_stays_if_it_cannot_reach_a_site_that_it_does_not_need() -> None:
     class Slow(Steady):
-        def _after(self, takes_s, site, action) -> None:  # noqa: ARG002
-            SimulatedEffects._after(self, 30.0, site, action)
+        def after(self, takes_s, site, action) -> None:  # noqa: ARG002
+            SimulatedEffects.after(self, 30.0, site, action)
 
     class Unreachable(World):
         def _ask(self, site: JobSite, effect: events.Ask) -> None:

@@ -70,7 +70,7 @@ CALL_TIMEOUT_S = 20.0
 """A site that needs longer goes on, and the next call waits for the same work."""
 RETRY_S = 0.1
 RETRY_MAX_S = 8.0
-FAILURES_WAITED = 6
+FAILURES_WAITED = 7
 """After so many failed calls or fetches, over six seconds or more, a sum that can do without the site does not wait."""
 PATIENCE_MIN_S = 60.0
 """Least time for which a step waits for its sites: one that is restarted is back by then."""
@@ -374,7 +374,9 @@ class SumCollection:
         reason = f"the secure sum has {len(self._done())} of the {self._needed()} {what} that it needs; of the other sites: {why}"
         too_few = "too few sites stayed in the secure sum"
         dropouts = tuple(
-            LeftOut(site, too_few if one.state == "done" else _dropped_out(one.reason))
+            LeftOut(
+                site, _dropped_out(one.reason) if one.reason and one.state != "done" else too_few
+            )
             for site, one in self._sites.items()
         )
         given_up = SumOutcome(self._record, dropouts=dropouts)
