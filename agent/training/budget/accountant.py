@@ -67,7 +67,7 @@ def epsilon_of(curve: Curve, delta: float) -> float:
         cost + log1p(-1 / order) - log(delta * order) / (order - 1)
         for order, cost in zip(ORDERS, curve, strict=True)
     )
-    return max(0.0, min(bounds))
+    return float(max(0.0, min(bounds)))
 
 
 def least_epsilon(delta: float) -> float:
