@@ -442,7 +442,12 @@ class EffectRunner:
                 )  # fmt: skip
                 self._stored(digest, *parts)
         except (AtollError, OSError) as error:
-            _log.warning("job %s: no update for round %d: %s", the_job.id, effect.round, error)
+            _log.warning(
+                "job %s: no update for round %d: %s",
+                the_job.id,
+                effect.round,
+                _for_log(the_job, error),
+            )
             is_final = isinstance(error, TrainingTooLong | OverBudget)
             event = job.AttemptEnded(
                 effect.round,
@@ -467,7 +472,11 @@ class EffectRunner:
             is_secure = effect.job.privacy.secure_sum
             event = await self._sums.kept_metrics(effect, plain) if is_secure else plain
         except (AtollError, OSError) as error:
-            _log.warning("job %s: the result was not evaluated here: %s", effect.job.id, error)
+            _log.warning(
+                "job %s: the result was not evaluated here: %s",
+                effect.job.id,
+                _for_log(effect.job, error),
+            )
         self._feed(JobEventReceived(effect.job.id, event))
 
     async def _check(self, effect: job.Check) -> None:
@@ -484,7 +493,9 @@ class EffectRunner:
             event = job.Checked(effect.model, "differs" if difference else "agrees", difference)
         except (AtollError, OSError) as error:
             _log.warning(
-                "job %s: the exported model was not evaluated here: %s", effect.job.id, error
+                "job %s: the exported model was not evaluated here: %s",
+                effect.job.id,
+                _for_log(effect.job, error),
             )
             event = job.Checked(effect.model, "failed", summary_of(error))
         self._feed(JobEventReceived(effect.job.id, event))
@@ -582,6 +593,12 @@ class EffectRunner:
         """Call ``changed`` whenever a model's state may have changed; call the result to stop."""
         self._model_watchers.add(changed)
         return lambda: self._model_watchers.discard(changed)
+
+
+def _for_log(the_job: Job, error: Exception) -> str:
+    """Admins at other sites can read the log, so for a private job it gets no message that may have a row."""
+    is_private = the_job.privacy.epsilon or the_job.privacy.secure_sum
+    return summary_of(error) if is_private and isinstance(error, AttemptFailed) else str(error)
 
 
 def _start_of(path: Path) -> bytes:

@@ -281,3 +281,15 @@ async def test_a_job_with_epsilon_gets_no_verdict_on_its_export(rig: Rig) -> Non
         job.Check(replace(JOB, privacy=Privacy(epsilon=3.0)), MISSING, MISSING)
     )
     assert await rig.settled() == [JobEventReceived(JOB.id, job.Checked(MISSING, ""))]
+
+
+async def test_the_log_has_no_message_of_a_private_jobs_error(
+    rig: Rig, caplog: pytest.LogCaptureFixture
+) -> None:
+    private = replace(JOB, dataset="d", privacy=Privacy(secure_sum=True))
+    rig.trainers.error = AttemptFailed("KeyError: Anna", summary="KeyError at main.py:3")
+    rig.effect_runner.perform(job.Train(private, 1, await rig.blobs.put_bytes(b"base"), None))
+    (ended,) = await rig.settled()
+    assert "Anna" in ended.event.reason
+    assert "main.py:3" in caplog.text
+    assert "Anna" not in caplog.text
