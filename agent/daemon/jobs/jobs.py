@@ -170,10 +170,9 @@ class AdminJobs:
         machine = self._site.site_jobs.find(job)
         results = self._results
         await observe(self._driver, [machine], Observed(wants_rounds=True))
-        progress = machine.value and (machine.value.round, machine.value.state)
         (participants, waiting_for), vacancy, region, privacy = await asyncio.gather(
             self._cohorts.participants(machine), self._election(machine), self._region(machine),
-            self._privacy.of_job(machine.job, progress),
+            self._privacy.of_job(machine),
         )  # fmt: skip
         rows = (await read_rows(self._store, _LAST_ROUNDS, job, rounds_max))[::-1]
         value = machine.value

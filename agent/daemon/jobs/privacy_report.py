@@ -9,9 +9,10 @@ Every member may ask a site for one job's account and that data set's budget. Th
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from contextlib import suppress
 from dataclasses import asdict
+from itertools import islice
 from typing import Any, cast
 
 import orjson
@@ -23,7 +24,9 @@ from agent.daemon.core.privacy_ledgers import PrivacyLedgers
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.drivers.system.clock import monotonic_s
+from agent.federation.job_state_machine import JobMachine
 from agent.foundation.errors import AtollError, NotFound, UsageError
+from agent.foundation.ids import SiteId
 from agent.site.site import Site
 from agent.training.budget.accountant import epsilon_of, times
 from agent.training.budget.ledger import Account, Ledger, protection_of
@@ -85,17 +88,20 @@ class AdminPrivacy:
         known = _budget(ledger) | _account(account, ledger)
         return {key: known[key] for key in (*_NUMBERS, "is_in_doubt")}
 
-    async def of_job(self, job: Job, progress: object) -> Json:
-        """What ``atoll job show`` says; ``progress`` changes whenever the sites may have new answers.
+    async def of_job(self, machine: JobMachine) -> Json:
+        """What ``atoll job show`` says.
 
         Keys: those of ``[privacy]``, protection, and sites [{name, updates, evaluations, epsilon, and of the data set
         epsilon_total, spent, room, is_in_doubt}]. Only for a job with a protection are other sites asked.
         """
+        job, value = machine.job, machine.value
+        progress = job.id, value and (value.round, value.state)
         about, asked_at, sites = self._last
-        if about != (job.id, progress) or monotonic_s() - asked_at >= FRESH_S:
-            sites = await self._sites(job)
+        if about != progress or monotonic_s() - asked_at >= FRESH_S:
+            last = machine.history.content(value.round if value else 0)
+            sites = await self._sites(job, {one.site for one in last.entries} if last else ())
             if job.privacy.epsilon or job.privacy.secure_sum:
-                self._last = (job.id, progress), monotonic_s(), sites
+                self._last = progress, monotonic_s(), sites
         keys = {key: one for key, one in asdict(job.privacy).items() if key != "rounds"}
         return {**keys, "protection": protection_of(job.privacy), "sites": sites}
 
@@ -116,13 +122,14 @@ class AdminPrivacy:
         what = f"the job costs a record epsilon {wanted:.2f}, and data set '{job.dataset}' lacks the budget"
         return f"{what} at {where}; such a site takes no part" if short else ""
 
-    async def _sites(self, job: Job) -> list[Json]:
-        """The answers of the living sites that have the job's data set."""
+    async def _sites(self, job: Job, first: Container[SiteId] = ()) -> list[Json]:
+        """The answers of the living sites that have the job's data set; in a large fleet, ``first`` are preferred."""
         site, found = self._site, []
         is_protected = job.privacy.epsilon or job.privacy.secure_sum
         members = site.swim.members().values() if is_protected else ()
         alive = (one.site for one in members if one.state == "alive")
-        others = sorted(name_of(site, one) for one in alive if site.site_jobs.may_hold(job, one))
+        ranked = sorted(alive, key=lambda one: one not in first)
+        others = (name_of(site, one) for one in ranked if site.site_jobs.may_hold(job, one))
         arguments = orjson.dumps({"dataset": job.dataset, "job": job.id})
 
         async def ask(name: str) -> Json:
@@ -138,7 +145,9 @@ class AdminPrivacy:
                     {"name": name, **numbers, "is_in_doubt": told.get("is_in_doubt") is True}
                 )
 
-        await ask_sites([name_of(site, site.me), *others][:ASKED_MAX], ask, heard, ASKED_MAX)
+        await ask_sites(
+            [name_of(site, site.me), *islice(others, ASKED_MAX - 1)], ask, heard, ASKED_MAX
+        )
         return sorted(found, key=lambda one: one["name"])
 
     def routes(self) -> list[web.RouteDef]:

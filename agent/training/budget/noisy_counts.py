@@ -1,6 +1,6 @@
 """Noise for counts: the metrics of an evaluation, and the statistics of a data set.
 
-Each row is in at most one cell of a table, so blanking a row changes the table by at most 1. Sums and noise are whole
+Each row is in one cell of a table, and a blank in none, so blanking a row changes the table by at most 1. Sums and noise are whole
 numbers, so no low bits of a float tell the true value. The number of rows is public.
 """
 

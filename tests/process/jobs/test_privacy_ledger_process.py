@@ -101,9 +101,9 @@ def test_a_job_pays_for_all_that_leaves_also_at_a_site_that_is_killed(sites: lis
     metrics = next(one["metrics"] for one in reversed(shown["rounds_done"]) if one["metrics"])
     assert "loss" not in metrics
     assert metrics["f1"] > 0.7
-    text = berlin.cli("job", "show", job).stdout
-    assert "protection: secure sums, epsilon 3 (delta 1e-05) for a record" in text
-    assert " of 10 spent" in text
+    words = ("job", "show", job)
+    assert "protection: secure sums, epsilon 3 (delta 1e-05) for" in berlin.cli(*words).stdout
+    wait_for(lambda: " of 10 spent" in berlin.cli(*words).stdout, 120, "rome answers", sites)
     report = berlin.cli("audit", "report").stdout
     assert f"Data set patients: epsilon {ledger(berlin)['spent']:.2f} of 4 spent" in report
     assert job in report
@@ -154,7 +154,7 @@ def test_a_restored_site_waits_for_its_operator(sites: list[Daemon]) -> None:
     rome.start().wait_ready(120)
     lost = f"it may lack some of {true['accounts'][1]['name']}"
     wait_for(lambda: lost in rome.cli("audit", "report").stdout, 120, "it knows the job", sites)
-    assert "rome (not confirmed)" in wait_for(lambda: _warning(berlin), 120, "they meet", sites)
+    wait_for(lambda: "rome (not confirmed)" in _warning(berlin), 120, "authors are told", sites)
     words = ("dataset", "confirm", "patients", "--spent")
     assert "at least epsilon 1.00" in rome.cli(*words, "0.5", ok=False).stderr
     confirmed = rome.json(*words, str(true["spent"]))

@@ -1,0 +1,81 @@
+"""What people are told of the ledgers, also when other sites answer nonsense or not at all."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import orjson
+import pytest
+
+from agent.cli.shared.privacy_tables import print_accounts_of_job, print_ledgers
+from agent.config.settings import DatasetPart
+from agent.daemon.jobs import privacy_report
+from agent.daemon.jobs.privacy_report import ASKED_MAX, AdminPrivacy
+from agent.foundation.errors import Unreachable
+from agent.wire.catalog_documents import NO_PRIVACY
+from tests.unit.daemon.core.test_privacy_ledgers import DATASETS, TRAINED, job, run
+from tests.unit.daemon.played_ledgers import played_ledgers
+
+NAMES = ["odd", "silent", *(f"shop-{at}" for at in range(100)), "clinic"]
+
+
+class Fleet:
+    """This site and the clinic have the same ledger; shops have no data."""
+
+    def __init__(self) -> None:
+        self.datasets, self.asked = dict(DATASETS), []
+        self.ledgers = played_ledgers(self.datasets)
+        members = {one: SimpleNamespace(site=one, state="alive") for one in NAMES}
+        site = SimpleNamespace(
+            me="here", swim=SimpleNamespace(members=lambda: members), site_jobs=SimpleNamespace(may_hold=lambda *_: True)
+        )  # fmt: skip
+        self.privacy = AdminPrivacy(site, self.ledgers, self)
+
+    async def ask(self, name: str, _: str, arguments: bytes) -> dict:
+        self.asked.append(name)
+        if name == "silent":
+            raise Unreachable("it does not answer")
+        if name in ("here", "clinic"):
+            return await self.privacy.answer(orjson.loads(arguments), "")
+        return {"room": "\x1b[2J", "epsilon_total": 3, "spent": [1]} if name == "odd" else {}
+
+
+@pytest.fixture
+def fleet(monkeypatch: pytest.MonkeyPatch) -> Fleet:
+    monkeypatch.setattr(privacy_report, "name_of", lambda _, site: site)
+    return Fleet()
+
+
+async def test_a_job_shows_the_sites_of_its_last_round_and_asks_them_once(
+    fleet: Fleet, capsys: pytest.CaptureFixture[str]
+) -> None:
+    await run(fleet.ledgers, job("a"))
+    last = SimpleNamespace(entries=[SimpleNamespace(site="clinic")])
+    machine = SimpleNamespace(
+        job=job("a"), value=SimpleNamespace(round=2, state="finished"), history=SimpleNamespace(content=lambda _: last)
+    )  # fmt: skip
+    shown = await fleet.privacy.of_job(machine)
+    assert await fleet.privacy.of_job(machine) == shown
+    assert len(fleet.asked) == ASKED_MAX
+    assert [one["name"] for one in shown["sites"]] == ["clinic", "here", "odd"]
+    print_accounts_of_job(shown)
+    text = capsys.readouterr().out
+    assert text.count("3.00 of 5 spent") == 2
+    assert "\x1b" not in text
+
+
+async def test_an_author_is_warned_by_what_the_job_costs_a_record(fleet: Fleet) -> None:
+    assert await fleet.privacy.warning(job("a", 5.0)) == ""
+    told = await fleet.privacy.warning(job("a", 3.0, "site"))
+    assert "epsilon 6.66, and data set 'd' lacks the budget at here (room for 5.00)" in told
+
+
+async def test_a_budget_that_was_set_later_is_told_not_to_cover_plain_updates(
+    fleet: Fleet, capsys: pytest.CaptureFixture[str]
+) -> None:
+    fleet.datasets["d"] = DatasetPart(DATASETS["d"].path)
+    await fleet.ledgers.pay_for_update(replace(job("a"), privacy=NO_PRIVACY), TRAINED)
+    fleet.datasets |= DATASETS
+    print_ledgers(fleet.privacy.ledgers())
+    text = capsys.readouterr().out
+    assert "epsilon 0.00 of 5 spent" in text
+    assert "NOT COVERED" in text
