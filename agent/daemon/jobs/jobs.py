@@ -371,9 +371,10 @@ class AdminJobs:
             and is_within(one.claims.jurisdiction, residency, site.identities.groups)
         ]
 
-    def job_warning(self, job: Job) -> str:
+    async def job_warning(self, job: Job) -> str:
         """What the author of a new job should know; empty if nothing."""
         found = [without_data(job.dataset, self._site.settings.datasets)]
+        found.append(await self._privacy.warning(job))
         if job.sites_per_round and (older := self._without_sampling(job.residency)):
             names = sorted(map(self._name, older))
             more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
@@ -423,13 +424,12 @@ class AdminJobs:
             start_job = str(raw.pop("start_job", ""))
             spec = parse_job_spec(raw)
             job = await self.draft_job(spec, start_job if JOB_ID.fullmatch(start_job) else "")
-            warnings = self.job_warning(job), await self._privacy.warning(job)
             return answer(
                 {
                     "id": job.id,
                     "committee": [site.hex() for site in job.committee],
                     "body": base64.b64encode(BODIES.pack(job)).decode(),
-                    "warning": "; ".join(filter(None, warnings)),
+                    "warning": await self.job_warning(job),
                 }
             )
 

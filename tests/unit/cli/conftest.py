@@ -360,7 +360,7 @@ class CannedSite:
             )
         return results
 
-    def job_warning(self, job: Job) -> str:
+    async def job_warning(self, job: Job) -> str:
         return "this site has no 'wein', but 'weine'" if job.dataset == "wein" else ""
 
     async def draft_job(self, spec: JobSpec, _start_job: str = "") -> Job:

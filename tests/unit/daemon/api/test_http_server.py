@@ -106,7 +106,7 @@ class Site:
         self._note("submit", list(documents))
         return [{"accepted": True} for _ in documents]
 
-    def job_warning(self, job: Job) -> str:
+    async def job_warning(self, job: Job) -> str:
         return f"no {job.dataset} here"
 
     async def draft_job(self, spec: JobSpec, _start_job: str = "") -> Job:
