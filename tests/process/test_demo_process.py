@@ -23,6 +23,7 @@ def test_the_demo_shows_what_it_claims(tmp_path: Path, *, has_npm: bool) -> None
     done = preloaded(for_sites=True).run(words, "", "", patient(280))
     assert done.returncode == 0, done.stdout[-6000:] + done.stderr[-2000:]
     assert "no update was counted twice" in done.stdout
+    assert "that of no single site" in done.stdout
     assert "digits.py is plain PyTorch" in done.stdout
     assert (
         "lyon (inbound = false) listens at no mesh port, and served magika to the 4 others"

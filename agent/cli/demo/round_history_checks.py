@@ -35,6 +35,19 @@ def check_history(rounds: Sequence[Json]) -> None:
                 raise DemoFailed(f"an update of round {first} is counted again in round {number}")
 
 
+def check_masked(rounds: Sequence[Json]) -> None:
+    """Metrics have come out of secure sums.
+
+    Raises:
+        DemoFailed: naming a round that has those of a site, or none.
+    """
+    for done in rounds:
+        if any("accuracy" in one for one in done["counted"]):
+            raise DemoFailed(f"round {done['round']} shows the accuracy of a single site")
+    if rounds and "accuracy" not in rounds[0]["metrics"]:
+        raise DemoFailed("round 1 has no accuracy")
+
+
 def compare(one: Sequence[Json], two: Sequence[Json]) -> None:
     """Two databases hold the same rounds.
 

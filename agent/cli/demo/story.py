@@ -11,7 +11,7 @@ from typing import Any
 import agent
 from agent.cli.demo import mnist_partitioning
 from agent.cli.demo.cluster import Cluster, DemoFailed, DemoSite, memory_bytes, until
-from agent.cli.demo.round_history_checks import check_history, compare, counted_names
+from agent.cli.demo.round_history_checks import check_history, check_masked, compare, counted_names
 from agent.cli.demo.screen import Screen
 from agent.drivers.processes.landlock_version import landlock_abi
 
@@ -251,7 +251,10 @@ class Story:
         specification.write_text(
             f'name = "digits"\n{trained}\ndataset = "digits"\npublish = "digits"\n'
             f"rounds = {self._rounds}\nepochs = {epochs}\nbatch = 32\nlearning_rate = 0.1\n"
-            f"sites_min = 3\nseed = {SEED}\n"
+            f"sites_min = 3\nseed = {SEED}\n\n[privacy]\nsecure_sum = true\n"
+        )
+        screen.say(
+            "secure_sum = true: updates and metrics leave a site masked, and only their sum opens"
         )
         screen.command(f"atoll job submit digits.toml       (at {at.name})")
         self._submitted = time.monotonic()
@@ -287,8 +290,8 @@ class Story:
             killed_at = time.monotonic()
             self._killed = victim
             screen.say(
-                f"[bold]SIGKILL {victim.name}[/bold], aggregating round {target}; it held updates of "
-                f"{', '.join(sorted(delivered))}"
+                f"[bold]SIGKILL {victim.name}[/bold], aggregating round {target}; it had the keys for the "
+                f"updates of {', '.join(sorted(delivered))}"
             )
             witness = next(s for s in self._cluster.running if s is not victim)
 
@@ -311,7 +314,7 @@ class Story:
             f"{target}, {self.figures['kill_to_commit_s']:.1f} s after the kill"
         )
         self._prove(
-            "the updates that the dead site had collected from living ones were all counted: "
+            "the updates that living sites had offered to the dead one were all counted: "
             f"{', '.join(sorted(counted_names(committed)))}"
         )
         self.figures["round_s"] = statistics.median(of_five or of_four or [0.0])
@@ -340,7 +343,7 @@ class Story:
             pass  # each round has this time
 
     def _catch_in_the_middle(self) -> tuple[DemoSite, set[str], int]:
-        """The aggregator at a moment when it has some of a round's updates and not all, whose they are, and the round."""
+        """The aggregator at a moment when it has the keys of some of a round's updates and not all, whose they are, and the round."""
 
         def look() -> tuple[DemoSite, set[str], int] | None:
             site = self._cluster.running[0]
@@ -439,6 +442,10 @@ class Story:
             title=f"committed rounds, read from the databases of {first.name} and {second.name} (equal)",
         )  # fmt: skip
         self._prove("no update was counted twice, no round is missing, both databases agree")
+        check_masked(one)
+        self._prove(
+            "the rounds have the accuracy of all sites together, and that of no single site"
+        )
 
     # --- 6 ---------------------------------------------------------------------------------------
     def _return(self) -> None:
