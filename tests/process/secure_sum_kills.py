@@ -1,13 +1,14 @@
 """Five real sites whose aggregator dies at chosen steps of secure sums."""
 
+import json
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
-from daemon_cluster import Daemon, that_met, wait_for
+from daemon_cluster import Daemon, found, make_member, running, scratch, start_together, wait_for
 
 BEFORE_SURVIVORS = {
     "Train+Keep": "the committee stores the cohort",
@@ -30,6 +31,8 @@ def model():
     line = torch.nn.Linear(1, 1)
     torch.nn.init.zeros_(line.weight)
     torch.nn.init.zeros_(line.bias)
+    line.register_buffer("ballast", torch.zeros(140_000))  # enough for three ranges
+    line.register_buffer("running_var", torch.ones(1))
     return line
 
 def load(table):
@@ -40,6 +43,7 @@ def train(model, data):
     with torch.no_grad():
         for one in model.parameters():
             one -= 0.2 * one.grad
+    model.running_var.fill_(1e9 * data[1].var())
 
 def evaluate(model, data):
     return {"values": model(data[0]), "targets": data[1]}
@@ -61,7 +65,10 @@ class Outcome:
 
 @contextmanager
 def five_sites() -> Iterator[list[Daemon]]:
-    """Each has the data set ``line``, with another number of rows and another slope."""
+    """Each has the data set ``line``, with another number of rows and another slope.
+
+    All but the first are in the region ``north``, and have the data set under that name too.
+    """
     rng = np.random.default_rng(0)
 
     def bind(site: Daemon) -> None:
@@ -72,25 +79,40 @@ def five_sites() -> Iterator[list[Daemon]]:
         _plan(site).mkdir(exist_ok=True)
         site.script = (str(Path(__file__).with_name("dying_aggregator.py")), str(_plan(site)))
         site.program = site.program and (site.program[0], *site.script)
-        site.configure(f'[datasets.line]\npath = "{path}"\ncode = "signers"')
+        names = ["line", "north"] if number > 1 else ["line"]
+        site.configure(
+            "".join(f'[datasets.{one}]\npath = "{path}"\ncode = "signers"\n' for one in names)
+        )
 
-    with that_met({f"s{number}": "DE" for number in range(1, 6)}, bind) as sites:
-        yield sites
+    with scratch() as folder:
+        sites = [found(folder, "s1"), *(Daemon(folder, f"s{number}") for number in range(2, 6))]
+        for site in sites:
+            bind(site)
+            if site is not sites[0]:
+                make_member(sites[0], site, region="north")
+        with running(*sites):
+            start_together(*sites)
+            yield sites
 
 
 def run(
-    sites: Sequence[Daemon], steps: Sequence[str], *, is_secure: bool = True, **keys: object
+    sites: Sequence[Daemon],
+    steps: Sequence[str],
+    *,
+    is_secure: bool = True,
+    before_start: Callable[[Daemon], None] = lambda _: None,
+    **keys: object,
 ) -> Outcome:
     """Run a job of one round for each of ``steps``, at which its aggregator dies; empty: it lives.
 
     By default every round needs all sites. The dead site is then started again at once if the survivors are not named yet,
     and otherwise only when the others have committed the round.
     """
-    keys = {"rounds": len(steps), "sites_min": len(sites), **keys}
-    lines = [f"{key} = {value!r}" for key, value in keys.items()]
+    keys = {"dataset": "line", "rounds": len(steps), "sites_min": len(sites), **keys}
+    lines = [f"{key} = {json.dumps(value)}" for key, value in keys.items()]
     lines += ["[privacy]", "secure_sum = true"] if is_secure else []
     file = sites[0].folder / "job.toml"
-    file.write_text("\n".join(['name = "line"', 'code = "line.py"', 'dataset = "line"', *lines]))
+    file.write_text("\n".join(['name = "line"', 'code = "line.py"', *lines]))
     for number, step in enumerate(steps, 1):
         if step:
             (_plan(sites[0]) / f"{number} {step}").touch()
@@ -100,9 +122,9 @@ def run(
         return [one for one in sites if one.process and one.process.poll() is None]
 
     def view() -> dict:
-        found = max((one.get(f"/1/jobs/{job}") for one in living()), key=lambda one: one["round"])
-        assert found["state"] != "failed", found["reason"]
-        return found
+        newest = max((one.get(f"/1/jobs/{job}") for one in living()), key=lambda one: one["round"])
+        assert newest["state"] != "failed", newest["reason"]
+        return newest
 
     for number, step in enumerate(steps, 1):
         if not step:
@@ -113,17 +135,18 @@ def run(
         killed.append(victim.name)
         if step in AFTER_SURVIVORS or keys["sites_min"] != len(sites):
             wait_for(lambda at=number: view()["round"] >= at, 90, f"a commit after {step}", sites)
+        before_start(victim)
         victim.start().wait_ready()
 
     def ended() -> dict | None:
-        found = view()
-        is_whole = found["state"] == "finished" and len(found["rounds_done"]) == keys["rounds"]
-        return found if is_whole else None
+        now = view()
+        is_whole = now["state"] == "finished" and len(now["rounds_done"]) == keys["rounds"]
+        return now if is_whole else None
 
-    found = wait_for(ended, 120, "the job ends", sites)
+    last = wait_for(ended, 120, "the job ends", sites)
     log = (_plan(sites[0]) / "trained").read_text().splitlines()
     times = Counter(line for line in log if line.startswith(job))
-    return Outcome(found, killed, times.total() - len(times))
+    return Outcome(last, killed, times.total() - len(times))
 
 
 def _plan(site: Daemon) -> Path:

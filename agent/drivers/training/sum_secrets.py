@@ -56,7 +56,9 @@ class SumSecrets:
         key = pack(round_key(public_key(kept.secret), metrics, counts))
         path = self.path(job_id, round_, key, "secret")
         if not path.parent.exists():
-            path.parent.mkdir(mode=0o700, exist_ok=True)
+            path.parent.mkdir(
+                mode=0o700, parents=True, exist_ok=True
+            )  # a region's trainer has another folder
             synced(path.parent.parent)
             synced(path.parent.parent.parent)
         _make_room(path.parent, round_)

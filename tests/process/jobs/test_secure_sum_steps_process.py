@@ -49,9 +49,9 @@ class Rig:
             self.trainers, self.blobs, self.blobs.verified_path, lambda *_: None
         )
         self.secure = folder / "jobs" / JOB.id / "secure"
-        self.secure.parent.mkdir(parents=True)
 
     async def trained(self, site: int, prefixes=("",)) -> events.Trained:
+        self.secure.parent.mkdir(parents=True, exist_ok=True)  # as a trainer would
         self.base = await self.blobs.put_bytes(parameters(9))
         (path := self.folder / "trained").write_bytes(parameters(site, prefixes))
         update = await self.trainers.gate.release(self.job, 1, path, self.blobs.path(self.base))

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 import pytest
-from daemon_cluster import Daemon, wait_for
+from daemon_cluster import PASSPHRASE, Daemon, wait_for
 from secure_sum_kills import STEPS, Outcome, five_sites, run
 
 from tests.effort import PROVES
@@ -13,6 +13,12 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]
 KILLED_AT = [*(STEPS if PROVES else ["MaskWanted", "SharesWanted"]), ""]
 """In the last round all are back, as the final metrics need them too."""
 UNDISTURBED = [""] * len(KILLED_AT)
+
+
+def long_form(test):
+    """Leave it to ``make prove``: each job costs seconds at every site."""
+    test.__test__ = PROVES
+    return test
 
 
 @pytest.fixture(scope="module")
@@ -52,7 +58,7 @@ def test_no_key_or_plain_update_is_left_when_the_jobs_are_over(sites, undisturbe
     wait_for(is_tidy, 60, "the secrets are deleted", sites)
 
 
-@pytest.mark.skipif(not PROVES, reason="each job costs seconds at every site")
+@long_form
 def test_an_aggregator_that_stays_away_is_a_dropout_of_its_own_sum(sites):
     found = run(sites, ["", "MaskWanted"], sites_min=4)
     counted = {one["name"] for one in found.job["rounds_done"][1]["counted"]}
@@ -60,7 +66,7 @@ def test_an_aggregator_that_stays_away_is_a_dropout_of_its_own_sum(sites):
     assert found.trained_again == 0
 
 
-@pytest.mark.skipif(not PROVES, reason="each job costs seconds at every site")
+@long_form
 def test_the_remedy_for_a_change_beyond_the_range_reaches_the_job_s_author(sites):
     file = sites[0].folder / "job.toml"
     keys = 'name = "far"\ncode = "line.py"\ndataset = "line"\nrounds = 1'
@@ -72,3 +78,30 @@ def test_the_remedy_for_a_change_beyond_the_range_reaches_the_job_s_author(sites
         return found["reason"] if found["state"] == "failed" else ""
 
     assert "raise change_max" in wait_for(failure, 90, "the job fails", sites)
+
+
+@long_form
+@pytest.mark.parametrize(
+    "keys",
+    [
+        {"ranges": 3, "outer": "nesterov"},
+        {"regions": ["north"], "region_sites_min": 4, "sites_min": 1, "dataset": "north"},
+    ],
+    ids=["ranges", "regions"],
+)
+def test_ranges_and_regions_reach_the_metrics_of_a_plain_job(sites, keys):
+    secure = run(sites, ["", ""], **keys).job
+    plain = run(sites, ["", ""], is_secure=False, **keys).job
+    assert secure["final"]["metrics"] == pytest.approx(plain["final"]["metrics"], 1e-5)
+
+
+@long_form
+def test_a_restored_site_leaves_the_open_sum_and_takes_part_in_the_next(sites):
+    def restore(site: Daemon) -> None:
+        (passphrase := site.folder / "passphrase").write_text(PASSPHRASE)
+        words = str(site.folder / "backup"), "--passphrase-file", str(passphrase)
+        site.cli("backup", *words)
+        site.cli("restore", *words, "--replace")
+
+    found = run(sites, ["MaskWanted", ""], before_start=restore)
+    assert [len(one["counted"]) for one in found.job["rounds_done"]] == [0, 5]

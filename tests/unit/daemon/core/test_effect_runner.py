@@ -293,3 +293,19 @@ async def test_the_log_has_no_message_of_a_private_jobs_error(
     assert "Anna" in ended.event.reason
     assert "main.py:3" in caplog.text
     assert "Anna" not in caplog.text
+
+
+async def test_the_verdict_on_an_export_has_no_metric_under_secure_sums(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def check(*_: object) -> str:
+        return "accuracy 0.5 instead of 0.875"
+
+    monkeypatch.setattr(rig.trainers, "check", check, raising=False)
+    blob = await rig.blobs.put_bytes(b"parameters")
+    for privacy in (Privacy(), Privacy(secure_sum=True)):
+        rig.effect_runner.perform(job.Check(replace(JOB, dataset="d", privacy=privacy), blob, blob))
+        await rig.settled()
+    assert [(one.event.verdict, "0.875" in one.event.reason) for one in rig.events] == [
+        ("differs", True), ("differs", False),
+    ]  # fmt: skip
