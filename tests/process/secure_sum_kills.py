@@ -43,7 +43,7 @@ def train(model, data):
     with torch.no_grad():
         for one in model.parameters():
             one -= 0.2 * one.grad
-    model.running_var.fill_(1e9 * data[1].var())
+    model.running_var.fill_(1e3 * data[1].var())
 
 def evaluate(model, data):
     return {"values": model(data[0]), "targets": data[1]}

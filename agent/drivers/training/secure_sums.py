@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 import shutil
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from hashlib import sha256
 from itertools import count
 from pathlib import Path
@@ -177,7 +177,11 @@ class SecureSums:
                 request = UnmaskSum(job, terms.share(found.survivors), masks)
                 await self._aggregation.ask(request, [files.enter_context(one) for one in given])
             update = WeightedUpdate(mean, terms.weight(found.survivors))
-            made = await self._aggregation.aggregate(job, cohort.round, [update], base, carried)
+            # The mean of integers would round a single update again, to the scale of each block's largest value.
+            as_it_is = replace(job, is_float_mean=True)
+            made = await self._aggregation.aggregate(
+                as_it_is, cohort.round, [update], base, carried
+            )
         return Opened(made, metrics, counts)
 
     def _site(

@@ -127,6 +127,13 @@ async def test_the_result_is_that_of_a_plain_round_also_with_ranges_and_an_optim
     assert (found.counts.rows, found.counts.loss) == (40, 8.0)
 
 
+async def test_weights_keep_their_precision_beside_a_large_running_variance(rig):
+    found = await rig.unmasked(*await rig.masked(), SURVIVORS)
+    updates = [parse(parameters(site)).values.astype(float) for site in SURVIVORS]
+    wanted = np.average(updates, 0, [100 + site for site in SURVIVORS])
+    np.testing.assert_allclose(rig.values(found.parameters), wanted, 6e-8, 2e-8)
+
+
 async def test_a_key_serves_one_cohort_and_one_set_of_survivors_with_the_same_bytes(rig):
     cohort, vectors = await rig.masked()
     key, tally = cohort.keys[0].key, (await rig.tally(cohort, vectors)).digest
