@@ -491,7 +491,6 @@ class EffectRunner:
                 effect.regional or effect.job, self._required_data(effect.job), *files, code
             )
             if difference and effect.job.privacy.secure_sum:  # it names this site's own metrics
-                _log.warning("job %s: the exported model gives %s", effect.job.id, difference)
                 difference = "other results than the model that was evaluated"
             event = job.Checked(effect.model, "differs" if difference else "agrees", difference)
         except (AtollError, OSError) as error:

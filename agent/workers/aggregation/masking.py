@@ -47,7 +47,7 @@ _ZEROS: Final = memoryview(bytes(4 * BLOCK_WORDS))
 
 def wide_bytes(like: Parameters) -> int:
     """Return the size of the row of wide numbers."""
-    return WIDE_BYTES * sum(one.stop - one.start for one in places_of(like, STATISTICS))
+    return WIDE_BYTES * sum(int(one.stop - one.start) for one in places_of(like, STATISTICS))
 
 
 def check_range(update: Stored, base: Stored, change_max: float) -> None:
