@@ -44,7 +44,7 @@ OPEN = _keys({
 
 PROTECTING = _keys({
     # Data, and the code that may see them.
-    "datasets.*": "path query holdout code jobs residency models statistics",
+    "datasets.*": "path query holdout code jobs residency models statistics trees",
     "datasets.*.privacy": "secure_sum sites_min epsilon_total delta",
     "serving.code": "allowed",
     "review": "reviewers needed",

@@ -266,6 +266,7 @@ class DatasetPart:
     residency: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_JURISDICTION)] = ()
     models: Annotated[tuple[str, ...], LengthLimit(256), Each(IS_MODEL_OR_STAR)] = ("*",)
     statistics: Columns = ()
+    trees: Columns = ()
     privacy: PrivacyFloor = field(default_factory=PrivacyFloor)
 
     def local_data(self) -> LocalData:

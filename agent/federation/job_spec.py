@@ -31,6 +31,12 @@ from agent.federation.job_spec_privacy_keys import (
     is_update_bits,
     problems_of_privacy,
 )
+from agent.federation.job_spec_trees_keys import (
+    TreesTable,
+    defaults_of_trees,
+    problems_of_settings,
+    problems_of_trees,
+)
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.toml_reading import (
@@ -50,6 +56,7 @@ from agent.foundation.valid_name_patterns import JURISDICTION, MODEL, NAME
 from agent.training.budget.noise_shares import range_problem
 from agent.training.data_statistics.request import Columns
 from agent.wire import messagepack_codec
+from agent.wire.boosted_trees import Trees
 from agent.wire.catalog_documents import Correction, Job, OuterOptimizer, Precision, Region
 
 OUTER_RATES = {"adam": 0.02, "yogi": 0.02}
@@ -85,7 +92,7 @@ class JobSpec:
     """Start of the job's id."""
     dataset: Annotated[str, _IS_NAME]
     """The name to which each site's operator binds local data."""
-    recipe: Literal["mnist-2nn", "mnist-cnn"] | None = None
+    recipe: Literal["mnist-2nn", "mnist-cnn", "trees"] | None = None
     """A model with its loss and local training; see ``agent.workers.training.recipes.shipped``. Exactly one of it and ``code``."""
     code: str = ""
     """The job's own code: a file or folder beside the job file; for the agent, the digest of its bundle."""
@@ -179,6 +186,13 @@ class JobSpec:
     update_bits: Annotated[int, is_update_bits] = 32
     """Bits of each value in a site's update: 32, 8 or 4."""
     privacy: PrivacyTable = field(default_factory=PrivacyTable)
+    trees: TreesTable | None = None
+
+    @property
+    def trees_document(self) -> Trees | None:
+        """``trees`` as the job's document has it."""
+        keys = self.classes, self.types, self.time_column, self.group_column
+        return self.trees and self.trees.document(*keys)
 
     @property
     def is_protected(self) -> bool:
@@ -206,6 +220,9 @@ class JobSpec:
         """
         values = {one.name: getattr(self, one.name) for one in fields(Job) if one.name in _KEYS}
         values |= {"code": b"", "seed": self.seed or 0, "has_seed_zero": self.seed == 0}
+        values["trees"] = trees = self.trees_document
+        if trees and trees.target_classes and not self.best:
+            values["best"] = "-loss"  # with a rare class, accuracy stands still for many trees
         values["privacy"] = self.privacy.document()
         values["robust_rule"] = "" if self.rule == "mean" else self.rule
         for name, digest in (("base", self.base), ("wheels", self.wheels), ("start", self.start)):
@@ -317,8 +334,13 @@ def parse_job_spec(raw: Mapping[str, Any], text: str = "") -> JobSpec:
         UsageError: with all problems, one a line.
     """
     raw = {**{key: least for key, (least, _) in fewest_sites(raw).items()}, **raw}
+    raw = {**defaults_of_trees(raw), **raw}
     spec, problems = read_table(_KEYS, JobSpec, raw)
     problems += _problems_together(raw)
+    if spec is not None and not problems and (trees := spec.trees_document):
+        problems += problems_of_settings(
+            trees, rounds=spec.rounds, patience=spec.patience, best=spec.best, is_new=not spec.start
+        )
     if spec is not None and not problems:
         problems += _problems_of_noise(spec)
     if spec is None or problems:
@@ -381,6 +403,7 @@ def _problems_of_evaluation(raw: Mapping[str, Any]) -> Iterator[Problem]:
 def _problems_together(raw: Mapping[str, Any]) -> Iterator[Problem]:
     """Problems of keys that do not fit together."""
     yield from problems_of_code(raw)
+    yield from problems_of_trees(raw)
     yield from problems_of_privacy(raw)
     if raw.get("outer", "none") == "none" and (idle := sorted(raw.keys() & _OF_OUTER)):
         yield Problem((idle[0],), f"{idle[0]} does nothing without outer, e.g. outer = 'momentum'")

@@ -10,7 +10,9 @@ from packaging.requirements import InvalidRequirement, Requirement
 
 from agent.bundles.code_bundle import ARGUMENTS_CHARS_MAX, CLASSES_MAX, TEXT_CHARS_MAX
 from agent.bundles.column_kinds import TYPES
+from agent.federation.job_spec_trees_keys import OF_DATA
 from agent.foundation.toml_reading import Matches, Problem
+from agent.wire.boosted_trees import TREES
 
 BUNDLED = (
     "needs",
@@ -71,10 +73,11 @@ def problems_of_code(raw: Mapping[str, Any]) -> Iterator[Problem]:
 def _problems_of_recipe(raw: Mapping[str, Any]) -> Iterator[Problem]:
     if "code" in raw:
         yield Problem(("recipe",), "recipe does not go with code: remove one of them")
+    is_trees = raw["recipe"] == TREES
     for key in (*BUNDLED, "base", "wheels"):
-        if key in raw and "code" not in raw:
+        if key in raw and "code" not in raw and not (is_trees and key in OF_DATA):
             yield Problem((key,), f"{key} does nothing without code")
-    if raw.get("best", "") not in ("", *OF_RECIPES):
+    if not is_trees and raw.get("best", "") not in ("", *OF_RECIPES):
         yield Problem(
             ("best",), f"best must be one of {', '.join(OF_RECIPES)}: recipes have no other metric"
         )

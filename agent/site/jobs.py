@@ -34,6 +34,7 @@ from agent.site.mesh.blocked_port_detection import Reachability
 from agent.site.restored_state import JOBS_KEPT, SiteCapabilities
 from agent.site.unreachable_reason_codes import NO_ANSWER
 from agent.training.privacy_floor import PrivacyFloor, floor_refusal
+from agent.training.trees_permission import trees_refusal
 from agent.wire.catalog_documents import Job
 from agent.wire.membership_records import Feature, SiteRecord
 from agent.wire.residency_matching import covers, is_within
@@ -163,7 +164,9 @@ class SiteJobContext:
             return (
                 "this site is in none of the job's regions, so its update would be in no secure sum"
             )
-        return floor_refusal(job, self.settings.dataset_floors.get(job.dataset, PrivacyFloor()))
+        floor = self.settings.dataset_floors.get(job.dataset, PrivacyFloor())
+        columns = self.settings.dataset_trees.get(job.dataset, ())
+        return trees_refusal(job, columns) or floor_refusal(job, floor)
 
     def _label_refusal(self, job: Job) -> str:
         label = self.settings.dataset_labels.get(job.dataset, ())

@@ -93,6 +93,8 @@ class SiteCapabilities:
     any place."""
     dataset_floors: Mapping[str, PrivacyFloor] = field(default_factory=dict)
     """The least protection of jobs that use a data set; a data set that is missing here demands none."""
+    dataset_trees: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """The columns of each data set that the recipe ``trees`` may use."""
     dataset_code: Mapping[str, str] = field(default_factory=dict)
     """Whose own code may use each data set: none, approved or signers."""
     code_of_models: str = "approved"

@@ -15,6 +15,7 @@ from typing import Annotated, Any, Literal, Self, cast
 
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, JobId
+from agent.wire.boosted_trees import Trees
 from agent.wire.limits import (
     DOCUMENT_BYTES_MAX,
     GOLDEN_CHARS_MAX,
@@ -355,18 +356,21 @@ class Job:
     start_job: Annotated[str, AtMost(80)] = omitted("")
     """For display: the job whose result that file is."""
     privacy: Privacy = omitted(NO_PRIVACY)
-    """For this field and the next three see ``is_protected``."""
+    """For this field and the next four see ``is_protected``."""
     robust_rule: RobustRule = omitted("")
     """The job file's ``rule``; empty: the mean."""
     bad_sites_max: Annotated[int, Range(0, 4_999)] = omitted(0)
     """Bad updates that ``robust_rule`` withstands; 0: a third of a round's."""
     update_bits: Literal[32, 8, 4] = omitted(32)
     """Bits of each value in a site's update."""
+    trees: Trees | None = omitted(None)
+    """The settings of that recipe."""
 
     @property
     def is_protected(self) -> bool:
         """Whether it has keys that older sites would ignore, so that they must not be able to read it (``ProtectedJob``)."""
-        return self.privacy != NO_PRIVACY or bool(self.robust_rule) or self.is_quantized
+        has_own_rule = bool(self.robust_rule or self.trees)
+        return self.privacy != NO_PRIVACY or has_own_rule or self.is_quantized
 
     @property
     def is_quantized(self) -> bool:

@@ -40,12 +40,12 @@ def dataset_finding(name: str, bound: DatasetPart) -> Finding:
         count = sum(1 for _ in islice(path.iterdir(), 1000))
         return fine(f"{path}, {count} entries")
     is_for_rollouts = bound.models not in ((), ("*",))
-    if bound.code == "none" and not (bound.statistics or is_for_rollouts):
+    if bound.code == "none" and not (bound.statistics or bound.trees or is_for_rollouts):
         held = instead(path) if path.is_dir() else f"it is {format_of(path)}"
         return problem(
             f"{path} has no images that a recipe can read: {held}",
             "set `path` to a folder of IDX files, or set `code` to allow jobs with their own code:"
-            " see docs/datasets.md",
+            " see docs/datasets.md; `trees` opens a table to that recipe",
         )
     return _read(bound, format_of(path))
 

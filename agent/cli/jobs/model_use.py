@@ -9,7 +9,7 @@ from agent.serving.onnx.metadata_props import read_notes
 
 
 def names_in(model: Path) -> ModelNames | None:
-    """Return the names in an ONNX file; None if it has none, as that of a recipe."""
+    """Return the names in an ONNX file; None if it has none, as that of a recipe for images."""
     with model.open("rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as content:
         return read_names(read_notes(content).get(NOTE, ""))
 

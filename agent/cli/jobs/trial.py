@@ -224,8 +224,9 @@ async def _export(trial: JobTrial, results: _Results, *, publish: str, as_json: 
         )
     elif not as_json:
         model_size = size(trial.files["model.onnx"].stat().st_size)
+        original = "the trees" if trial.has_trees else "PyTorch"
         print(
-            f"ONNX model: {model_size}, differs from PyTorch by {made.error_max:.0e} of its outputs, and reaches these metrics"
+            f"ONNX model: {model_size}, differs from {original} by {made.error_max:.0e} of its outputs, and reaches these metrics"
         )
         if (names := names_in(trial.files["model.onnx"])) is not None:
             print(model_use(names))

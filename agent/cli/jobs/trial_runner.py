@@ -85,6 +85,7 @@ class JobTrial:
         """Names of the metrics that are means over sites."""
         self._is_personal = False
         self._has_base_folder = code is not None and code.has_base_folder
+        self.has_trees = job.trees is not None
         self.kind = job.publish_as
         """What the job would publish, as ``Job.publish_as``; known after ``samples``."""
         self.files: dict[str, Path] = {}

@@ -40,6 +40,7 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
         transfer_hours=settings.membership.transfers if settings.membership.link == "metered" else "",
         second_of_day=second_of_day, program=program,
         dataset_labels={name: part.residency for name, part in settings.datasets.items()},
+        dataset_trees={name: ("*",) if part.code == "signers" else part.trees for name, part in settings.datasets.items()},
         dataset_floors={name: part.privacy for name, part in settings.datasets.items()},
         can_train=not why_not, why_not=why_not, capacity=hardware.capacity,
         unnamed_s=settings.storage.unnamed_blob_s,

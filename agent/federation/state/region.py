@@ -58,6 +58,7 @@ def regional(job: Job, region: Region) -> Job:
         sites_min=job.region_sites_min, publish="", deploy_sites=(), outer="none",
         robust_rule="" if job.privacy.secure_sum else job.robust_rule,
         privacy=replace(job.privacy, rounds=job.rounds) if job.privacy.epsilon else job.privacy,
+        trees=job.trees and replace(job.trees, is_regional=True),
     )  # fmt: skip
 
 

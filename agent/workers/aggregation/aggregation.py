@@ -59,6 +59,7 @@ from agent.workers.aggregation.rule import Rule
 from agent.workers.aggregation.training_request_loop import serve_requests
 from agent.workers.aggregation.updates import InvalidUpdates, Updates
 from agent.workers.sandbox.sandbox import confine
+from agent.workers.trees.growth import grow
 
 RULES: Final[Mapping[str, type[Rule]]] = {
     one.name: import_module(f"{rules.__name__}.{one.name}").RULE
@@ -181,6 +182,10 @@ class _Round:
             if self._has_controls:  # a block may belong to both files
                 place, take = None, partial(_divide, made, after)
         make_all(rule, wanted, self._threads, place=place, take=take)
+        job = self._job
+        if job.trees and not (job.trees.is_regional or job.evaluate_only):
+            assert base is not None, "trees grow from the round's parameters"
+            grow(job.trees, job.learning_rate, base.tensors, made.tensors, rule.updates.weight)
         return len(made.content)
 
 

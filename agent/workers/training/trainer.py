@@ -111,6 +111,8 @@ from agent.workers.training.private.dp_sgd import PrivateData, train_privately
 from agent.workers.training.private.model_check import check_model
 from agent.workers.training.private.shard_files import read_shard, rows_of_shard, write_shard
 from agent.workers.training.recipes import shipped as recipes
+from agent.workers.training.recipes.trees.columns import bundle_of as bundle_of_trees
+from agent.workers.training.recipes.trees.trainer import TreesTrainer
 from agent.workers.training.seeding import seed_everything, seed_secretly
 from agent.workers.training.start_parameters import start_from
 from agent.workers.training.state_dicts import (
@@ -166,6 +168,8 @@ class Trainer:
         self._job: Job | None = None
         self._bundle: CodeBundle | None = None
         self._code: JobCode | None = None
+        self._trees: TreesTrainer | None = None
+        """Answers instead, for that recipe."""
         self._base: BaseModel | None = None
         """The fixed part of the model."""
         self._unused: Sequence[str] = ()
@@ -202,7 +206,9 @@ class Trainer:
         finally:
             torch.cuda.empty_cache()  # the models that this site serves may need it
 
-    def _answer(self, message: object, descriptors: list[int]) -> object:  # noqa: C901, PLR0911 - one case a request
+    def _answer(self, message: object, descriptors: list[int]) -> object:  # noqa: C901, PLR0912, PLR0911 - one case a request
+        if self._trees is not None and not isinstance(message, PrepareRequest | UseRequest):
+            return self._trees.answer(message, descriptors)
         match message, descriptors:
             case PrepareRequest(), [*files]:
                 return self._prepare(message, files)
@@ -235,8 +241,11 @@ class Trainer:
                 )
 
     def _prepare(self, prepare: PrepareRequest, files: list[int]) -> PrepareReply:
-        self._job = self._code = self._base = None
-        self._bundle = _bundle(files[0]) if files else recipes.bundle_of(prepare.job.recipe)
+        self._job = self._code = self._base = self._trees = None
+        if trees := None if files else prepare.job.trees:
+            self._bundle = bundle_of_trees(trees)
+        else:
+            self._bundle = _bundle(files[0]) if files else recipes.bundle_of(prepare.job.recipe)
         privacy, bundle = prepare.job.privacy, self._bundle
         if (
             privacy.epsilon
@@ -262,6 +271,9 @@ class Trainer:
             self._data, self._use = prepare.data, DataUse(self._tables)
             self._kept = kept_rows(self._tables[0]) if prepare.job.code else None
         self._job, self._share, self._secret = prepare.job, self._bundle.share, prepare.secret
+        if trees:
+            tables = self._tables or ()
+            self._trees = TreesTrainer(self._job, trees, tables, self._place, self._report_progress)
         if self._tables is None:
             return PrepareReply(0, 0)
         return PrepareReply(self._tables[0].count, self._tables[1].count, self._use.columns)

@@ -1,0 +1,1 @@
+"""The recipe ``trees`` in a trainer: its columns, its answers to requests, and its export. ``agent.workers.trees`` has the arithmetic."""

@@ -1,0 +1,59 @@
+"""Takes the features and the target of a job with trees from a site's table."""
+
+import numpy as np
+from numpy.typing import NDArray
+from torch import Tensor
+
+from agent.bundles.code_bundle import Classes, CodeBundle
+from agent.bundles.column_kinds import DATES, TEXT, listed_columns
+from agent.training.trainer_messages import AttemptFailed
+from agent.wire.boosted_trees import Trees
+from agent.workers.data.column_table import ColumnTable
+from agent.workers.trees.histograms import Rows
+
+
+def bundle_of(trees: Trees) -> CodeBundle:
+    """Return what the reader of the data needs to know. Rows without a target get a class of their own, after the job's."""
+    classes = dict(trees.classes)
+    if trees.target_classes and "" not in trees.target_classes:
+        classes[trees.target] += ("",)
+    return CodeBundle(
+        "", (), classes=tuple(Classes(*one) for one in classes.items()), types=trees.types,
+        time_column=trees.time_column, group_column=trees.group_column,
+    )  # fmt: skip
+
+
+def rows_of(table: ColumnTable, trees: Trees) -> Rows:
+    """Return the rows that have a target.
+
+    Raises:
+        AttemptFailed: a column is missing, or holds no numbers. Other sites learn only names that the job has.
+        ColumnUnclear: the meaning of its cells cannot be decided.
+    """
+    names = (*trees.features, trees.target)
+    if missing := [name for name in names if name not in table]:
+        what = f"the site's data set lacks the {listed_columns(missing)}"
+        raise AttemptFailed(
+            what, why=f"it has {', '.join(table)}"[:500], summary=what, cause="code",
+            mend="correct [trees] in the job file, or the data",
+        )  # fmt: skip
+    columns = [table[name] for name in names]
+    pairs = zip(names, columns, strict=True)
+    if unfit := [name for name, one in pairs if not isinstance(one, Tensor) or one.dim() != 1]:
+        are_texts = all(one.kind == TEXT for one in table.infos if one.name in unfit)
+        mend = "list their values under classes in the job file" if are_texts else "leave them out"
+        what = f"there are no numbers in the {listed_columns(unfit)}; {mend}"
+        raise AttemptFailed(what, summary=what, cause="code")
+    *inputs, targets = map(np.asarray, columns)
+    is_known = np.abs(targets) <= np.finfo(np.float32).max
+    if trees.target_classes:
+        is_known = targets < len(trees.target_classes)
+    with np.errstate(over="ignore"):  # infinite values go to the outer bins
+        features = np.stack([one[is_known].astype(np.float32) for one in inputs])
+    return Rows(features, targets[is_known].astype(np.float64))
+
+
+def dates_of(table: ColumnTable, trees: Trees) -> NDArray[np.bool_]:
+    """Return which features are dates."""
+    kinds = {one.name: one.kind for one in table.infos}
+    return np.array([kinds.get(name) == DATES for name in trees.features])

@@ -1,0 +1,151 @@
+"""Answers a trainer's requests for a job with trees, which has no PyTorch model."""
+
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+import numpy as np
+import torch
+
+from agent.foundation.errors import Malformed, UsageError
+from agent.training.code_report_filter import NOT_EQUAL, NOT_RUN, START_DIFFERS
+from agent.training.trainer_messages import (
+    AttemptFailed,
+    CheckReply,
+    CheckRequest,
+    EvaluateReply,
+    EvaluateRequest,
+    ExportRequest,
+    InitialiseRequest,
+    LoadReply,
+    LoadRequest,
+    TrainReply,
+    TrainRequest,
+    Written,
+)
+from agent.wire.boosted_trees import TREES, Trees
+from agent.wire.catalog_documents import Job
+from agent.workers.aggregation.parameter_files import Parameters, mapped, read, write
+from agent.workers.data.column_table import ColumnTable
+from agent.workers.sandbox.out_of_memory import is_out_of_memory
+from agent.workers.training.export import ERROR_MAX, OnnxModel
+from agent.workers.training.metric_counting import count_classes, count_values
+from agent.workers.training.recipes.trees.columns import dates_of, rows_of
+from agent.workers.trees.forest import SUMS, Forest, value_of
+from agent.workers.trees.histograms import Rows
+
+TRIAL_ROWS = 2000
+"""Made-up rows on which an export is compared with the trees."""
+
+
+class TreesTrainer:
+    """One job at one site."""
+
+    def __init__(
+        self, job: Job, trees: Trees, tables: Sequence[ColumnTable], place: Callable[[str], Path],
+        advanced: Callable[[float], object],
+    ) -> None:  # fmt: skip
+        """``tables``: the rows to train on and those held out; none without data.
+
+        ``place`` returns the path of a result. ``advanced`` is called with the progress of a round.
+        """
+        self._job, self._trees, self._tables = job, trees, tables
+        self._place, self._advanced = place, advanced
+        self._rows: Sequence[Rows] = ()
+
+    def answer(self, message: object, descriptors: list[int]) -> object:
+        """As ``Trainer.answer``, for the requests after ``PrepareRequest``."""
+        match message, descriptors:
+            case LoadRequest(), []:
+                self._rows = [rows_of(one, self._trees) for one in self._tables]
+                return LoadReply()
+            case InitialiseRequest(file=file), [*start]:
+                return self._write(self._first(start), file)
+            case TrainRequest(file=file), [base]:
+                return self._train(self._forest(base), file)
+            case EvaluateRequest(), [parameters]:
+                return self._evaluate(self._forest(parameters))
+            case CheckRequest(), [parameters, exported]:
+                error = _error(bytes(mapped(exported)), self._forest(parameters), self._held_out())
+                return CheckReply(error <= ERROR_MAX)
+            case ExportRequest(file=file), [parameters]:
+                return self._export(self._forest(parameters), file)
+            case _:
+                raise AssertionError(f"{type(message).__name__} for trees")
+
+    def _forest(self, descriptor: int) -> Forest:
+        return Forest(self._trees, read(descriptor).tensors)
+
+    def _first(self, start: Sequence[int]) -> Forest:
+        if not start:
+            return Forest.empty(self._trees, self._job.rounds)
+        try:
+            return self._forest(start[0]).extended(self._job.rounds)
+        except Malformed as error:
+            raise AttemptFailed(
+                "start does not fit the model", why=error.what, summary=START_DIFFERS,
+                mend="name the result of a job with the same [trees] and classes",
+            ) from None  # fmt: skip
+
+    def _train(self, forest: Forest, file: str) -> TrainReply:
+        found, began = self._evaluate(forest), time.monotonic()
+        if not self._job.evaluate_only:
+            table = self._tables[0]
+            dates = dates_of(table, self._trees)
+            sums = self._rows[0].sums(forest, dates, table.count, self._advanced)
+            forest = Forest(self._trees, {**forest.tensors, SUMS: sums})
+        self._write(forest, file)
+        return TrainReply(found.metrics, time.monotonic() - began, found.counts)
+
+    def _evaluate(self, forest: Forest) -> EvaluateReply:
+        rows = self._held_out()
+        outputs, targets = torch.from_numpy(rows.outputs(forest).T), torch.from_numpy(rows.targets)
+        if not self._trees.target_classes:
+            return EvaluateReply(*count_values([(outputs, targets)]))
+        if self._trees.outputs == 1:
+            outputs = torch.nn.functional.pad(outputs, (1, 0))
+        return EvaluateReply(*count_classes([(outputs, targets.long())] if len(targets) else []))
+
+    def _held_out(self) -> Rows:
+        if not self._rows:
+            raise UsageError("this trainer was given no data")
+        return self._rows[1]
+
+    def _export(self, forest: Forest, file: str) -> Written:
+        from agent.workers.training.recipes.trees.export import to_onnx  # noqa: PLC0415 - it loads ONNX
+
+        content = to_onnx(forest)
+        if (error := _error(content, forest, _made_up_rows(forest))) > ERROR_MAX:
+            what = f"the exported trees differ by {error:.3g} of their largest output"
+            raise AttemptFailed(what, why=f"the limit is {ERROR_MAX}", summary=NOT_EQUAL)
+        self._place(file).write_bytes(content)
+        return Written(error)
+
+    def _write(self, forest: Forest, file: str) -> Written:
+        with self._place(file).open("wb") as out:
+            write(Parameters(TREES, forest.tensors), out)
+        return Written()
+
+
+def _error(content: bytes, forest: Forest, rows: Rows) -> float:
+    """Return the largest difference between an ONNX file and the trees, as a share of the largest output."""
+    try:
+        model = OnnxModel(content)
+        inputs = torch.from_numpy(np.ascontiguousarray(rows.inputs.T))
+        given = [*model.run(dict.fromkeys(model.input_names, inputs)).values()]
+    except Exception as error:  # noqa: BLE001 - ONNX Runtime's exceptions share no base
+        if is_out_of_memory(error):
+            raise MemoryError(NOT_RUN) from None
+        raise AttemptFailed(NOT_RUN, why=str(error), summary=NOT_RUN) from None
+    return model.error(given, [torch.from_numpy(rows.outputs(forest).T)])
+
+
+def _made_up_rows(forest: Forest) -> Rows:
+    """Return rows with every class, missing values, and numbers on both sides of the cuts."""
+    trees, random, columns = forest.trees, np.random.default_rng(1), []
+    for name, cuts in zip(trees.features, forest.whole("cuts"), strict=False):
+        numbers = value_of(cuts).astype(np.float32)
+        cells = np.concatenate([numbers, np.nextafter(numbers, np.float32(0)), [np.nan] * 4])
+        classes = np.arange(len(trees.listed.get(name, ())))
+        columns.append(random.choice(classes if len(classes) else cells, TRIAL_ROWS))
+    return Rows(np.array(columns, np.float32), np.zeros(TRIAL_ROWS))

@@ -1,0 +1,147 @@
+"""What a site computes from its rows: the model's outputs, and its part of a round's sums."""
+
+from collections.abc import Callable
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from agent.wire.boosted_trees import BINNING_ROUNDS, CELLS
+from agent.workers.trees.binning import finer_cells, fixed_cells
+from agent.workers.trees.forest import (
+    BY_TREE,
+    SUMS,
+    Floats,
+    Forest,
+    Integers,
+    Reals,
+    key_of,
+)
+
+SUM_MAX: Final = 7.5
+"""A secure sum takes changes of up to 8."""
+
+
+class Rows:
+    """Some rows of a site. It keeps their outputs, so that a round only has to add its new trees."""
+
+    def __init__(self, inputs: Floats, targets: Reals) -> None:
+        """``inputs``: by feature and row; a class is its number, and a missing value NaN."""
+        self.inputs, self.targets = inputs, targets
+        self._bins: NDArray[np.uint8] = np.zeros((0, 0), np.uint8)
+        self._leaves: Reals = np.zeros((0, 0))
+        """The sum of the leaves, by output and row."""
+        self._known: Forest | None = None
+        """The trees that ``_bins`` and ``_leaves`` are of."""
+
+    def outputs(
+        self, forest: Forest, advanced: Callable[[float], object] = lambda _: None
+    ) -> Reals:
+        """Return logits or values, by output and row; ``advanced`` is called after each tree."""
+        known, self._known = self._known, None
+        if known is None or not _continues(forest, known):
+            known, self._bins = None, _binned(forest, self.inputs)
+            self._leaves = np.zeros((forest.trees.outputs, len(self.targets)))
+        for tree in range(known.count if known else 0, forest.count):
+            leaves = self._nodes(forest, tree, forest.trees.depth) - forest.trees.nodes
+            self._leaves += np.take_along_axis(forest.tensors["leaves"][tree], leaves, 1)
+            advanced(0.0)
+        self._known = forest.extended(0)
+        return forest.offset[:, None] + forest.scale * self._leaves
+
+    def sums(
+        self, forest: Forest, dates: NDArray[np.bool_], samples: int,
+        advanced: Callable[[float], object] = lambda _: None,
+    ) -> Floats:  # fmt: skip
+        """Return the tensor ``SUMS`` of an update.
+
+        Args:
+            forest: the round's parameters.
+            dates: which features are dates.
+            samples: the update's weight. The sums are divided by it, so that the weighted mean is that of all rows.
+            advanced: called with the completed share.
+        """
+        if forest.rounds < BINNING_ROUNDS:
+            found = self._counts(forest, dates).ravel()
+        else:
+            found = self._histograms(forest, advanced).ravel()
+        found /= max(1, samples)
+        # Only a site whose targets are far from all others gets here. It then counts as if it had fewer rows.
+        found /= max(1.0, np.abs(found).max() / SUM_MAX)
+        return np.pad(found.astype(np.float32), (0, forest.tensors[SUMS].size - found.size))
+
+    def _counts(self, forest: Forest, dates: NDArray[np.bool_]) -> Reals:
+        """Count each column of numbers by cell, and the target's classes. The first sum has room to count the dates."""
+        trees, quantiles = forest.trees, forest.whole("cuts")
+        counts = np.zeros((len(trees.features) + 1, CELLS))
+        names = (*trees.features, trees.target)
+        for at, (name, values) in enumerate(zip(names, (*self.inputs, self.targets), strict=True)):
+            if name not in trees.listed:
+                edges = finer_cells(quantiles[at]) if forest.rounds else fixed_cells()
+                cells = edges.searchsorted(key_of(values[~np.isnan(values)]), "right") - 1
+                counts[at] = np.bincount(cells, minlength=CELLS)[:CELLS]
+        if trees.target_classes:
+            counts[-1] = np.bincount(self.targets.astype(np.int64), minlength=CELLS)
+        if not forest.rounds:
+            counts[:-1, -1] = dates * counts[:-1].sum(1)
+        return counts
+
+    def _histograms(self, forest: Forest, advanced: Callable[[float], object]) -> Reals:
+        trees = forest.trees
+        slopes = _slopes(forest, self.outputs(forest, advanced), self.targets)
+        sums = np.zeros(trees.histograms)
+        for level in range(trees.depth):
+            first, count = (1 << level) - 1, 1 << level
+            starts = (self._nodes(forest, forest.open_tree(level), level) - first) * trees.bins
+            for output, feature in np.ndindex(trees.outputs, len(trees.features)):
+                cells = starts[output] + self._bins[feature]
+                for kind, slope in enumerate(slopes):
+                    found = np.bincount(cells, slope[output], count * trees.bins)
+                    sums[kind, output, first : first + count, feature] = found.reshape(count, -1)
+                advanced(level / trees.depth)
+        return sums
+
+    def _nodes(self, forest: Forest, tree: int, level: int) -> Integers:
+        """Return the node that each row reaches at a level, by output and row."""
+        features, right = forest.whole("features", tree), forest.goes_right(tree)
+        outputs, rows = np.arange(len(features))[:, None], np.arange(len(self.targets))
+        nodes = np.zeros((len(features), len(rows)), np.int64)
+        for _ in range(level):
+            nodes = (
+                2 * nodes + 1 + right[outputs, nodes, self._bins[features[outputs, nodes], rows]]
+            )
+        return nodes
+
+
+def _continues(forest: Forest, known: Forest) -> bool:
+    """Whether ``forest`` has the bins and the finished trees of ``known``."""
+    parts = {"cuts": None} | dict.fromkeys(BY_TREE, known.count)
+    return known.count <= forest.count and all(
+        np.array_equal(known.tensors[name][:end], forest.tensors[name][:end])
+        for name, end in parts.items()
+    )
+
+
+def _binned(forest: Forest, inputs: Floats) -> NDArray[np.uint8]:
+    trees, cuts = forest.trees, forest.whole("cuts")
+    bins = np.empty(inputs.shape, np.uint8)
+    for at, (name, values) in enumerate(zip(trees.features, inputs, strict=True)):
+        if name in trees.listed:
+            bins[at] = values
+        else:
+            found = cuts[at].searchsorted(key_of(values), "right")
+            bins[at] = np.where(np.isnan(values), trees.bins - 1, found)
+    return bins
+
+
+def _slopes(forest: Forest, outputs: Reals, targets: Reals) -> tuple[Reals, Reals]:
+    """Return the first and second derivative of the loss, as XGBoost has them; see ``growth.hessian_max``."""
+    classes = len(forest.trees.target_classes)
+    if not classes:
+        return (outputs - targets) / forest.scale, np.ones_like(outputs)
+    if len(outputs) == 1:
+        chances = (1 + np.tanh(outputs / 2)) / 2
+        return chances - targets, chances * (1 - chances)
+    chances = np.exp(outputs - outputs.max(0))
+    chances /= chances.sum(0)
+    return chances - (targets == np.arange(classes)[:, None]), 2 * chances * (1 - chances)

@@ -1,0 +1,79 @@
+"""The example of trees at real sites that approve no code: from their files, through secure sums, to an application's request."""
+
+import csv
+import json
+import runpy
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+from daemon_cluster import ROOT, Daemon, that_met, wait_for
+from test_trained_models_process import curl, trained, visits
+
+from tests.effort import PROVES
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(1200)]
+
+EXAMPLE = (ROOT / "examples/table/trees.toml").read_text()
+SHARES = {"north": slice(2500), "south": slice(2500, 3800), "west": slice(3800, None)}
+
+
+@pytest.fixture(scope="module")
+def work(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("trees")
+    with patch.object(sys, "argv", ["make_data.py", str(folder)]):
+        runpy.run_path(str(ROOT / "examples/table/make_data.py"))
+    first, second = ((folder / f"visits-{at}.csv").read_text().splitlines() for at in (1, 2))
+    for name, share in SHARES.items():
+        (folder / f"{name}.csv").write_text("\n".join([first[0], *(first[1:] + second[1:])[share]]))
+    return folder
+
+
+@pytest.fixture(scope="module")
+def sites(work: Path) -> Iterator[list[Daemon]]:
+    def bind(site: Daemon) -> None:
+        path = f'path = "{work}/{site.name}.csv"'
+        site.configure(f'[datasets.visits]\n{path}\ntrees = ["*"]\n[datasets.closed]\n{path}')
+
+    with that_met(dict.fromkeys(SHARES, "DE"), bind) as found:
+        yield found
+
+
+def job_file(work: Path, before: str, after: str = "", text: str = EXAMPLE) -> Path:
+    (path := work / "job.toml").write_text(f"{before}\n{text}\n{after}")
+    return path
+
+
+def test_trees_from_secure_sums_answer_by_names(sites: list[Daemon], work: Path) -> None:
+    rounds = "rounds = 50" if PROVES else "rounds = 9\nlearning_rate = 0.6"
+    job = trained(sites, job_file(work, rounds, "[privacy]\nsecure_sum = true"))
+    final, new = sites[0].get(f"/1/jobs/{job['id']}")["final"], visits(work / "new.csv")
+    assert final["held_out"] == 400
+    assert final["accuracy"] > 0.8
+
+    (work / "rows.json").write_text(json.dumps(new))
+    _, answers = wait_for(
+        lambda: (
+            (found := curl(sites[2], "risk/ask", "-d", f"@{work}/rows.json"))[0] == 200 and found
+        )
+    )
+    right = [one["class"] == row["risk"] for one, row in zip(answers, new, strict=True)]
+    assert sum(right) / len(right) > (0.82 if PROVES else 0.75), "guessing gives 0.4"
+    assert any(row["bmi"] is None for row in new)
+
+    sites[1].cli("job", "result", job["id"], "--out", str(work / "result"))
+    assert len([*csv.DictReader((work / "result/metrics.csv").read_text().splitlines())]) >= 9
+    assert (work / "result/model.onnx").exists()
+
+
+def test_a_table_is_closed_to_trees_until_its_operator_opens_it(sites: list[Daemon], work: Path):
+    closed = job_file(work, "", text=EXAMPLE.replace('"visits"', '"closed"'))
+    job = sites[0].json("job", "submit", str(closed))["id"]
+    wait_for(
+        lambda: 'trees = ["*"] in [datasets.closed]' in sites[0].cli("job", "show", job, ok=False).stdout,
+        200, "the sites say why", sites,
+    )  # fmt: skip
+    assert not sites[0].get(f"/1/jobs/{job}")["round"]
+    sites[0].cli("job", "cancel", job)
