@@ -48,7 +48,10 @@ def fewest_sites(raw: Mapping[str, Any]) -> dict[str, tuple[int, str]]:
     found, privacy = {}, _privacy(raw)
     if raw.get("rule", "mean") != "mean":
         least = max(ROBUST_SITES_MIN, 2 * _number(raw, "bad_sites_max", 0) + 1)
-        found["sites_min"] = least, "a robust rule needs more good sites than bad ones"
+        why = "a robust rule needs more good sites than bad ones"
+        found["sites_min"] = least, why
+        if _has_regions(raw):
+            found["region_sites_min"] = ROBUST_SITES_MIN, why
     if privacy.get("secure_sum") is True:
         key = "region_sites_min" if _has_regions(raw) else "sites_min"
         why = "a secure sum must hold two sites besides the colluders, or they could subtract their own updates"

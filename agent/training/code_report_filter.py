@@ -17,7 +17,7 @@ METRICS_MAX: Final = 8
 COMPUTED: Final = frozenset({"accuracy", "loss", "chance", "mae", "mse"})
 """Metrics of code without ``evaluate``."""
 RESERVED: Final = frozenset(
-    {"holdout", "left_out", "name", "region", "round", "samples", "site", "sites", "train_s", "until", "update"}
+    {"holdout", "left_out", "name", "region", "round", "samples", "site", "sites", "train_s", "until", "update", "*outlier"}
 )  # fmt: skip
 """Fields that a round reports for each site, beside the code's metrics."""
 

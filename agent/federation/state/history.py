@@ -27,7 +27,7 @@ from agent.wire.catalog_documents import Job
 from agent.wire.messagepack_codec import unpack
 
 OUTLIER = "*outlier"
-"""Not a name that a metric can have."""
+"""Marked, because older jobs may have a metric named ``outlier``."""
 ROW_KEYS = ("site", "update", "samples", "round", "region", "until", "left_out", OUTLIER)
 """Keys that a stored row uses itself; a site's metrics with these names are left out."""
 POOLED = "all sites: "

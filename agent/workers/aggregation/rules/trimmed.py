@@ -34,7 +34,8 @@ class Trimmed(RobustRule):
         sums = np.zeros((len(self._groups), values.shape[1]))
         for members in self._groups.T:
             sums += values[members]
-        return sums[self._group_of] / self._groups.shape[1]
+        sums /= self._groups.shape[1]
+        return sums[self._group_of]
 
 
 RULE = Trimmed

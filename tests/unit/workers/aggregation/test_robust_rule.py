@@ -7,6 +7,7 @@ import pytest
 from scipy.spatial.distance import cdist
 from scipy.stats import trim_mean
 
+from agent.federation.job_spec import parse_job_spec
 from agent.foundation.errors import UsageError
 from agent.workers.aggregation.parameter_files import Parameters
 from agent.workers.aggregation.robust_rule import UPDATES_MAX, RobustRule
@@ -85,3 +86,10 @@ def test_an_update_that_is_not_finite_is_refused() -> None:
 def test_too_many_updates_are_refused() -> None:
     with pytest.raises(UsageError, match="sites_per_round"):
         rule_of(RobustRule, np.zeros((UPDATES_MAX + 1, 1)))
+
+
+def test_a_region_needs_three_updates_for_a_robust_rule() -> None:
+    keys = {"name": "a", "dataset": "a", "recipe": "mnist-2nn", "rule": "trimmed", "regions": ["*"]}
+    assert parse_job_spec(keys).region_sites_min == 3
+    with pytest.raises(UsageError, match="more good sites than bad ones"):
+        parse_job_spec({**keys, "region_sites_min": 2})
