@@ -192,7 +192,7 @@ class JobSpec:
     def trees_document(self) -> Trees | None:
         """``trees`` as the job's document has it."""
         keys = self.classes, self.types, self.time_column, self.group_column
-        return self.trees and self.trees.document(*keys)
+        return None if self.trees is None else self.trees.document(*keys)
 
     @property
     def is_protected(self) -> bool:

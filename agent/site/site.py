@@ -127,7 +127,7 @@ from agent.wire.mesh_calls import (
     SyncRequest,
     Testify,
 )
-from agent.wire.statistics_messages import StatisticsWanted
+from agent.wire.statistics_messages import MaskedSumsWanted, StatisticsWanted
 
 CLOCKS_MIN = 2
 """With fewer other clocks to compare with, nobody can say whose clock is wrong."""
@@ -193,6 +193,7 @@ class Site:
             stored.approved_code, settings.package_version, settings.why_no_code,
             settings.code_of_models, settings.wheel_tags, refused=stored.refused_code,
         )  # fmt: skip
+        self.signer = signer
         self._job_context = SiteJobContext(
             identity,
             self.swim,
@@ -533,6 +534,7 @@ class Site:
                 | ReceiptWanted()
                 | SiteAsked()
                 | StatisticsWanted()
+                | MaskedSumsWanted()
             ):
                 # The daemon answers these itself: it has the connections, keys and audit log.
                 self._outbox.append(SendReply(event.call, Declined("this site cannot do that")))

@@ -47,7 +47,13 @@ from agent.wire.secure_sum_messages import (
     SumReply,
     SurvivorsSigned,
 )
-from agent.wire.statistics_messages import DataSums, NoSumsYet, StatisticsWanted
+from agent.wire.statistics_messages import (
+    MaskedSums,
+    MaskedSumsWanted,
+    NoSumsYet,
+    StatisticsOffer,
+    StatisticsWanted,
+)
 
 JobName = Annotated[str, AtMost(80)]
 Metrics = Annotated[tuple[tuple[Annotated[str, AtMost(32)], float], ...], AtMost(16)]
@@ -724,7 +730,7 @@ Call = (
     SyncRequest | Push | Prepare | Accept | Read | Notice | Offer | Withdraw | Keep | Watch | Have
     | IssuerKeyWanted | Testify | ReceiptWanted | SumRange | InventoriesWanted
     | DialBack | TakeOver | ModelReasonWanted | CohortWanted | SiteAsked
-    | Volunteer | Nominate | StandingWanted | StatisticsWanted | SumCall
+    | Volunteer | Nominate | StandingWanted | StatisticsWanted | MaskedSumsWanted | SumCall
 )  # fmt: skip
 Reply = (
     SyncReply
@@ -748,7 +754,8 @@ Reply = (
     | DialedBack
     | CohortReport
     | SiteAnswered
-    | DataSums
+    | StatisticsOffer
+    | MaskedSums
     | NoSumsYet
     | SumReply
 )
@@ -778,7 +785,8 @@ CALLS = Tagged(
         35: Nominate,
         36: StandingWanted,
         38: Volunteer,
-        45: StatisticsWanted,
+        47: StatisticsWanted,
+        48: MaskedSumsWanted,
         50: MaskWanted,
         51: SignatureWanted,
         52: SharesWanted,
@@ -807,8 +815,9 @@ REPLIES = Tagged(
         19: CohortReport,
         20: SiteAnswered,
         35: Standing,
-        45: DataSums,
         46: NoSumsYet,
+        47: StatisticsOffer,
+        48: MaskedSums,
         50: MaskedVector,
         51: SurvivorsSigned,
         52: SharesReleased,

@@ -1,14 +1,15 @@
 """What one site asks the others for the statistics of a data set, and what each contributes.
 
-Every number in ``DataSums`` is an integer that is added to those of other sites, in any order. Its place follows from the
-request, the column and its kind, never from the site's values. Masks of a secure sum can therefore be laid over them.
+Every number in ``DataSums`` is an integer that is added to those of other sites, in any order. They leave a site only as the rows
+of secure sums (``agent.training.data_statistics.masked_sums``).
 """
 
 from dataclasses import dataclass
 from typing import Annotated, Final
 
-from agent.wire.membership_records import Counter, Identifier, Jurisdictions
-from agent.wire.messagepack_codec import AtMost, Length
+from agent.wire.catalog_documents import SUM_SITES_MAX
+from agent.wire.membership_records import Counter, Identifier, Jurisdictions, Site
+from agent.wire.messagepack_codec import AtMost, Length, Range
 
 REQUEST_CHARS_MAX: Final = 256 << 10
 """Room for the names of all columns, or of ten thousand classes."""
@@ -19,11 +20,16 @@ LISTED_CLASSES_MAX: Final = 10_000
 BUCKETS_MAX: Final = 1 << 16
 SUM_BYTES_MAX: Final = 80
 """The squares of 2**64 values of up to 2**128, in units of 2**-256."""
+MARK_BYTES: Final = 16
+ROW_BYTES_MAX: Final = 4_000_000
+"""Within a message."""
+PARTS_MAX: Final = 24_000
+"""Their counts fill a row."""
 
 
 @dataclass(frozen=True, slots=True)
 class StatisticsWanted:
-    """Asks for the receiver's sums; answered by ``DataSums``, ``NoSumsYet`` or ``Declined``."""
+    """Asks the receiver to read its data; answered by ``StatisticsOffer``, ``NoSumsYet`` or ``Declined``."""
 
     request: Annotated[str, AtMost(REQUEST_CHARS_MAX)]
     """A JSON object (``agent.training.data_statistics.request``), exactly as it was signed."""
@@ -51,7 +57,7 @@ class ColumnSums:
 
 @dataclass(frozen=True, slots=True)
 class DataSums:
-    """A site's contribution."""
+    """A site's own sums."""
 
     rows: Counter
     columns: Annotated[tuple[ColumnSums, ...], AtMost(DESCRIBED_COLUMNS_MAX)]
@@ -64,3 +70,75 @@ class NoSumsYet:
     """The site still reads its data, and the caller asks again; or it has no such data set."""
 
     has_data: bool
+
+
+@dataclass(frozen=True, slots=True)
+class ColumnShape:
+    """What the sites of a cohort know of each other's columns."""
+
+    mark: Annotated[bytes, Length(MARK_BYTES)]
+    """A hash of the request, and of the column's name and kind."""
+    classes: Annotated[int, Range(0, LISTED_CLASSES_MAX)]
+    has_buckets: bool
+
+
+Shapes = Annotated[tuple[ColumnShape, ...], AtMost(DESCRIBED_COLUMNS_MAX)]
+Part = tuple[Annotated[int, Range(0, PARTS_MAX)], Annotated[int, Range(0, BUCKETS_MAX)]]
+"""A column of the cohort's layout, and which count of the sum before is to be divided."""
+
+
+@dataclass(frozen=True, slots=True)
+class StatisticsKey:
+    """A site's key and terms for the sums of one request."""
+
+    site: Site
+    public: Annotated[bytes, Length(32)]
+    columns: Annotated[bytes, Length(32)]
+    """A hash of its ``Shapes``."""
+    sites_min: Annotated[int, Range(1, 10_000)]
+    """Fewest sites in a sum with its numbers, for each column."""
+    signature: Annotated[bytes, Length(64)]
+    """Of the site's certified key, over the other fields and the request."""
+
+
+@dataclass(frozen=True, slots=True)
+class StatisticsOffer:
+    """All that a site tells without a mask."""
+
+    rows: Counter
+    names: Annotated[
+        tuple[tuple[Annotated[str, AtMost(COLUMN_CHARS_MAX)], Annotated[str, AtMost(32)]], ...],
+        AtMost(DESCRIBED_COLUMNS_MAX),
+    ]
+    """Of its columns, each with its kind."""
+    shapes: Shapes
+    key: StatisticsKey
+    label: Jurisdictions
+
+
+@dataclass(frozen=True, slots=True)
+class StatisticsCohort:
+    """The sites that mask their sums against each other."""
+
+    keys: Annotated[tuple[StatisticsKey, ...], AtMost(SUM_SITES_MAX)]
+    lists: Annotated[tuple[Shapes, ...], AtMost(SUM_SITES_MAX)]
+    """Their columns; equal lists only once."""
+
+
+@dataclass(frozen=True, slots=True)
+class MaskedSumsWanted:
+    """Asks a site that has made an offer for its row of one sum; answered by ``MaskedSums`` or ``Declined``."""
+
+    request: Annotated[bytes, Length(32)]
+    """A hash of its text."""
+    cohort: StatisticsCohort
+    level: Annotated[int, Range(0, 2)]
+    """Which of the three sums it is."""
+    parts: Annotated[tuple[Part, ...], AtMost(PARTS_MAX)]
+
+
+@dataclass(frozen=True, slots=True)
+class MaskedSums:
+    """A site's row."""
+
+    row: Annotated[bytes, AtMost(ROW_BYTES_MAX)]

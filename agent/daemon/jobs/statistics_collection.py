@@ -5,14 +5,16 @@ POST    /1/statistics    ``{"request": text, "author", "signature"}`` -> as ``at
 ======  ===============  ==================================================================================
 
 ``request`` is the very text that was signed (``agent.training.data_statistics.request``); the others are hexadecimal.
-A site's sums are added as they arrive. No route gives them out, and they are never stored.
+All sites first read their data and offer a key. Then each cohort of them runs its secure sums, of which this site opens only the total.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 
 from aiohttp import web
 
+from agent.bundles.column_kinds import listed_columns
 from agent.daemon.api.json_bodies import Json, read_hex, read_object
 from agent.daemon.api.many_sites import ask_sites
 from agent.daemon.api.response_keepalive import answer_slowly
@@ -25,11 +27,20 @@ from agent.identity.certificates import Identity
 from agent.membership.roster import LOST
 from agent.site.site import Site
 from agent.training.data_statistics.disclosure import describe
+from agent.training.data_statistics.masked_sums import CohortTotal, check_offer
 from agent.training.data_statistics.request import StatisticsRequest
-from agent.training.data_statistics.sums import Totals
+from agent.training.data_statistics.sums import ADDED_COLUMNS_MAX, Totals
+from agent.training.secure_sums.masks import added
+from agent.wire.catalog_documents import SUM_SITES_MAX
 from agent.wire.mesh_calls import Declined, Reply
 from agent.wire.residency_matching import is_within
-from agent.wire.statistics_messages import DataSums, NoSumsYet, StatisticsWanted
+from agent.wire.statistics_messages import (
+    MaskedSums,
+    MaskedSumsWanted,
+    NoSumsYet,
+    StatisticsOffer,
+    StatisticsWanted,
+)
 
 SITES_AT_ONCE_MAX = 32
 """Each reads its data for some seconds, and its sums take up to 4 MiB here."""
@@ -72,7 +83,7 @@ class AdminStatistics:
         """Return what may be shown of the total, and which sites are in it.
 
         Raises:
-            UsageError: the request is not valid, or too many are under way.
+            AtollError: the request is not valid, too many are under way, or a secure sum has failed.
         """
         request, _ = self._own.checked(self._site.me, wanted)
         if self._under_way >= COLLECTIONS_MAX:
@@ -84,33 +95,92 @@ class AdminStatistics:
             self._under_way -= 1
 
     async def _collect(self, request: StatisticsRequest, wanted: StatisticsWanted) -> Json:
-        asked = {one.site.hex(): one for one in self._sites(request)}
-        totals, adding = Totals(request), asyncio.Lock()
-        counted: list[str] = []
-        left_out: list[tuple[str, str]] = []
-        labels: set[tuple[str, ...]] = set()
-
-        async def add(site: str) -> bool:
-            if (sums := await self._sums_of(asked[site].site, wanted)) is None:
-                return False
-            async with adding:
-                await asyncio.to_thread(totals.add, sums)
-            labels.add(sums.label)
-            return True
-
-        async def heard(site: str, has_data: bool | AtollError) -> None:  # noqa: FBT001 - as ``ask_sites`` calls it
-            if isinstance(has_data, AtollError):
-                left_out.append((asked[site].claims.name, str(has_data)))
-            elif has_data:
-                counted.append(asked[site].claims.name)
-
-        await ask_sites(asked, add, heard, SITES_AT_ONCE_MAX)
+        sites = self._sites(request)
+        names = {one.site: one.claims.name for one in sites}
+        offers, left_out = await self._offers(names, wanted)
+        cohorts, totals = _cohorts(offers), Totals(request)
+        for cohort in cohorts:
+            total = await self._total(wanted.request, cohort, names)
+            rows = sum(one.rows for one in cohort)
+            await asyncio.to_thread(totals.add_cohort, rows, total.columns())
+            for one in cohort:
+                if withheld := await asyncio.to_thread(total.withheld, one):
+                    why = "too few sites have that name and type for a secure sum"
+                    left_out[one.key.site] = f"only its {listed_columns(withheld)}: {why}"
+        counted = {one.key.site: one for cohort in cohorts for one in cohort}
+        for one in offers:
+            if one.key.site not in counted:
+                why = f"its data set allows only sums of {one.key.sites_min} sites or more"
+                left_out[one.key.site] = why
+        reasons = sorted((names[site], why) for site, why in left_out.items())
         return {
-            "dataset": request.dataset, "sites": sorted(counted),
-            "left_out": [{"site": name, "why": why} for name, why in sorted(left_out)],
-            "labels": sorted(labels - {()}), "epsilon": request.epsilon or None,
+            "dataset": request.dataset, "sites": sorted(names[site] for site in counted),
+            "left_out": [{"site": name, "why": why} for name, why in reasons],
+            "labels": sorted({one.label for one in counted.values()} - {()}), "epsilon": request.epsilon or None,
             **await asyncio.to_thread(describe, totals),
         }  # fmt: skip
+
+    async def _offers(
+        self, sites: Iterable[SiteId], wanted: StatisticsWanted
+    ) -> tuple[list[StatisticsOffer], dict[SiteId, str]]:
+        """Have the sites read their data; also return why some are left out."""
+        offers: list[StatisticsOffer] = []
+        left_out: dict[SiteId, str] = {}
+        columns: set[tuple[str, str]] = set()
+        known: dict[object, StatisticsOffer] = {}
+
+        async def ask(name: str) -> None:
+            if (offer := await self._offer_of(site := _site(name), wanted)) is None:
+                return
+            check_offer(wanted.request, site, self._site.signer, offer)
+            if len(columns.union(offer.names)) > ADDED_COLUMNS_MAX:
+                raise Malformed(
+                    f"with its columns, the sites have more than {ADDED_COLUMNS_MAX:,} different ones"
+                )
+            columns.update(offer.names)
+            # Most sites have the same columns, and a large fleet's lists would fill the memory.
+            like = known.setdefault((offer.names, offer.key.columns), offer)
+            offers.append(replace(offer, names=like.names, shapes=like.shapes))
+
+        async def heard(name: str, error: AtollError | None) -> None:
+            if error is not None:
+                left_out[_site(name)] = str(error)
+
+        await ask_sites([one.hex() for one in sites], ask, heard, SITES_AT_ONCE_MAX)
+        return offers, left_out
+
+    async def _total(
+        self, request: str, cohort: Sequence[StatisticsOffer], names: Mapping[SiteId, str]
+    ) -> CohortTotal:
+        """Run the secure sums of one cohort.
+
+        Raises:
+            AtollError: a site has dropped out, or the sums are wrong.
+        """
+        total = await asyncio.to_thread(CohortTotal, request, cohort)
+        row, failed = b"", list[str]()
+
+        async def ask(name: str) -> None:
+            nonlocal row
+            assert total.wanted is not None, "the loop's condition"
+            reply = await self._call(_site(name), total.wanted)
+            if isinstance(reply, Declined):
+                raise Refused(reply.reason)
+            if not isinstance(reply, MaskedSums) or len(reply.row) != total.row_bytes:
+                raise Malformed("its answer is of another kind")
+            row = added(row, reply.row)
+
+        async def heard(name: str, error: AtollError | None) -> None:
+            if error is not None:
+                failed.append(f"{names[_site(name)]}: {error}")
+
+        while total.wanted is not None:
+            row = bytes(total.row_bytes)
+            await ask_sites([one.key.site.hex() for one in cohort], ask, heard, SITES_AT_ONCE_MAX)
+            if failed:
+                raise Busy("a site has dropped out of the secure sum", why=min(failed), mend="ask again")  # fmt: skip
+            await asyncio.to_thread(total.open, row)
+        return total
 
     def _sites(self, request: StatisticsRequest) -> list[Identity]:
         """All sites, also those that are away; for a job, those within its residency."""
@@ -123,7 +193,7 @@ class AdminStatistics:
             and is_within(one.claims.jurisdiction, request.residency, site.identities.groups)
         ]
 
-    async def _sums_of(self, site: SiteId, wanted: StatisticsWanted) -> DataSums | None:
+    async def _offer_of(self, site: SiteId, wanted: StatisticsWanted) -> StatisticsOffer | None:
         """None if the site has no such data set.
 
         Raises:
@@ -137,11 +207,11 @@ class AdminStatistics:
             raise Unreachable(f"it has not read its data within {SITE_S_MAX:.0f} s") from None
         if isinstance(reply, Declined):
             raise Refused(reply.reason)
-        if not isinstance(reply, DataSums | NoSumsYet):
+        if not isinstance(reply, StatisticsOffer | NoSumsYet):
             raise Malformed("its answer is of another kind")
-        return reply if isinstance(reply, DataSums) else None
+        return reply if isinstance(reply, StatisticsOffer) else None
 
-    async def _call(self, site: SiteId, wanted: StatisticsWanted) -> Reply:
+    async def _call(self, site: SiteId, wanted: StatisticsWanted | MaskedSumsWanted) -> Reply:
         if site == self._site.me:
             return await self._own.answer(site, wanted)
         member = self._site.swim.members().get(site)
@@ -153,3 +223,18 @@ class AdminStatistics:
             if _OLDER in error.why:
                 raise Refused("it runs an older version of Atoll", mend="upgrade it") from None
             raise Unreachable("it does not answer", why=error.why or error.what) from None
+
+
+def _site(name: str) -> SiteId:
+    return SiteId(bytes.fromhex(name))
+
+
+def _cohorts(offers: Iterable[StatisticsOffer]) -> list[list[StatisticsOffer]]:
+    """Divide the sites into the fewest cohorts of equal size, without those that demand larger ones."""
+    ordered = sorted(offers, key=lambda one: (one.key.sites_min, one.key.site))
+    while ordered:
+        count = -(-len(ordered) // SUM_SITES_MAX)
+        if ordered[-1].key.sites_min <= len(ordered) // count:
+            return [ordered[at::count] for at in range(count)]
+        ordered.pop()
+    return []

@@ -1,8 +1,9 @@
-"""Gives another site this one's sums for the statistics of a data set, if the operator and the label allow it."""
+"""Gives another site this one's masked sums for the statistics of a data set, if the operator and the label allow it."""
 
 import asyncio
 import logging
-from dataclasses import replace
+import os
+from dataclasses import dataclass, replace
 
 from agent.audit.egress_report import STATISTICS_OF
 from agent.audit.hash_chain import Decision
@@ -19,12 +20,25 @@ from agent.foundation.errors import AtollError, Busy, Refused
 from agent.foundation.ids import SiteId, short
 from agent.identity.certificates import is_signed_with
 from agent.identity.submitters import author_of, key_of_submitter
+from agent.training.data_statistics.masked_sums import (
+    SECURE_SITES_MIN,
+    SPANS,
+    OwnSums,
+    request_digest,
+)
 from agent.training.data_statistics.request import StatisticsRequest, parse_request, signed_text
 from agent.training.data_statistics.worker_messages import SumsFailed, SumsRequest
+from agent.training.secure_sums.site_secret import SECRET_BYTES
 from agent.wire.catalog_documents import Submitter
 from agent.wire.mesh_calls import REPLIES, Call, Declined, Reply
 from agent.wire.residency_matching import covers, is_within
-from agent.wire.statistics_messages import DataSums, NoSumsYet, StatisticsWanted
+from agent.wire.statistics_messages import (
+    DataSums,
+    MaskedSums,
+    MaskedSumsWanted,
+    NoSumsYet,
+    StatisticsWanted,
+)
 
 SIGNED_S_MAX = 3600.0
 """How far a request's time may be from this site's: a large fleet takes minutes, and clocks differ."""
@@ -34,13 +48,26 @@ KEPT_S = 60.0
 """How long sums wait for a caller that asks again."""
 REQUESTS_AT_ONCE_MAX = 4
 """Requests that wait or are read. One is read at a time, because each has the whole table in memory."""
+OFFERS_MAX = 8
+"""Sums that wait for the other sites to read their data; each takes up to 4 MiB. The oldest give way."""
 REASON_CHARS_MAX = 400
 
 _log = logging.getLogger("atoll.statistics")
 
 
+@dataclass(frozen=True, slots=True)
+class _Offered:
+    """Sums that wait for their cohort. They are only in memory, so a site that restarts cannot join a second one."""
+
+    wanted: StatisticsWanted
+    bound: DatasetPart
+    own: OwnSums
+    occasion: str
+    """For the audit log."""
+
+
 class StatisticsContribution:
-    """Answers ``StatisticsWanted``."""
+    """Answers ``StatisticsWanted`` and ``MaskedSumsWanted``."""
 
     def __init__(
         self, settings: SiteSettings, driver: Driver, audit: AuditLog, ledgers: PrivacyLedgers
@@ -51,6 +78,10 @@ class StatisticsContribution:
         self._reading = asyncio.Lock()
         self._sums: dict[str, asyncio.Task[DataSums | SumsFailed]] = {}
         """By the text of their request."""
+        self._offered: dict[bytes, _Offered] = {}
+        self._used: dict[bytes, bytes] = {}
+        """The key that has answered each request, for as long as its signature may be valid."""
+        self._masking = asyncio.Lock()
 
     def reconfigure(self, settings: SiteSettings) -> None:
         """Use these settings; sums that were begun under other ones are dropped, and their callers ask again."""
@@ -61,10 +92,10 @@ class StatisticsContribution:
         self._settings = settings
 
     def wrap(self, others: Handle) -> Handle:
-        """Handle ``StatisticsWanted`` calls; pass all others to ``others``."""
+        """Handle the calls for statistics; pass all others to ``others``."""
 
         async def handle(sender: SiteId, message: Call) -> Reply:
-            if isinstance(message, StatisticsWanted):
+            if isinstance(message, StatisticsWanted | MaskedSumsWanted):
                 return await self.answer(sender, message)
             return await others(sender, message)
 
@@ -97,14 +128,16 @@ class StatisticsContribution:
             )
         return request, who
 
-    async def answer(self, sender: SiteId, wanted: StatisticsWanted) -> Reply:
-        """The sums, once the audit log has them; ``sender`` may be this site."""
+    async def answer(self, sender: SiteId, wanted: StatisticsWanted | MaskedSumsWanted) -> Reply:
+        """An offer or masked sums, once the audit log has them; ``sender`` may be this site."""
         try:
-            return await self._answer(sender, wanted)
+            if isinstance(wanted, MaskedSumsWanted):
+                return await self._masked(sender, wanted)
+            return await self._offer(sender, wanted)
         except AtollError as error:
             return Declined(str(error)[:REASON_CHARS_MAX])
 
-    async def _answer(self, sender: SiteId, wanted: StatisticsWanted) -> Reply:
+    async def _offer(self, sender: SiteId, wanted: StatisticsWanted) -> Reply:
         request, who = self.checked(sender, wanted)
         if (bound := self._settings.datasets.get(request.dataset)) is None:
             return NoSumsYet(has_data=False)
@@ -124,15 +157,61 @@ class StatisticsContribution:
         if isinstance(sums := reading.result(), SumsFailed):
             return Declined(sums.summary[:REASON_CHARS_MAX])
         sums = replace(await self._ledgers.pay_for_statistics(request, sums), label=bound.residency)
+        sites_min = max(bound.privacy.sites_min, SECURE_SITES_MIN * bound.privacy.secure_sum)
+        own = OwnSums(
+            self._site.me, self._site.signer, wanted.request, sums, sites_min, os.urandom(SECRET_BYTES)
+        )  # fmt: skip
         names = ", ".join(one.name for one in sums.columns)
         purpose = " for a job" if request.is_for_job else ""
         purpose += f" with epsilon {request.epsilon:g}" if request.epsilon else ""
-        subject = f"asked by {who}{purpose}: {sums.rows} rows, {len(sums.columns)} columns: {names}"
+        offered = _Offered(wanted, bound, own, f"asked by {who}{purpose}")
+        told = f"{sums.rows} rows, {len(sums.columns)} columns: {names}"
+        await self._record(sender, request, offered, told, own.offer)
+        digest = request_digest(wanted.request)
+        self._offered.pop(digest, None)
+        self._offered[digest] = offered
+        if len(self._offered) > OFFERS_MAX:
+            del self._offered[next(iter(self._offered))]
+        asyncio.get_running_loop().call_later(SIGNED_S_MAX, self._offered.pop, digest, None)
+        return own.offer
+
+    async def _masked(self, sender: SiteId, wanted: MaskedSumsWanted) -> Reply:
+        if (offered := self._offered.get(wanted.request)) is None:
+            raise Refused("it has restarted, or has had many other requests since it read its data")
+        request, _ = self.checked(sender, offered.wanted)
+        self._use_once(wanted.request, offered.own.offer.key.public)
+        offered.own.join(wanted.cohort)
+        async with self._masking:
+            reply = MaskedSums(await asyncio.to_thread(offered.own.masked_row, wanted))
+        if self._settings.datasets.get(request.dataset) != offered.bound:
+            raise Refused("its operator has changed the data set's settings meanwhile")
+        sites = len(wanted.cohort.keys)
+        told = f"sum {wanted.level + 1} of {len(SPANS)}, "
+        told += f"masked among {sites} sites" if sites > 1 else "without a mask, as the only site"
+        await self._record(sender, request, offered, told, reply)
+        if wanted.level == len(SPANS) - 1:
+            self._offered.pop(wanted.request, None)
+        return reply
+
+    def _use_once(self, request: bytes, key: bytes) -> None:
+        """Keep the asking site from using a signature again with other sites, to subtract the totals.
+
+        Raises:
+            Refused: an earlier offer has answered this request.
+        """
+        if request not in self._used:
+            asyncio.get_running_loop().call_later(2 * SIGNED_S_MAX, self._used.pop, request, None)
+        if self._used.setdefault(request, key) != key:
+            raise Refused("it has answered this signed request already", mend="ask again")
+
+    async def _record(
+        self, receiver: SiteId, request: StatisticsRequest, offered: _Offered, told: str, reply: Reply
+    ) -> None:  # fmt: skip
         decision = Decision(
-            "other", subject[:TEXT_CHARS_MAX], sender, bound.residency, len(REPLIES.pack(sums)), what
+            "other", f"{offered.occasion}: {told}"[:TEXT_CHARS_MAX], receiver, offered.bound.residency,
+            len(REPLIES.pack(reply)), STATISTICS_OF + request.dataset,
         )  # fmt: skip
         await self._audit.write(decision, int(wall_s() * 1000))
-        return sums
 
     def _refusal(self, sender: SiteId, request: StatisticsRequest, bound: DatasetPart) -> str:
         """Why the operator's settings keep the sums here; empty if they do not."""
@@ -140,8 +219,6 @@ class StatisticsContribution:
             return (
                 f'its operator can allow it with statistics = ["*"] in [datasets.{request.dataset}]'
             )
-        if bound.privacy.secure_sum:
-            return "its data set demands secure sums, and the asking site would see its own numbers"
         if bound.privacy.epsilon_total and not request.epsilon:
             return "its data set has a privacy budget; ask with atoll dataset describe --epsilon"
         identities, label = self._site.identities, bound.residency

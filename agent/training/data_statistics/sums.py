@@ -1,6 +1,7 @@
 """Adds up the contributions of sites. All sums are integers, so the order of the sites does not change a bit."""
 
 from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from fractions import Fraction
 from itertools import zip_longest
@@ -32,14 +33,16 @@ def packed_moments(count: int, mean: float, scatter: float) -> tuple[bytes, byte
     """
     center = round(Fraction(mean) * UNIT)
     total, squares = count * center, round(Fraction(scatter) * UNIT**2) + count * center**2
-    return _packed(total), _packed(squares)
+    return packed_number(total), packed_number(squares)
 
 
-def _packed(number: int) -> bytes:
+def packed_number(number: int) -> bytes:
+    """Return a moment as ``ColumnSums`` has it."""
     return number.to_bytes(number.bit_length() // 8 + 1, "little", signed=True)
 
 
-def _unpacked(data: bytes) -> int:
+def unpacked_number(data: bytes) -> int:
+    """The inverse of ``packed_number``."""
     return int.from_bytes(data, "little", signed=True)
 
 
@@ -66,14 +69,14 @@ class ColumnTotal:
         scatter = max(0, count * self.squares - self.total**2)
         return self.total / (count * UNIT), sqrt(scatter / (count * (count - 1) * UNIT**2))
 
-    def add(self, rows: int, column: ColumnSums) -> None:
-        """Add the column of a site with so many rows."""
-        self.sites += 1
+    def add(self, rows: int, column: ColumnSums, sites: int = 1) -> None:
+        """Add the column of so many sites and rows."""
+        self.sites += sites
         self.rows += rows
         self.missing += column.missing
         self.classes = list(map(sum, zip_longest(self.classes, column.classes, fillvalue=0)))
-        self.total += _unpacked(column.total)
-        self.squares += _unpacked(column.squares)
+        self.total += unpacked_number(column.total)
+        self.squares += unpacked_number(column.squares)
         for bucket, count in BUCKET.iter_unpack(column.buckets):
             self.buckets[bucket] += count
 
@@ -106,9 +109,24 @@ class Totals:
         for key, one in zip(keys, sums.columns, strict=True):
             self.columns.setdefault(key, ColumnTotal()).add(sums.rows, one)
 
+    def add_cohort(self, rows: int, columns: Iterable[tuple[ColumnSums, int, int]]) -> None:
+        """Add the total of several sites: each column with its sites and their rows.
+
+        Raises:
+            Malformed: the numbers contradict each other.
+        """
+        self.rows += rows
+        for column, sites, own_rows in columns:
+            if not self._fits(own_rows, column):
+                raise Malformed("the sites' numbers contradict each other")
+            key = column.name, column.kind
+            self.columns.setdefault(key, ColumnTotal()).add(own_rows, column, sites)
+
     def _fits(self, rows: int, column: ColumnSums) -> bool:
         count = rows - column.missing
         listed = self.classes.get(column.name, ()) if column.kind == CLASSES else ()
+        if min((column.missing, *column.classes)) < 0:
+            return False
         if len(column.classes) != len(listed) or sum(column.classes) > count:
             return False
         if not column.buckets:

@@ -26,7 +26,7 @@ def quantile_cells(counts: Integers, quantiles: int) -> Integers:
     """Return the lower edge of the fixed cell that holds each quantile."""
     up_to = counts.cumsum()
     ranks = (2 * np.arange(quantiles) + 1) * up_to[-1] // (2 * quantiles)
-    return up_to.searchsorted(ranks, "right").clip(0, FIXED - 1).astype(np.int64) * WIDTH
+    return np.asarray(up_to.searchsorted(ranks, "right").clip(0, FIXED - 1) * WIDTH, np.int64)
 
 
 def finer_cells(quantiles: Integers) -> Integers:

@@ -18,7 +18,7 @@ from agent.workers.trees.forest import SUMS, Floats, Forest, Integers, Reals, ke
 GAIN_MIN: Final = 1e-6
 """A smaller gain comes from rounding; as in XGBoost."""
 CROWDING: Final = 3.0
-"""How strongly a tree avoids the features of the open trees before it. With 0, the loss was up to an eighth higher on seven tables."""
+"""How strongly a tree avoids the features of the open trees before it. With 0, trees fall behind those of XGBoost."""
 LOGIT_STEP_MAX: Final = 4.0
 """Newton's step for a rare class is the reciprocal of its probability, which is far too long."""
 VALUE_STEP_MAX: Final = 1000.0
@@ -58,10 +58,10 @@ def grow(
             forest.split(forest.open_tree(level), nodes, splits.features, splits.right)
             gains = np.bincount(splits.features.ravel(), splits.gains.ravel(), len(trees.features))
             forest.tensors["importance"][...] += np.minimum(gains / samples, VALUE_STEP_MAX)
-        most = LOGIT_STEP_MAX if trees.target_classes else VALUE_STEP_MAX
-        forest.tensors["leaves"][forest.count] = (
-            rate * splits.steps().clip(-most, most) + 0.0
-        )  # no -0
+            if level == trees.depth - 1:
+                most = LOGIT_STEP_MAX if trees.target_classes else VALUE_STEP_MAX
+                steps = splits.steps().clip(-most, most)
+                forest.tensors["leaves"][forest.count] = rate * steps + 0.0  # no -0
     forest.store("rounds", forest.rounds + 1)
 
 
@@ -113,9 +113,11 @@ def _left_over(forest: Forest, tree: int, rate: float) -> Reals:
     shares = np.array([1 / (1 << (node + 1).bit_length() - 1) for node in range(trees.nodes)])
     uses = np.zeros((trees.outputs, len(trees.features)))
     for earlier in range(forest.count, tree):
-        features, is_split = forest.whole("features", earlier), forest.goes_right(earlier).any(2)
+        features, right = forest.whole("features", earlier), forest.goes_right(earlier)
         for output in range(trees.outputs):
-            found = np.bincount(features[output], is_split[output] * shares, len(trees.features))
+            found = np.bincount(
+                features[output], right[output].any(1) * shares, len(trees.features)
+            )
             uses[output] += found.clip(0, 1)
     left = 1 / (1 + CROWDING * rate * uses)
     return left * left

@@ -65,6 +65,8 @@ def bind(site: Daemon, hub: Daemon) -> None:
         site.program = released_program(site.folder / "released")
     else:
         settings += 'statistics = ["age", "bmi", "target", "seen", "ward"]\n'
+        columns = '["age"]' if site.name == "paris" else '["age", "bmi"]'
+        seeds += f'[datasets.floored]\npath = "{path}"\nstatistics = {columns}\nprivacy = {{ secure_sum = true }}\n'
     settings += {
         "hub": f'[datasets.private]\npath = "{path}"\n',
         "berlin": f'[datasets.private]\npath = "{damaged}"\nstatistics = ["*"]\n{hidden}',
@@ -122,7 +124,18 @@ def test_a_submitter_gets_the_statistics_of_the_pooled_rows(sites: list[Daemon])
     assert (line["kind"], line["bytes"]) == ("statistics", flow["bytes"])
     assert flow["bytes"] > 1000
     entries = (base64.b64decode(one["entry"]) for one in berlin.get("/1/audit/entries")["rows"])
-    assert b"asked by anna: 250 rows, 5 columns: age, bmi, seen, target, ward" in b"".join(entries)
+    log = b"".join(entries)
+    assert b"asked by anna: 250 rows, 5 columns: age, bmi, seen, target, ward" in log
+    assert b"asked by anna: sum 3 of 3, masked among 3 sites" in log
+
+
+def test_a_data_set_that_demands_secure_sums_is_described_with_three_sites(sites: list[Daemon]):
+    found = sites[0].json("dataset", "describe", "floored")
+    assert (found["rows"], found["sites"]) == (800, ["berlin", "hub", "paris"])
+    ages = pooled("hub", "berlin", "paris")["age"]
+    assert found["columns"]["age"]["mean"] == pytest.approx(ages.mean())
+    assert [*found["columns"]] == ["age"], "bmi is allowed at two sites only"
+    assert "only its column 'bmi'" in found["left_out"][0]["why"]
 
 
 def test_a_label_keeps_the_statistics_in_its_country(sites: list[Daemon]) -> None:

@@ -68,6 +68,26 @@ def test_trees_from_secure_sums_answer_by_names(sites: list[Daemon], work: Path)
     assert (work / "result/model.onnx").exists()
 
 
+REGIONS = 'regions = ["region-north", "region-south"]\nregion_sites_min = 1'
+
+
+@pytest.mark.parametrize("keys", [REGIONS, "sites_per_round = 2"] if PROVES else [REGIONS])
+def test_a_regression_goes_on_from_an_earlier_job(sites: list[Daemon], work: Path, keys: str):
+    text = EXAMPLE.replace('target = "risk"', 'target = "age"').replace('["age",', '["risk",')
+    text = text.replace('publish = "risk"\n', "")
+
+    def final(before: str) -> tuple[str, dict]:
+        job = sites[0].json("job", "submit", str(job_file(work, before, text=text)))["id"]
+        wait_for(lambda: sites[0].get(f"/1/jobs/{job}")["state"] in ("finished", "failed"), 500, "it ends", sites)  # fmt: skip
+        shown = sites[0].get(f"/1/jobs/{job}")
+        assert shown["state"] == "finished", shown
+        return job, shown["final"]["metrics"]
+
+    first, before = final(f"rounds = 3\n{keys}")
+    _, after = final(f'rounds = 3\nstart = "{first}"\n{keys}')
+    assert after["rmse"] < 0.9 * before["rmse"] < 16
+
+
 def test_a_table_is_closed_to_trees_until_its_operator_opens_it(sites: list[Daemon], work: Path):
     closed = job_file(work, "", text=EXAMPLE.replace('"visits"', '"closed"'))
     job = sites[0].json("job", "submit", str(closed))["id"]

@@ -1,22 +1,31 @@
-"""Collects from hundreds of sites, which the test plays."""
+"""Collects from more sites than one secure sum holds, which the test plays."""
 
 import asyncio
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
 from agent.daemon.jobs import statistics_collection
 from agent.daemon.jobs.statistics_collection import SITES_AT_ONCE_MAX, AdminStatistics
-from agent.foundation.errors import Unreachable
+from agent.foundation.errors import Busy, Unreachable
+from agent.training.data_statistics.masked_sums import OwnSums
 from agent.training.data_statistics.request import StatisticsRequest
 from agent.training.data_statistics.sums import packed_moments
 from agent.wire.mesh_calls import Declined, Done
-from agent.wire.statistics_messages import ColumnSums, DataSums, NoSumsYet, StatisticsWanted
+from agent.wire.statistics_messages import (
+    ColumnSums,
+    DataSums,
+    MaskedSums,
+    NoSumsYet,
+    StatisticsWanted,
+)
+from tests.unit.training.data_statistics.played_signer import PlayedSigner
 
-SITES = 500
+SITES = 72
 FAULTS = {
     1: Unreachable("no", why="no answer in time"), 2: Declined("not allowed"), 3: Done(),
-    4: DataSums(20, (ColumnSums("x", "numbers", 21),)), 5: NoSumsYet(has_data=False),
+    5: NoSumsYet(has_data=False),
 }  # fmt: skip
 
 
@@ -25,48 +34,88 @@ def identity(number: int) -> SimpleNamespace:
     return SimpleNamespace(site=number.to_bytes(32), claims=claims)
 
 
-async def test_a_few_sites_are_asked_at_a_time_and_those_that_fail_are_named(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(statistics_collection, "AGAIN_S", 0)
-    reading: set[int] = set()
-    most = 0
+def sums_of(number: int) -> DataSums:
+    return DataSums(20, (ColumnSums("x", "numbers", 0, (), *packed_moments(20, number, 0)),))
 
-    async def answer(site: bytes, *_: object) -> object:
-        nonlocal most
-        if isinstance(fault := FAULTS.get(number := int.from_bytes(site)), Exception):
-            raise fault
-        if fault is not None:
-            return fault
-        if number not in reading:
-            reading.add(number)
-            most = max(most, len(reading))
-            return NoSumsYet(has_data=True)
-        reading.remove(number)
-        return DataSums(20, (ColumnSums("x", "numbers", 0, (), *packed_moments(20, number, 0)),))
 
-    async def call(site: bytes, *_: object) -> tuple[bytes, object]:
-        return site, await answer(site)
+def own_sums(number: int, sums: DataSums | None = None, sites_min: int = 1) -> OwnSums:
+    site = number.to_bytes(32)
+    return OwnSums(site, PlayedSigner(site), "", sums or sums_of(number), sites_min, site)
 
-    me, *others = map(identity, range(SITES))
+
+async def collected(count: int, own: dict[int, OwnSums], first=lambda *_: None) -> dict:
+    """``first`` may answer in a site's place."""
+
+    async def answer(site: bytes, wanted: object) -> object:
+        number = int.from_bytes(site)
+        if isinstance(reply := first(number, wanted), Exception):
+            raise reply
+        if reply is not None or isinstance(wanted, StatisticsWanted):
+            return reply or own[number].offer
+        own[number].join(wanted.cohort)
+        return MaskedSums(own[number].masked_row(wanted))
+
+    async def call(site: bytes, _: object, wanted: object, _s: float) -> tuple[bytes, object]:
+        return site, await answer(site, wanted)
+
+    me, *others = map(identity, range(count))
     member = SimpleNamespace(state="alive", record=SimpleNamespace(endpoint=None))
     members = {one.site: member for one in others}
     identities = SimpleNamespace(get={one.site: one for one in others}.get, groups=())
     site = SimpleNamespace(
-        me=me.site, identity=me, identities=identities, swim=SimpleNamespace(members=lambda: members)
+        me=me.site, identity=me, identities=identities, swim=SimpleNamespace(members=lambda: members),
+        signer=PlayedSigner(me.site),
     )  # fmt: skip
     request = StatisticsRequest("d", is_for_job=True, residency=("DE",))
-    own = SimpleNamespace(checked=lambda *_: (request, "anna"), answer=answer)
-    collecting = AdminStatistics(site, SimpleNamespace(call=call), own, lambda: [identity(SITES)])
-    async with asyncio.timeout(60):
+    contribution = SimpleNamespace(checked=lambda *_: (request, "anna"), answer=answer)
+    mesh = SimpleNamespace(call=call)
+    collecting = AdminStatistics(site, mesh, contribution, lambda: [identity(count)])
+    async with asyncio.timeout(120):
         found = await collecting.statistics(StatisticsWanted("", bytes(32), bytes(64)))
+    return found | {"left_out": {one["site"]: one["why"] for one in found["left_out"]}}
 
+
+async def test_a_few_sites_are_asked_at_a_time_and_those_that_fail_are_named(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(statistics_collection, "AGAIN_S", 0)
+    faults = FAULTS | {4: replace(own_sums(4).offer, names=(("y", "numbers"),))}
+    reading: set[int] = set()
+    most = 0
+
+    def first(number: int, wanted: object) -> object:
+        nonlocal most
+        if number in faults or not isinstance(wanted, StatisticsWanted):
+            return faults.get(number)
+        reading.symmetric_difference_update({number})
+        most = max(most, len(reading))
+        return NoSumsYet(has_data=True) if number in reading else None
+
+    found = await collected(SITES, {at: own_sums(at, sites_min=3) for at in range(SITES)}, first)
     counted = [0, *range(7, SITES)]
     assert 1 < most <= SITES_AT_ONCE_MAX
     assert found["sites"] == sorted(f"site-{one}" for one in counted)
     assert found["columns"]["x"]["mean"] == sum(counted) / len(counted)
-    assert {one["site"]: one["why"] for one in found["left_out"]} == {
+    assert found["left_out"] == {
         "site-1": "it does not answer; no answer in time", "site-2": "not allowed",
-        "site-3": "its answer is of another kind", "site-4": "its numbers contradict each other",
-        "site-500": "it is offline",
+        "site-3": "its answer is of another kind", "site-4": "its answer contradicts itself",
+        f"site-{SITES}": "it is offline",
     }  # fmt: skip
+
+
+async def test_sites_and_columns_that_would_be_in_too_small_a_sum_are_named() -> None:
+    rare = DataSums(20, (*sums_of(0).columns, ColumnSums("y", "text", 11)))
+    own = [own_sums(0, rare, 3), own_sums(1), own_sums(2), own_sums(3, sites_min=5), own_sums(4, sites_min=6)]  # fmt: skip
+    found = await collected(5, dict(enumerate(own)))
+    assert (found["sites"], [*found["columns"]]) == (["site-0", "site-1", "site-2"], ["x"])
+    assert found["left_out"]["site-0"].startswith("only its column 'y': too few sites")
+    assert found["left_out"]["site-3"] == "its data set allows only sums of 5 sites or more"
+
+
+@pytest.mark.parametrize("level", range(3))
+async def test_a_site_that_drops_out_of_a_sum_ends_the_request(level: int) -> None:
+    def first(number: int, wanted: object) -> object:
+        return FAULTS[1] if (number, getattr(wanted, "level", None)) == (2, level) else None
+
+    with pytest.raises(Busy, match="site-2: it does not answer"):
+        await collected(4, {at: own_sums(at) for at in range(4)}, first)

@@ -15,13 +15,21 @@ from agent.daemon.jobs.statistics_contribution import REQUESTS_AT_ONCE_MAX, Stat
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import StoreFault
 from agent.identity.certificates import key_id
+from agent.training.data_statistics.masked_sums import CohortTotal
 from agent.training.data_statistics.request import signed_text
 from agent.training.privacy_floor import PrivacyFloor
 from agent.wire.catalog_documents import Submitter
 from agent.wire.mesh_calls import Declined
 from agent.wire.residency_matching import Group
-from agent.wire.statistics_messages import DataSums, NoSumsYet, StatisticsWanted
+from agent.wire.statistics_messages import (
+    DataSums,
+    MaskedSums,
+    NoSumsYet,
+    StatisticsOffer,
+    StatisticsWanted,
+)
 from tests.unit.daemon.played_ledgers import played_ledgers
+from tests.unit.training.data_statistics.played_signer import PlayedSigner
 
 ME, KEY = bytes(32), Ed25519PrivateKey.from_private_bytes(bytes(32))
 
@@ -41,6 +49,7 @@ class PlayedSite:
             me=ME, identity=SimpleNamespace(claims=SimpleNamespace(name="a", jurisdiction="DE")),
             identities=SimpleNamespace(groups=(Group("EU", ("DE", "FR")),)), trust=SimpleNamespace(admins=dict),
             catalog=SimpleNamespace(of_kind=lambda _: self.submitters), settings=SimpleNamespace(can_train=True),
+            signer=PlayedSigner(ME),
         )  # fmt: skip
         bound = DatasetPart(Path("/d"), residency=("EU",), statistics=("*",))
         settings = SimpleNamespace(datasets={"d": bound}, training=TrainingPart())
@@ -85,7 +94,8 @@ async def test_a_caller_that_asks_again_gets_the_sums_of_one_reading(
     assert (site.reads, site.entries) == (1, [])
     site.has_read.set()
     for one in waiting:
-        assert await site.answer(ME, one) == DataSums(20, (), ("EU",))
+        offer = await site.answer(ME, one)
+        assert (offer.rows, offer.label) == (20, ("EU",))
     assert site.reads == len(site.entries) == REQUESTS_AT_ONCE_MAX
 
 
@@ -110,7 +120,12 @@ async def test_nothing_leaves_without_an_entry_in_the_audit_log(site: PlayedSite
 
 @pytest.mark.parametrize(
     ("residency", "kind"),
-    [([], Declined), (["DE", "US"], Declined), (["DE", "FR"], DataSums), (["EU"], DataSums)],
+    [
+        ([], Declined),
+        (["DE", "US"], Declined),
+        (["DE", "FR"], StatisticsOffer),
+        (["EU"], StatisticsOffer),
+    ],
 )
 async def test_a_job_gets_statistics_only_if_it_stays_within_the_label(
     site: PlayedSite, residency: list[str], kind: type
@@ -136,6 +151,45 @@ async def test_a_budget_allows_only_statistics_with_noise_and_only_until_it_is_s
     assert "ask with atoll dataset describe --epsilon" in (await site.answer(ME, wanted())).reason
     again = wanted(columns=["ward"], epsilon=1.0)  # the same signature pays each time
     answers = [await site.answer(ME, again) for _ in range(3)]
-    assert [type(one) for one in answers] == [DataSums, DataSums, Declined]
+    assert [type(one) for one in answers] == [StatisticsOffer, StatisticsOffer, Declined]
     assert "its budget is 1.5" in answers[2].reason
     assert len(site.entries) == 2
+
+
+@pytest.mark.parametrize(
+    ("change", "told"),
+    [
+        (lambda site: setattr(site, "is_full", True), "the disk is full"),
+        (lambda site: site.datasets.clear(), "has changed the data set's settings"),
+        (lambda site: site.submitters.clear(), "not signed"),
+    ],
+)
+async def test_sums_stay_here_if_something_forbids_them_after_the_offer(site, change, told) -> None:
+    signed = wanted()
+    call = CohortTotal(signed.request, [await site.answer(ME, signed)]).wanted
+    assert isinstance(await site.answer(ME, call), MaskedSums)
+    assert "without a mask, as the only site" in site.entries[-1].subject
+    assert "another site" in (await site.answer(bytes([1]) * 32, call)).reason
+    change(site)
+    assert told in (await site.answer(ME, call)).reason
+
+
+@pytest.mark.parametrize(
+    ("floor", "least"), [({"secure_sum": True}, 3), ({"secure_sum": True, "sites_min": 5}, 5), ({"sites_min": 2}, 2)]
+)  # fmt: skip
+async def test_a_floor_keeps_the_numbers_out_of_smaller_sums(
+    site: PlayedSite, floor, least
+) -> None:
+    site.datasets["d"] = replace(site.datasets["d"], privacy=PrivacyFloor(**floor))
+    signed = wanted()
+    call = CohortTotal(signed.request, [await site.answer(ME, signed)]).wanted
+    assert f"only into a sum of {least} different sites" in (await site.answer(ME, call)).reason
+
+
+async def test_a_signature_opens_one_total(site: PlayedSite) -> None:
+    signed, answers = wanted(), []
+    for _ in range(2):
+        call = CohortTotal(signed.request, [await site.answer(ME, signed)]).wanted
+        answers.append(await site.answer(ME, call))
+    assert isinstance(answers[0], MaskedSums)
+    assert "answered this signed request already" in answers[1].reason

@@ -90,7 +90,7 @@ class _Ensemble:
         """Return those of the operator."""
         lists = {f"nodes_{name}": [one[name] for one in self._nodes] for name in self._nodes[0]}
         outputs, values = zip(*self._leaves, strict=True)
-        tensors = {
+        tensors: dict[str, Any] = {
             "nodes_modes": np.array(lists["nodes_modes"], np.uint8),
             "nodes_splits": np.array(lists["nodes_splits"], np.float32),
             "leaf_weights": np.array(values, np.float32),
