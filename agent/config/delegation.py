@@ -45,7 +45,7 @@ OPEN = _keys({
 PROTECTING = _keys({
     # Data, and the code that may see them.
     "datasets.*": "path query holdout code jobs residency models statistics trees",
-    "datasets.*.privacy": "secure_sum sites_min epsilon_total delta",
+    "datasets.*.privacy": "secure_sum sites_min epsilon_total delta against_code colluders",
     "serving.code": "allowed",
     "review": "reviewers needed",
     # How much may leave in an update; what the sandbox lets code use; how long jobs can be audited.

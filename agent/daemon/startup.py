@@ -9,6 +9,7 @@ import logging
 import os
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from random import SystemRandom
 
@@ -18,7 +19,7 @@ from agent.daemon.core.capabilities import capabilities
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.lifecycle import Lifecycle
-from agent.daemon.core.privacy_ledgers import PrivacyLedgers
+from agent.daemon.core.privacy_ledgers import PrivacyLedgers, signed_s
 from agent.daemon.core.startup_state_loading import raise_boot_epoch, restore
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.enrolment.copied_state import CopiedState, take_new_identity
@@ -104,7 +105,9 @@ async def open_core(
     gossip = gossip_socket(site, keys, identities, boot_epoch, network.homes, feed)
     lifecycle.close_later(close_gossip)
     datasets = dict(settings.datasets)
-    ledgers = PrivacyLedgers(store, site.site_jobs, datasets, SystemRandom())
+    ledgers = PrivacyLedgers(
+        store, site.site_jobs, datasets, SystemRandom(), partial(signed_s, site.catalog)
+    )
     await ledgers.load()
     effect_runner = EffectRunner(
         me=keys.site, gossip=gossip, mesh=network.client, blobs=blobs, trainers=trainers,

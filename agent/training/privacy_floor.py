@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 from agent.foundation.toml_reading import Between
-from agent.wire.catalog_documents import Job
+from agent.wire.catalog_documents import SUM_SITES_MAX, Job
 
 
 @dataclass(frozen=True, slots=True)
@@ -16,6 +16,10 @@ class PrivacyFloor:
     epsilon_total: Annotated[float, Between(0.0, 10_000.0)] = 0.0
     """The budget of all jobs and statistics together; 0: there is none, and no noise is demanded."""
     delta: Annotated[float, Between(1e-12, 0.01)] = 1e-5
+    against_code: bool = False
+    """The gate must add the noise, and not the process that runs the job's code."""
+    colluders: Annotated[int, Between(0, SUM_SITES_MAX - 2)] = 0
+    """A secure sum must withstand so many. 0: the operator has not agreed to rely on other sites' noise."""
 
 
 def floor_refusal(job: Job, floor: PrivacyFloor) -> str:
@@ -33,6 +37,21 @@ def floor_refusal(job: Job, floor: PrivacyFloor) -> str:
         needed.append(f"region_sites_min = {floor.sites_min}")
     if not (job.regions and job.privacy.secure_sum) and job.sites_min < floor.sites_min:
         needed.append(f"sites_min = {floor.sites_min}")
+    if floor.against_code and not job.privacy.is_enforced:
+        needed.append('[privacy] epsilon for unit = "shard" or "site"')
+    if job.privacy.secure_sum and job.privacy.colluders < floor.colluders:
+        needed.append(f"[privacy] colluders = {floor.colluders}")
     if not needed:
-        return ""
+        return _sharing_refusal(job, floor)
     return f"the operator allows data set '{job.dataset}' only to jobs with {' and '.join(needed)}"
+
+
+def _sharing_refusal(job: Job, floor: PrivacyFloor) -> str:
+    """A site that adds only a share of the noise trusts the others, which the job's author cannot decide for it."""
+    is_shared = job.privacy.is_enforced and job.privacy.secure_sum
+    if not is_shared or floor.colluders or not (floor.epsilon_total or floor.against_code):
+        return ""
+    return (
+        f"the job's sites share their noise, which data set '{job.dataset}' allows only if its operator sets"
+        " privacy.colluders; without secure_sum each site adds all of it"
+    )

@@ -38,7 +38,8 @@ def budget_lines(ledger: Json) -> Iterator[str]:
     if ledger["is_in_doubt"]:
         yield "NOT CONFIRMED: this site was restored, copied or damaged, so the ledger may lack releases"
         for one in ledger["unknown_jobs"]:
-            yield f"  it may lack some of {clean(one['job'])}: {clean(one['protection'])}"
+            yield f"  it may lack some of {clean(one['job'])}: {clean(one['protection'])}; up to {one['epsilon']:.2f} here"
+        yield f"  with these jobs it has spent at most epsilon {ledger['spent_max']:.2f}; add lost statistics and deleted jobs"
         yield f"  nothing with epsilon leaves until you run: atoll dataset confirm {name} --spent EPSILON"
 
 

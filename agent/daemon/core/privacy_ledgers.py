@@ -12,6 +12,7 @@ from dataclasses import replace
 from random import Random
 from typing import Any
 
+from agent.catalog.catalog import Catalog
 from agent.config.settings import DatasetPart
 from agent.daemon.core.store_queries import read_meta, read_rows
 from agent.drivers.database.store import Store
@@ -29,7 +30,7 @@ from agent.training.budget.plan import metrics_noise, plan_for
 from agent.training.data_statistics.request import StatisticsRequest
 from agent.training.privacy_floor import PrivacyFloor
 from agent.training.trainer_messages import EvaluateReply
-from agent.wire.catalog_documents import Job
+from agent.wire.catalog_documents import Job, Key
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.statistics_messages import DataSums
 
@@ -39,18 +40,32 @@ LOSS_KEY = "privacy_loss"
 """The ``meta`` row that gets a new value whenever the database may have lost rows."""
 CONFIRMED_KEY = "privacy_confirmed "
 """Start of the key of the row that says for which loss the operator has confirmed a ledger; the data set follows."""
+CLOSED_KEY = "privacy_closed "
+"""Start of the key of the row with the Unix time of that confirmation; the data set follows."""
 
 _log = logging.getLogger("atoll.privacy")
+
+
+def signed_s(catalog: Catalog, job: JobId) -> float:
+    """The Unix time of a job's document; 0 if there is none."""
+    entry = catalog.get(Key("job", job))
+    return 0.0 if entry is None else entry.document.stamp.wall_ms / 1000
 
 
 class PrivacyLedgers:
     """The ledgers of all data sets, by their names in the settings."""
 
     def __init__(
-        self, store: Store, jobs: SiteJobs, datasets: Mapping[str, DatasetPart], rng: Random
-    ) -> None:
-        """``datasets`` is kept up to date by its owner. ``rng`` draws noise, so it must be the system's."""
+        self, store: Store, jobs: SiteJobs, datasets: Mapping[str, DatasetPart], rng: Random,
+        signed_s: Callable[[JobId], float],
+    ) -> None:  # fmt: skip
+        """``datasets`` is kept up to date by its owner. ``rng`` draws noise, so it must be the system's.
+
+        ``signed_s``: the Unix time of a job's document.
+        """
         self._store, self._jobs, self._datasets, self._rng = store, jobs, datasets, rng
+        self._signed_s = signed_s
+        self._closed_s: dict[str, float] = {}
         self._accounts: defaultdict[str, dict[str, Account]] = defaultdict(dict)
         self._stored_loss, self._barred_because = "", jobs.barred_because
         self._confirmed: dict[str, str] = {}
@@ -70,6 +85,7 @@ class PrivacyLedgers:
                 self._accounts[rest.partition(" ")[0]][account.name] = account
         self._stored_loss = " ".join(str(one) for one in marks if one)
         self._confirmed = dict(await self._rows(CONFIRMED_KEY))
+        self._closed_s = {name: float(at) for name, at in await self._rows(CLOSED_KEY)}
         for name, bound in self._datasets.items():
             if bound.privacy.epsilon_total and self.ledger(name).is_in_doubt:
                 _log.warning("the ledger of %s may be out of date; see atoll audit report", name)
@@ -101,6 +117,15 @@ class PrivacyLedgers:
         machine = self._jobs.machines.get(JobId(job))
         return machine is not None and not machine.is_over
 
+    async def _accounted(self, job: Job) -> Job:
+        """The job whose account pays. One from before a confirmation is closed, even if it became known here only later."""
+        job = self._jobs.whole_of(job)
+        closed_s = self._closed_s.get(job.dataset) if job.privacy.epsilon else None
+        if closed_s is not None and self._signed_s(job.id) < closed_s:
+            # On disk, because pausing the job gives its document a new time.
+            await self._change(job.dataset, lambda ledger: [ledger.close(job)])
+        return job
+
     async def reserve(self, job: Job, rows: Callable[[], Awaitable[int]]) -> None:
         """Before a round: make sure that the job can pay for all its remaining ones. ``rows`` counts those to train on.
 
@@ -109,7 +134,7 @@ class PrivacyLedgers:
         """
         if not job.privacy.epsilon:
             return
-        job = self._jobs.whole_of(job)
+        job = await self._accounted(job)
         count = await rows() if job.privacy.unit == "record" else 0
         plan = await asyncio.to_thread(plan_for, job, count)
         await self._change(job.dataset, lambda ledger: [ledger.reserve(job, plan)])
@@ -121,7 +146,7 @@ class PrivacyLedgers:
             OverBudget: nothing may.
             StoreFault: the charge is not on disk.
         """
-        job = self._jobs.whole_of(job)
+        job = await self._accounted(job)
         if not job.privacy.epsilon:
             await self._note_exact(job.dataset, job, updates=1, evaluations=1)
             return trained
@@ -136,7 +161,7 @@ class PrivacyLedgers:
         Raises:
             StoreFault: the charge is not on disk.
         """
-        job = self._jobs.whole_of(job)
+        job = await self._accounted(job)
         if not job.privacy.epsilon:
             await self._note_exact(job.dataset, job, evaluations=1)
             return found
@@ -148,7 +173,7 @@ class PrivacyLedgers:
         except OverBudget as error:
             _log.warning("job %s: no metrics leave: %s", job.id, error)
             return EvaluateReply(())
-        return noisy_evaluation(found.counts, deviation, self._rng)
+        return noisy_evaluation(found.counts, held_out, deviation, self._rng)
 
     async def pay_for_statistics(self, request: StatisticsRequest, sums: DataSums) -> DataSums:
         """Charge one answer; return what may leave.
@@ -167,14 +192,19 @@ class PrivacyLedgers:
 
     async def confirm(self, dataset: str, spent: float) -> None:
         """Take the operator's word for the epsilon that was ``spent``; see ``Ledger.confirm``."""
+        loss, is_in_doubt, now_s = self._loss, self.ledger(dataset).is_in_doubt, wall_s()
 
         def confirmed(ledger: Ledger) -> list[Account]:
-            known = self.jobs_with_epsilon(dataset) if ledger.is_in_doubt else []
+            known = self.jobs_with_epsilon(dataset) if is_in_doubt else []
             return ledger.confirm(spent, [one for one in known if self._is_open(one.id)])
 
-        row = Put("meta", {"key": CONFIRMED_KEY + dataset, "value": (loss := self._loss)})
-        await self._change(dataset, confirmed, (row,))
+        rows = [Put("meta", {"key": CONFIRMED_KEY + dataset, "value": loss})]
+        if is_in_doubt:
+            rows.append(Put("meta", {"key": CLOSED_KEY + dataset, "value": str(now_s)}))
+        await self._change(dataset, confirmed, rows)
         self._confirmed[dataset] = loss
+        if is_in_doubt:
+            self._closed_s[dataset] = now_s
         _log.warning("the operator confirms that %s has spent epsilon %g", dataset, spent)
 
     def jobs_with_epsilon(self, dataset: str) -> list[Job]:

@@ -13,6 +13,7 @@ from collections.abc import Container, Mapping
 from contextlib import suppress
 from dataclasses import asdict
 from itertools import islice
+from math import ceil
 from typing import Any, cast
 
 import orjson
@@ -28,9 +29,9 @@ from agent.federation.job_state_machine import JobMachine
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.foundation.ids import SiteId
 from agent.site.site import Site
-from agent.training.budget.accountant import epsilon_of, times
+from agent.training.budget.accountant import epsilon_of
 from agent.training.budget.ledger import Account, Ledger, protection_of
-from agent.training.budget.plan import plan_for
+from agent.training.budget.plan import epsilon_max
 from agent.wire.catalog_documents import EPSILON_MAX, Job
 
 ACCOUNT_QUESTION = "privacy-account"
@@ -58,23 +59,24 @@ class AdminPrivacy:
 
         Keys: dataset, epsilon_total (None: no budget), delta, spent (epsilon of all that has left with noise), with_reserved
         (the same once the open jobs are done), room (about the largest epsilon of one more job; None: no budget), has_exact
-        (something has left without noise), is_in_doubt, unknown_jobs [{job, protection}] (while in doubt: jobs with epsilon
-        that may have had more than their accounts say), accounts [{name, protection, updates, evaluations, answers, epsilon
-        (None: no noise), first_at, last_at}].
+        (something has left without noise), is_in_doubt, unknown_jobs [{job, protection, epsilon}] (while in doubt: jobs that
+        may have had more than their accounts say, with the most that each costs), spent_max (``spent`` and all of these),
+        accounts [{name, protection, updates, evaluations, answers, epsilon (None: no noise), first_at, last_at}].
         """
         return [self._described(self._ledgers.ledger(one)) for one in self._ledgers.names()]
 
     def _described(self, ledger: Ledger) -> Json:
         accounts = sorted(ledger.accounts.values(), key=lambda one: one.first_s)
-        made = {one.name: one.updates for one in accounts}
         jobs = self._ledgers.jobs_with_epsilon(ledger.dataset) if ledger.is_in_doubt else []
+        delta = ledger.floor.delta
+        unknown = [(one, _cost(one, delta)) for one in jobs if ledger.may_lack(one)]
         return {
             **_budget(ledger),
             "unknown_jobs": [
-                {"job": one.id, "protection": protection_of(one.privacy)}
-                for one in jobs
-                if made.get(one.id, 0) < one.rounds
+                {"job": one.id, "protection": protection_of(one.privacy), "epsilon": _up(cost)}
+                for one, cost in unknown
             ],
+            "spent_max": _up(epsilon_of(ledger.spent(), delta) + sum(cost for _, cost in unknown)),
             "accounts": [_account(one, ledger) for one in accounts],
         }
 
@@ -110,7 +112,7 @@ class AdminPrivacy:
         if not (wanted := job.privacy.epsilon):
             return ""
         if job.privacy.unit == "site":  # budgets are those of a record
-            wanted = epsilon_of(times(plan_for(job, 0).cost, job.rounds), job.privacy.delta)
+            wanted = epsilon_max(job, job.privacy.delta)
         short = [
             one["name"]
             + (" (not confirmed)" if one["is_in_doubt"] else f" (room for {one['room']:.2f})")
@@ -167,6 +169,17 @@ class AdminPrivacy:
             return answer(self._described(self._ledgers.ledger(dataset)))
 
         return [web.get("/1/privacy", ledgers), web.post("/1/privacy/confirm", confirm)]
+
+
+def _cost(job: Job, delta: float) -> float:
+    try:
+        return epsilon_max(job, delta)
+    except UsageError:  # it has no plan, so nothing has left for it
+        return 0.0
+
+
+def _up(epsilon: float) -> float:
+    return ceil(100 * epsilon) / 100
 
 
 def _budget(ledger: Ledger) -> Json:

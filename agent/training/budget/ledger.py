@@ -184,13 +184,21 @@ class Ledger:
                 why="what has left is never refunded",
                 mend="give that number or a higher one",
             )
-        changed = [
-            replace(self._of_job(one), reserved=NOTHING, is_closed=True) for one in under_way
-        ]
+        changed = [self.close(one) for one in under_way]
         if spent > round(least, 2):
             missing = gaussian(noise_for(spent, delta, beside=known))
             changed.append(self._paid(self._account(CORRECTION, "not known"), missing))
         return changed
+
+    def close(self, job: Job) -> Account:
+        """Give nothing more to a job whose account may lack releases."""
+        return replace(self._of_job(job), reserved=NOTHING, is_closed=True)
+
+    def may_lack(self, job: Job) -> bool:
+        """Whether a job with epsilon can have had more than its account says."""
+        account, rounds = self._of_job(job), rounds_of(job)
+        is_unfinished = account.updates < rounds or 0 < account.evaluations <= rounds
+        return is_unfinished and not account.is_closed
 
     def merged(self) -> tuple[str, Account] | None:
         """If there are too many accounts: the oldest job that is over, and the account that takes it in."""

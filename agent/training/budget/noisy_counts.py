@@ -1,7 +1,8 @@
 """Noise for counts: the metrics of an evaluation, and the statistics of a data set.
 
-Each row is in one cell of a table, and a blank in none, so blanking a row changes the table by at most 1. Sums and noise are whole
-numbers, so no low bits of a float tell the true value. The number of rows is public.
+A held-out row is in one cell of its table or in none, so blanking it changes the table by at most 1. In statistics, a blank is counted
+as missing, so it changes two cells. Sums and noise are whole numbers, so no low bits of a float tell the true value. The number of a
+data set's rows is public, and that of the rows in cells is not.
 """
 
 from bisect import bisect_right
@@ -37,16 +38,27 @@ POINTS: Final = 16
 """A bar's rows are spread over so many values, from which quantiles and the shown histogram follow."""
 GRID: Final = 1024
 """Steps from the middle of a range to its end, in the sums for mean and deviation."""
-TABLES_OF_A_RANGE: Final = 3
-"""Its bars, its sum and its squares."""
+CHANGED_IN_CLASSES, CHANGED_IN_A_RANGE = 2, 4
+"""Numbers that emptying a cell changes by up to 1: the missing ones and a class; or they, a bar, the sum and the squares."""
 
 
 def noisy_cells(cells: Sequence[int], rows: int, deviation: float, rng: Random) -> list[int]:
-    """Add noise to each cell; return the nearest table without negative cells that has ``rows`` in all.
+    """Add noise to each cell; return the nearest table without negative cells that has ``rows`` in all."""
+    return _nearest(_with_noise(cells, deviation, rng), rows, rng)
 
-    Only cutting off negative cells would fill the empty ones with rows that do not exist.
-    """
-    noisy = [one + round(rng.normalvariate(0.0, deviation)) for one in cells]
+
+def _noisy_part(cells: Sequence[int], rows_max: int, deviation: float, rng: Random) -> list[int]:
+    """The same for cells that hold an unknown part of ``rows_max``; what they leave over follows from the noisy ones."""
+    noisy = _with_noise(cells, deviation, rng)
+    return _nearest([*noisy, rows_max - sum(noisy)], rows_max, rng)[:-1]
+
+
+def _with_noise(cells: Sequence[int], deviation: float, rng: Random) -> list[int]:
+    return [one + round(rng.normalvariate(0.0, deviation)) for one in cells]
+
+
+def _nearest(noisy: Sequence[int], rows: int, rng: Random) -> list[int]:
+    """Only cutting off negative cells would fill the empty ones with rows that do not exist."""
     order = sorted(range(len(noisy)), key=lambda at: (-noisy[at], rng.random()))
     kept, total = len(order), sum(noisy)
     while kept > 1 and noisy[order[kept - 1]] * kept < total - rows:
@@ -60,21 +72,27 @@ def noisy_cells(cells: Sequence[int], rows: int, deviation: float, rng: Random) 
 
 
 def has_counts(counts: MetricCounts | None, held_out: int) -> bool:
-    """Whether these are a classifier's counts with one entry for each row, and not for each pixel or word."""
-    if counts is None or not counts.actual or not 0 < counts.rows == held_out:
+    """Whether these are a classifier's counts with at most one entry for each row, and not for each pixel or word.
+
+    Fewer entries must pass, or a single row that is left out would show in whether any metrics leave.
+    """
+    if counts is None or not counts.actual or not held_out or counts.rows > held_out:
         return False
     return len(counts.actual) != BINARY or counts.shift <= SHIFT_MAX
 
 
-def noisy_evaluation(counts: MetricCounts, deviation: float, rng: Random) -> EvaluateReply:
+def noisy_evaluation(
+    counts: MetricCounts, held_out: int, deviation: float, rng: Random
+) -> EvaluateReply:
     """What may leave of counts for which ``has_counts`` holds: of two classes a coarse histogram, else the right answers."""
-    rows = counts.rows
     if len(counts.actual) == BINARY:
-        found = _of_two_classes(counts, deviation, rng)
+        found = _of_two_classes(counts, held_out, deviation, rng)
     else:
         right = sum(counts.correct)
-        right = noisy_cells((right, rows - right), rows, deviation, rng)[0]
-        found = MetricCounts(rows, 0.0, 0.0, (rows,), (rows,), (right,))
+        right, wrong = _noisy_part((right, counts.rows - right), held_out, deviation, rng)
+        found = MetricCounts(right + wrong, 0.0, 0.0, (right + wrong,), (right + wrong,), (right,))
+    if not (rows := found.rows):
+        return EvaluateReply((("holdout", 0.0),), found)
     # Without a mistake, the missing loss would pass for that of a perfect model.
     if sum(found.correct) == rows:
         most = found.correct.index(max(found.correct))
@@ -84,16 +102,18 @@ def noisy_evaluation(counts: MetricCounts, deviation: float, rng: Random) -> Eva
     return EvaluateReply((("accuracy", sum(found.correct) / rows), ("holdout", float(rows))), found)
 
 
-def _of_two_classes(counts: MetricCounts, deviation: float, rng: Random) -> MetricCounts:
+def _of_two_classes(
+    counts: MetricCounts, held_out: int, deviation: float, rng: Random
+) -> MetricCounts:
     bins, half = len(SCORE_BINS), len(SCORE_BINS) // 2
     cells = [0] * (BINARY * bins)
     for key, rows in rows_by_key(counts.histogram):
         side, score = divmod(key, 1 << BIN_BITS)
         cells[side % BINARY * bins + bisect_right(SCORE_BINS, score) - 1] += rows
-    cells = noisy_cells(cells, counts.rows, deviation, rng)
+    cells = _noisy_part(cells, held_out, deviation, rng)
     no_no, no_yes, yes_no, yes_yes = (sum(cells[at : at + half]) for at in range(0, len(cells), half))  # fmt: skip
     found = MetricCounts(
-        counts.rows, 0.0, 0.0, (no_no + no_yes, yes_no + yes_yes), (no_no + yes_no, no_yes + yes_yes), (no_no, yes_yes)
+        sum(cells), 0.0, 0.0, (no_no + no_yes, yes_no + yes_yes), (no_no + yes_no, no_yes + yes_yes), (no_no, yes_yes)
     )  # fmt: skip
     histogram = {
         ((BINARY + at // bins) << BIN_BITS) + SCORE_BINS[at % bins]: rows
@@ -110,7 +130,8 @@ def noisy_sums(sums: DataSums, request: StatisticsRequest, noise: float, rng: Ra
     """
     ranges = {column_name(name): ends for name, ends in request.ranges.items()}
     names = set(map(column_name, request.columns))
-    deviation = noise * sqrt(sum(TABLES_OF_A_RANGE if one in ranges else 1 for one in names))
+    changed = sum(CHANGED_IN_A_RANGE if one in ranges else CHANGED_IN_CLASSES for one in names)
+    deviation = noise * sqrt(changed)
     columns = []
     for one in sums.columns:
         if one.kind in (NUMBERS, DATES):

@@ -1,12 +1,13 @@
 """Divides a job's epsilon among its rounds and its metrics. The trainer, the gate and the ledger all follow this plan."""
 
 from dataclasses import dataclass
-from math import ceil
+from math import ceil, log
 from typing import Final
 
 from agent.training.budget.accountant import (
     NOTHING,
     Curve,
+    epsilon_of,
     gaussian,
     noise_for,
     times,
@@ -71,3 +72,16 @@ def plan_for(job: Job, rows: int) -> Plan:
     deviation = noise * privacy.clip * (2 if privacy.unit == "shard" else 1)
     of_record = noise / 2 if privacy.unit == "site" else noise
     return Plan(noise, rate, steps, deviation, gaussian(of_record, rate, steps))
+
+
+def epsilon_max(job: Job, delta: float) -> float:
+    """The most that the whole job costs a record at another ``delta``, however many rows a site has.
+
+    Raises:
+        UsageError: as ``plan_for``.
+    """
+    privacy = job.privacy
+    if privacy.unit != "record":
+        return epsilon_of(times(plan_for(job, 0).cost, rounds_of(job)), delta)
+    # At one order, epsilon grows by this divided by (order - 1). Which order proves it depends on the rows.
+    return privacy.epsilon + max(0.0, log(privacy.delta / delta))

@@ -7,6 +7,7 @@ from typing import Any
 
 from agent.config.settings import DatasetPart
 from agent.daemon.core.privacy_ledgers import PrivacyLedgers
+from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import StoreFault
 from agent.wire.catalog_documents import Job
 
@@ -21,10 +22,17 @@ class PlayedStore:
 
 
 def played_ledgers(
-    datasets: Mapping[str, DatasetPart], store: Any = None, open_jobs: Sequence[Job] = ()
+    datasets: Mapping[str, DatasetPart],
+    store: Any = None,
+    open_jobs: Sequence[Job] = (),
+    signed_s: Mapping[str, float] | None = None,
 ) -> PrivacyLedgers:
+    """A job without an entry in ``signed_s`` was signed a moment ago."""
+    signed = signed_s or {}
     jobs: Any = SimpleNamespace(
         machines={one.id: SimpleNamespace(job=one, is_over=False) for one in open_jobs},
         whole_of=lambda job: job, is_whole=lambda _: True, barred_because="",
     )  # fmt: skip
-    return PrivacyLedgers(store or PlayedStore(), jobs, datasets, Random(1))
+    return PrivacyLedgers(
+        store or PlayedStore(), jobs, datasets, Random(1), lambda job: signed.get(job, wall_s())
+    )

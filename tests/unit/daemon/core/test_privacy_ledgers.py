@@ -11,6 +11,7 @@ from agent.config.settings import DatasetPart
 from agent.daemon.core.privacy_ledgers import ACCOUNT_KEY, PrivacyLedgers
 from agent.daemon.core.startup_state_loading import mark_restored, raise_boot_epoch
 from agent.drivers.database.store import Store
+from agent.drivers.system.clock import wall_s
 from agent.drivers.training.processes import TrainingResult
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import UsageError
@@ -79,9 +80,21 @@ async def test_only_noisy_counts_leave_with_an_update() -> None:
     one, other = [await ledgers.pay_for_update(job("a"), TRAINED) for _ in range(2)]
     assert [name for name, _ in one.metrics] == ["accuracy", "holdout"]
     assert len({one.counts.correct, other.counts.correct, (600,)}) == 3
-    assert (one.counts.loss, one.counts.actual) == (0, (900,))
+    assert (one.counts.loss, len(one.counts.actual)) == (0, 1)
     enforced = await ledgers.pay_for_update(job("b", 1.0, "shard"), TRAINED)
     assert (enforced.metrics, enforced.counts) == ((), None)
+
+
+@pytest.mark.parametrize("counted", [899, 450, 0])
+async def test_a_held_out_row_that_is_not_counted_shows_in_nothing_exact(counted: int) -> None:
+    counts, told = MetricCounts(counted, 1.0, 0.0, *[(counted, 0, 0)] * 3), set()
+    ledgers = played_ledgers({"d": DatasetPart(Path("/d"))})
+    for name in "abcdefgh":
+        found = await ledgers.pay_for_metrics(job(name), EvaluateReply(METRICS, counts))
+        assert ledgers.ledger("d").accounts[name].evaluations == 1
+        told.add(dict(found.metrics).get("holdout", 0))
+    assert len(told) > 2
+    assert all(abs(one - counted) < 60 for one in told)
 
 
 async def test_jobs_that_ask_at_once_cannot_reserve_the_same_budget(store: Store) -> None:
@@ -112,6 +125,20 @@ async def test_a_restored_site_gives_nothing_until_its_operator_confirms(store: 
         await ledgers.reserve(job("c", 1.0), rows)
         with pytest.raises(OverBudget, match="was under way"):
             await ledgers.reserve(under_way, rows)
+
+
+async def test_a_job_that_arrives_only_after_the_confirmation_is_closed_too(store: Store) -> None:
+    await mark_restored(store, ME, 0.0)
+    await (await started(store)).confirm("d", 1.0)
+    late, signed = job("late", 1.0), {"late": wall_s() - 60}
+    for _ in range(2):
+        ledgers = played_ledgers(DATASETS, store, [late], signed)
+        await ledgers.load()
+        with pytest.raises(OverBudget, match="was under way"):
+            await ledgers.reserve(late, rows)
+        assert not (await ledgers.pay_for_metrics(late, EvaluateReply(METRICS, COUNTS))).metrics
+        await ledgers.reserve(job("new", 1.0), rows)
+        signed.clear()  # pausing and resuming signs it anew
 
 
 async def test_damage_and_a_copy_put_the_ledger_in_doubt(store: Store, tmp_path: Path) -> None:

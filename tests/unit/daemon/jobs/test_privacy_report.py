@@ -11,8 +11,8 @@ from agent.config.settings import DatasetPart
 from agent.daemon.jobs import privacy_report
 from agent.daemon.jobs.privacy_report import ASKED_MAX, AdminPrivacy
 from agent.foundation.errors import Unreachable
-from agent.wire.catalog_documents import NO_PRIVACY
-from tests.unit.daemon.core.test_privacy_ledgers import DATASETS, TRAINED, job, run
+from agent.wire.catalog_documents import NO_PRIVACY, Privacy
+from tests.unit.daemon.core.test_privacy_ledgers import DATASETS, TRAINED, job, run, spent
 from tests.unit.daemon.played_ledgers import played_ledgers
 
 NAMES = ["odd", "silent", *(f"shop-{at}" for at in range(100)), "clinic"]
@@ -79,3 +79,30 @@ async def test_a_budget_that_was_set_later_is_told_not_to_cover_plain_updates(
     text = capsys.readouterr().out
     assert "epsilon 0.00 of 5 spent" in text
     assert "NOT COVERED" in text
+
+
+@pytest.mark.parametrize("unit", ["record", "shard", "site"])
+@pytest.mark.parametrize("delta", [1e-7, 1e-5, 0.01])
+async def test_the_proposed_total_covers_lost_jobs_whatever_their_delta(
+    unit: str, delta: float, capsys: pytest.CaptureFixture[str]
+) -> None:
+    lost = [
+        replace(job(name), privacy=Privacy(epsilon=3.0, delta=delta, unit=unit)) for name in "ab"
+    ]
+    datasets = {"d": DatasetPart(DATASETS["d"].path)}
+    true, restored = played_ledgers(datasets), played_ledgers(datasets, open_jobs=lost)
+    for one in lost:
+        await run(true, one)
+    restored._jobs.barred_because = "restored"
+    (shown,) = AdminPrivacy(None, restored, None).ledgers()
+    assert spent(true) <= shown["spent_max"] < 4 * spent(true)
+    print_ledgers([shown])
+    assert f"at most epsilon {shown['spent_max']:.2f}" in capsys.readouterr().out
+
+
+async def test_a_job_of_which_only_the_last_evaluation_may_be_lost_is_named() -> None:
+    ledgers = played_ledgers(DATASETS, open_jobs=[one := job("a")])
+    for _ in range(one.rounds):
+        await ledgers.pay_for_update(one, TRAINED)
+    ledgers._jobs.barred_because = "restored"
+    assert AdminPrivacy(None, ledgers, None).ledgers()[0]["unknown_jobs"]

@@ -64,15 +64,19 @@ def test_the_metrics_of_two_classes_are_near_those_of_scikit_learn() -> None:
         "auc": metrics.roc_auc_score(labels, odds),
     }  # fmt: skip
     for noise, deviation, error in ((Recording(), 5.0, 0.015), (Random(0), 5.0, 0.04)):
-        sent = {at: noisy_evaluation(one, deviation, noise).counts for at, one in enumerate(sites)}
+        sent = {
+            at: noisy_evaluation(one, 1000, deviation, noise).counts for at, one in enumerate(sites)
+        }
         assert dict(metrics_from(pool.total(sent))) == pytest.approx(true, abs=error)
-    noisy_evaluation(sites[0], 5.0, seen := Recording())
+    noisy_evaluation(sites[0], 1000, 5.0, seen := Recording())
     assert seen.deviations == [5.0] * 16
 
 
 def test_a_perfect_count_shows_no_loss() -> None:
     counts = MetricCounts(30, 0.1, 0.0, (10,) * 3, (10,) * 3, (10,) * 3)
-    assert [*dict(metrics_from(noisy_evaluation(counts, 1.0, Recording()).counts))] == ["accuracy"]
+    assert [*dict(metrics_from(noisy_evaluation(counts, 30, 1.0, Recording()).counts))] == [
+        "accuracy"
+    ]
 
 
 def test_counts_that_one_row_can_change_by_more_than_one_stay_here() -> None:
@@ -112,10 +116,27 @@ def test_statistics_at_epsilon_1_are_near_the_true_ones(visits: tuple[dict, Data
     assert 0 < abs(ward["classes"]["north"] - (table["ward"] == "north").sum()) < 30
 
 
-def test_the_noise_covers_all_that_one_row_changes(visits: tuple[dict, DataSums]) -> None:
-    noisy_sums(visits[1], asked(), 3.0, seen := Recording())
-    # The row is in a bar, a sum, a sum of squares and a class.
-    assert seen.deviations == [6.0] * 21 + [6.0 * 1024] * 2 + [6.0] * 4
+def test_the_noise_covers_all_that_emptying_a_row_changes(tmp_path: Path) -> None:
+    class Summing(Random):
+        def normalvariate(self, mu: float = 0.0, sigma: float = 1.0) -> float:
+            deviations.add(sigma)
+            return mu
+
+    told, deviations = [], set()
+    for age, ward in ((100.0, "north"), (np.nan, "")):
+        table = {"age": np.array([age] + [50.0] * 99), "ward": np.array([ward] + ["south"] * 99)}
+        table["visit"] = np.arange(100)
+        sums = sums_of(LocalData(str(write_csv(tmp_path / "a.csv", table))), (ALL,), asked())
+        told.append(noisy_sums(sums, asked(), 1.0, Summing(0)).columns)
+    (age, ward), (no_age, no_ward) = told
+    moved = (
+        age.missing - no_age.missing,
+        ward.missing - no_ward.missing,
+        ward.classes[0] - no_ward.classes[0],
+    )
+    assert moved == (-1, -1, 1)
+    # The row also leaves its bar, the sum and the sum of squares.
+    assert sorted(deviations) == pytest.approx([6**0.5, 6**0.5 * 1024])
 
 
 def test_numbers_without_a_range_stay_here(visits: tuple[dict, DataSums]) -> None:
