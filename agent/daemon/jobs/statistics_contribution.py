@@ -157,7 +157,10 @@ class StatisticsContribution:
         if isinstance(sums := reading.result(), SumsFailed):
             return Declined(sums.summary[:REASON_CHARS_MAX])
         sums = replace(await self._ledgers.pay_for_statistics(request, sums), label=bound.residency)
-        sites_min = max(bound.privacy.sites_min, SECURE_SITES_MIN * bound.privacy.secure_sum)
+        floor = bound.privacy
+        sites_min = max(
+            floor.sites_min, floor.secure_sum * max(SECURE_SITES_MIN, floor.colluders + 2)
+        )
         own = OwnSums(
             self._site.me, self._site.signer, wanted.request, sums, sites_min, os.urandom(SECRET_BYTES)
         )  # fmt: skip

@@ -175,7 +175,8 @@ async def test_sums_stay_here_if_something_forbids_them_after_the_offer(site, ch
 
 
 @pytest.mark.parametrize(
-    ("floor", "least"), [({"secure_sum": True}, 3), ({"secure_sum": True, "sites_min": 5}, 5), ({"sites_min": 2}, 2)]
+    ("floor", "least"),
+    [({"secure_sum": True}, 3), ({"secure_sum": True, "sites_min": 5}, 5), ({"sites_min": 2}, 2), ({"secure_sum": True, "colluders": 4}, 6)],
 )  # fmt: skip
 async def test_a_floor_keeps_the_numbers_out_of_smaller_sums(
     site: PlayedSite, floor, least
