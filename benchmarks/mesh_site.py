@@ -24,7 +24,7 @@ with memory_tuning.importing():
     from agent.daemon.core.state_machine_driver import Driver
     from agent.daemon.models import feature as models
     from agent.daemon.models.serving_supervisor import GatewayProcess
-    from agent.foundation.ids import Digest, SiteId
+    from agent.foundation.ids import SiteId
     from agent.site.site_events_and_effects import Discovered, DrainRequested
     from agent.wire.membership_records import Endpoint
 
@@ -55,7 +55,7 @@ class NoChildren(GatewayProcess):
     async def stop(self) -> None:
         pass
 
-    def label(self, digest: Digest, residency: tuple[str, ...]) -> None:
+    def label(self, _: object) -> None:
         pass
 
     def view_changed(self, _: SiteId | None) -> None:

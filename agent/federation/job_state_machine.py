@@ -262,7 +262,7 @@ class JobMachine:
         if update is not None and isinstance(self.participant, Participant):
             self.participant.restore(update)
         # Other sites may still fetch these; labels are not stored.
-        blobs = [*(one.contributions for one in restored.rounds), *self.participant.kept]
+        blobs = [one.contributions for one in restored.rounds]
         if value is not None:
             blobs += sorted(value.named)
         self._outbox.emit(*(Label(blob, self.job.residency) for blob in blobs))
@@ -898,6 +898,8 @@ class JobMachine:
                 self._blob_pins.keep(call, sender, message)
             case mesh_calls.Watch():
                 reply = self._watched(call, message, now)
+            case mesh_calls.LetFetch():
+                reply = self._let_fetch(sender, message)
             case mesh_calls.SumRange():
                 self.range_worker.called(call, sender, message, now)
             case MaskWanted() | SignatureWanted() | SharesWanted():
@@ -925,6 +927,13 @@ class JobMachine:
             if isinstance(reply, mesh_calls.Accepted):
                 self._look(now, self.register.round_trip_s + READ_PAUSE_S)
         return reply
+
+    def _let_fetch(self, sender: SiteId, message: mesh_calls.LetFetch) -> mesh_calls.Reply:
+        if self.value is None or self.value.aggregator != sender:
+            return mesh_calls.Declined("not the aggregator, as far as is known here")
+        if isinstance(self.participant, Participant):
+            self.participant.let_fetch(message.sites)
+        return mesh_calls.Done()
 
     def _told_of_end(self, sender: SiteId, now: float) -> mesh_calls.Reply:
         if self.is_over:

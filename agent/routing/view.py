@@ -34,6 +34,8 @@ class View:
         self._labels: defaultdict[int, dict[Digest, str]] = defaultdict(dict)
         """By the digest's last byte, as one large dict takes milliseconds to grow. The names are joined by commas: the garbage
         collector skips a dict that holds only bytes and strings."""
+        self._readers: dict[Digest, tuple[SiteId, ...]] = {}
+        """Of the blobs that are updates."""
         self.apply(first)
 
     def __len__(self) -> int:
@@ -59,6 +61,7 @@ class View:
         self._apply_sites(change.sites, change.sites_gone)
         for digest in change.blobs_gone:
             self._labels[digest[-1]].pop(digest, None)
+            self._readers.pop(digest, None)
         for label in change.blobs:
             self.set_label(label)
 
@@ -110,6 +113,14 @@ class View:
             return None
         return tuple(joined.split(",")) if joined else ()
 
+    def is_reader(self, digest: Digest, site: SiteId) -> bool:
+        """Whether ``site`` may fetch a blob that its label allows there; an update goes only to sites that aggregate."""
+        return site in self._readers.get(digest, (site,))
+
     def set_label(self, label: BlobLabel) -> None:
         """Let members fetch a blob."""
         self._labels[label.manifest[-1]][label.manifest] = sys.intern(",".join(label.residency))
+        if label.readers is None:
+            self._readers.pop(label.manifest, None)
+        else:
+            self._readers[label.manifest] = label.readers

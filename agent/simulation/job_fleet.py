@@ -601,8 +601,8 @@ class Fleet:
                 self._effects.read(site, digest)
             case job_events.StoreBytes(digest, _):
                 self.feed(site, job_events.BlobStored(digest))
-            case job_events.Label(digest, _):
-                site.labels.add(digest)
+            case job_events.Label(digest, residency):
+                site.labels.give(digest, residency, effect.readers)
             case job_events.ForgetBlob(digest):
                 self._remove(site, digest)
             case job_events.Train():
@@ -630,7 +630,7 @@ class Fleet:
         if digest in site.forgotten:
             site.forgotten.discard(digest)
             site.blobs.discard(digest)
-            site.labels.discard(digest)
+            site.labels.pop(digest, None)
 
     # --- calls -----------------------------------------------------------------------------------
     def _ask(self, site: JobSite, effect: job_events.Ask) -> None:

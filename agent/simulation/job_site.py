@@ -12,6 +12,7 @@ from agent.foundation.database_write_requests import Delete
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.site.jobs import SiteJobs
+from agent.site.models.blob_labels import BlobLabels
 from agent.wire.mesh_calls import Declined
 
 JOB = JobId("simulated-00000001")
@@ -36,7 +37,7 @@ class JobSite:
     secrets: set[tuple[JobId, int, bytes]] = field(default_factory=set)
     """Job, round and key of the vectors that it keeps for secure sums."""
     barred_because: str = ""
-    labels: set[Digest] = field(default_factory=set)
+    labels: BlobLabels = field(default_factory=BlobLabels)
     forgotten: set[Digest] = field(default_factory=set)
     """Blobs that machines no longer see as held, though their removal waits for the disk, as in the real site."""
     view: set[int] = field(default_factory=set)

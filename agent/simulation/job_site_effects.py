@@ -101,6 +101,10 @@ class SimulatedContext:
         """Virtual time."""
         return now + self._site.wall_offset_s
 
+    def names_its_helpers(self, aggregator: SiteId) -> bool:  # noqa: ARG002 - the protocol's shape
+        """Always true: all simulated sites run this release."""
+        return True
+
     def may_hold(self, job: Job, site: SiteId) -> bool:  # noqa: ARG002 - the protocol's shape
         """Always true: the simulation has no residency labels."""
         return True
@@ -163,7 +167,7 @@ class SimulatedEffects:
             has_source = any(
                 other.is_up
                 and digest in other.blobs
-                and digest in other.labels
+                and other.labels.allows(digest, site.id)
                 and self._fleet.network.is_connected(site.index, other.index)
                 and not self._fleet.network.paused_until(other.index)
                 for other in (self._fleet.sites[self._fleet.index[source]] for source in sources)

@@ -137,7 +137,7 @@ class ViewChanges:
             yield (
                 _entry("blobs_gone", digest)
                 if label is None
-                else _entry("blobs", BlobLabel(digest, label))
+                else _entry("blobs", BlobLabel(digest, label, site.labels.readers(digest)))
             )
         yield from gone
 
@@ -203,7 +203,7 @@ def _cost(element: object) -> int:
         case KnownModel():
             return 10 + len(element.residency)
         case BlobLabel():
-            return 3 + len(element.residency)
+            return 3 + len(element.residency) + len(element.readers or ())
         case Policy():
             return 50
         case _:

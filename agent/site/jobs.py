@@ -226,13 +226,20 @@ class SiteJobContext:
 
         False for unknown sites.
         """
-        member = self._swim.members().get(site) if job.is_protected else None
-        if member is not None and not member.record.features & Feature.PRIVACY:
+        if job.is_protected and self._is_older(site):
             return False
         identity = self._identity_of(site)
         return identity is not None and is_within(
             identity.claims.jurisdiction, job.residency, self._identities.groups
         )
+
+    def names_its_helpers(self, aggregator: SiteId) -> bool:
+        """See ``JobContext``."""
+        return not self._is_older(aggregator)
+
+    def _is_older(self, site: SiteId) -> bool:
+        member = self._swim.members().get(site)
+        return member is not None and not member.record.features & Feature.PRIVACY
 
     def region(self, site: SiteId) -> str:
         """The region in the certificate of ``site``; empty if the site is unknown."""

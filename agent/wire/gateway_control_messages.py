@@ -135,12 +135,18 @@ class RemoteSite:
         return None if found is None or found.is_refused else found
 
 
+READERS_MAX = 128
+"""Of one update: a helper for each range, as many replacements, and the aggregators. The earliest are dropped."""
+
+
 @dataclass(frozen=True, slots=True)
 class BlobLabel:
     """A blob that members may fetch here, and the jurisdictions it may go to (empty = any)."""
 
     manifest: BlobDigest
     residency: Jurisdictions
+    readers: Annotated[tuple[Site, ...], AtMost(READERS_MAX)] | None = None
+    """For an update: the only sites that may fetch it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -176,7 +176,7 @@ class Feature(IntFlag):
     SETTINGS = 64
     """It takes settings from the catalog."""
     PRIVACY = 128
-    """It reads a ``ProtectedJob``."""
+    """It reads a ``ProtectedJob``, and sends ``LetFetch`` when it aggregates."""
 
 
 @dataclass(frozen=True, slots=True)

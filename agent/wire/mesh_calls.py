@@ -465,6 +465,14 @@ class Summand:
 
 
 @dataclass(frozen=True, slots=True)
+class LetFetch:
+    """The aggregator names sites that average a part of the round, and may therefore fetch the receiver's update."""
+
+    job: JobName
+    sites: Annotated[tuple[Site, ...], AtMost(RANGES_MAX)]
+
+
+@dataclass(frozen=True, slots=True)
 class SumRange:
     """Asks the receiver to fetch one part of all updates of a round and compute their mean.
 
@@ -730,7 +738,7 @@ Call = (
     SyncRequest | Push | Prepare | Accept | Read | Notice | Offer | Withdraw | Keep | Watch | Have
     | IssuerKeyWanted | Testify | ReceiptWanted | SumRange | InventoriesWanted
     | DialBack | TakeOver | ModelReasonWanted | CohortWanted | SiteAsked
-    | Volunteer | Nominate | StandingWanted | StatisticsWanted | MaskedSumsWanted | SumCall
+    | LetFetch | Volunteer | Nominate | StandingWanted | StatisticsWanted | MaskedSumsWanted | SumCall
 )  # fmt: skip
 Reply = (
     SyncReply
@@ -787,6 +795,7 @@ CALLS = Tagged(
         38: Volunteer,
         47: StatisticsWanted,
         48: MaskedSumsWanted,
+        49: LetFetch,
         50: MaskWanted,
         51: SignatureWanted,
         52: SharesWanted,

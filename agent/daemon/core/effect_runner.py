@@ -82,7 +82,7 @@ class Serving(Protocol):
     def model(self, effect: LoadModel | UnloadModel) -> None:
         """Load or unload a model version."""
 
-    def label(self, digest: Digest, residency: tuple[str, ...]) -> None:
+    def label(self, effect: job.Label) -> None:
         """Send the residency label of one blob at once."""
 
     def view_changed(self, member: SiteId | None) -> None:
@@ -201,9 +201,9 @@ class EffectRunner:
             case LoadModel() | UnloadModel():
                 if self.inference is not None:
                     self.inference.model(effect)
-            case job.Label(digest, residency):  # the gateway may then serve the blob to other sites
+            case job.Label():  # the gateway may then serve the blob to other sites
                 if self.inference is not None:
-                    self.inference.label(digest, residency)
+                    self.inference.label(effect)
             case GatewayChanged(member):
                 for changed in tuple(self._model_watchers):
                     changed()

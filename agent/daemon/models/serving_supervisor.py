@@ -18,6 +18,7 @@ from agent.daemon.models.worker_plan import WorkerPlan
 from agent.daemon.models.workers import Workers
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.federation.state.events import Label
 from agent.foundation.errors import AtollError, Busy
 from agent.foundation.ids import Digest, SiteId
 from agent.membership.events import Doubted
@@ -258,10 +259,13 @@ class GatewayProcess:
             status, error = status_of(fault), str(fault)
         self._post(gateway_control_messages.RepositoryAnswered(message.call, status, error[:1000]))
 
-    def label(self, digest: Digest, residency: tuple[str, ...]) -> None:
+    def label(self, effect: Label) -> None:
         """Send the residency label of one blob at once, as other sites may request the blob next."""
-        self._post(gateway_control_messages.BlobLabel(digest, residency))
-        self.view.changes.blob_changed(digest)  # it may have changed while this waited for the disk
+        self._post(
+            gateway_control_messages.BlobLabel(effect.digest, effect.residency, effect.readers)
+        )
+        # It may have changed while this waited for the disk.
+        self.view.changes.blob_changed(effect.digest)
 
     def view_changed(self, member: SiteId | None) -> None:
         """Send a change of the gateway's view soon."""

@@ -128,6 +128,8 @@ class Participant:
         self._seats: deque[int] = deque(maxlen=SEATS_KEPT)
         """The last rounds to which this site was invited."""
         self._release_at = NEVER
+        self._given: tuple[Digest, int] | None = None
+        """The update that was last labelled for an aggregator, and that one's epoch."""
 
     @property
     def activity(self) -> str:
@@ -161,7 +163,18 @@ class Participant:
     def restore(self, update: Update) -> None:
         """Take the open update from this site's database at start."""
         self.update = update
+        self._label(update.blobs, ())  # labels are not stored
+        if self._job.staleness_max:
+            self._label((update.base,), None)
         self._review()
+
+    def let_fetch(self, sites: tuple[SiteId, ...]) -> None:
+        """Give the open update to these sites too, which help the aggregator."""
+        if self.update is not None:
+            self._label(self.update.parts or self.update.blobs, sites)
+
+    def _label(self, blobs: tuple[Digest, ...], readers: tuple[SiteId, ...] | None) -> None:
+        self._outbox.emit(*(Label(one, self._job.residency, readers=readers) for one in blobs))
 
     def end(self, value: JobValue | None) -> None:
         """The job is over: nothing more is trained or offered.
@@ -315,8 +328,8 @@ class Participant:
             elif old is not None and old.digest != update.digest:
                 self._outbox.emit(*(ForgetBlob(blob) for blob in self._blobs_of(old)))
             self._persist(update, "open")
-            self.update = update
-            self._outbox.emit(*(Label(blob, self._job.residency) for blob in update.blobs))
+            self.update, self._given = update, None
+            self._label(update.blobs, ())
             self._outbox.emit(Progressed())
         if value is not None:
             self.follow(value, now)
@@ -441,6 +454,12 @@ class Participant:
         return min(self._again_at, self._release_at, self._update_offer.wake_at())
 
     def _offer(self, update: Update, value: JobValue, now: float) -> None:
+        if self._given != (update.digest, value.epoch):
+            self._given = (update.digest, value.epoch)
+            self._label(update.blobs, (value.aggregator,))
+            if update.parts and not self._context.names_its_helpers(value.aggregator):
+                # Only the aggregator and its helpers ever learn the digests of parts.
+                self._label(update.parts, None)
         offer = Offer(
             self._job.id, value.epoch, update.round, update.base, update.digest, update.samples,
             update.metrics, parts=update.parts, counts=update.counts, data=update.data,

@@ -26,6 +26,7 @@ from math import isqrt
 from typing import Literal
 
 from agent.federation.rounds.aggregator_watch import ENDED_HERE
+from agent.federation.rounds.helper_introductions import HelperIntroductions
 from agent.federation.rounds.update_weighting import CountedUpdate
 from agent.federation.state.effect_queue import SOURCES_MAX, JobEnv
 from agent.federation.state.events import (
@@ -125,6 +126,7 @@ class RangeWorker:
             self._works.append(work)
             self._begin(work, sender, now)
         elif work.result is not None:
+            self._give(work, work.result)
             then(RangeSummed(work.result), now)
         else:
             # A site that asks again has given up its earlier call; at most two aggregators ask at a time.
@@ -161,7 +163,9 @@ class RangeWorker:
             digest, sites = work.to_fetch.popleft()
             work.under_way.add(digest)
             self._unwanted.pop(digest, None)
-            self._outbox.emit(Label(digest, self._job.residency), FetchBlob(digest, sites))
+            self._outbox.emit(
+                Label(digest, self._job.residency, readers=()), FetchBlob(digest, sites)
+            )
         if work.to_fetch or work.under_way:
             return
         if work.missing:
@@ -213,11 +217,17 @@ class RangeWorker:
         if work is None:
             return False
         work.token, work.result = -1, digest
-        # The mean of a single update is that update, which has its label.
-        if digest not in work.inputs:
-            self._outbox.emit(Label(digest, self._job.residency))
+        self._give(work, digest)
         self._answer(work, RangeSummed(digest), now)
         return True
+
+    def _give(self, work: _Work, result: Digest) -> None:
+        """Let the aggregator alone fetch a result, which may be the mean of few updates."""
+        assert self._value is not None, "only the aggregator's calls are taken"
+        # The mean of a single update is that update, which has its label.
+        if result not in work.inputs:
+            readers = (self._value.aggregator,)
+            self._outbox.emit(Label(result, self._job.residency, readers=readers))
 
     def work_failed(
         self, token: int, reason: str, culprits: tuple[Digest, ...], now: float
@@ -326,7 +336,8 @@ class RangeCoordinator:
 
         ``ended`` is called once for each ``begin`` that is not stopped.
         """
-        self._borrow = borrow
+        self._borrow, self._env = borrow, env
+        self._introductions = HelperIntroductions(env)
         self._job, self._me, self._outbox, self._context = env
         self._range_worker, self._ended = range_worker, ended
         self._ranges: list[_Range] = []
@@ -351,6 +362,7 @@ class RangeCoordinator:
         if parts:
             order = (*(() if is_alone else self._helpers(counted, round_)), self._me)
             self._ranges = [_Range(part, counted, order) for part in range(parts)]
+            self._introductions.tell(counted, order[:parts])  # one call for all ranges
         else:
             groups, alive = groups_of(counted), self._context.alive()
             for group in groups:
@@ -374,6 +386,7 @@ class RangeCoordinator:
         """Drop all ranges."""
         self._number += 1
         self._ranges, self._wanted = [], None
+        self._introductions = HelperIntroductions(self._env)
 
     @property
     def waiting_for(self) -> str:
@@ -403,19 +416,27 @@ class RangeCoordinator:
 
     def _ask(self, one: _Range, site: SiteId, now: float) -> None:
         assert self._wanted is not None, "begun"
-        one.site, one.state, one.asked_at = site, "asked", now
+        one.site, one.state = site, "asked"
         wanted = replace(self._wanted, part=one.part or 0, summands=one.summands)
         number, asks = self._number, (one.asks, one.joins)
 
+        def is_current() -> bool:
+            return number == self._number and asks == (one.asks, one.joins) and one.state == "asked"
+
         def answered(reply: Reply | None, at: float) -> None:
-            is_current = number == self._number and asks == (one.asks, one.joins)
-            if is_current and one.state == "asked":
+            if is_current():
                 self._answered(one, site, reply, at)
+
+        def call(at: float) -> None:
+            if is_current():
+                one.asked_at = at
+                self._outbox.ask(site, wanted, SUM_TIMEOUT_S, answered)
 
         if site == self._me:
             self._range_worker.sum(self._me, wanted, answered, now)
         else:
-            self._outbox.ask(site, wanted, SUM_TIMEOUT_S, answered)
+            self._introductions.tell(one.counted, (site,))
+            self._introductions.when_told(one.counted, call, now)
 
     def _answered(self, one: _Range, site: SiteId, reply: Reply | None, now: float) -> None:
         match reply:

@@ -132,7 +132,10 @@ class BlobPins:
                 SendReply(call, Declined("other sites have asked to keep too many blobs meanwhile"))
             )
             return
-        self._outbox.emit(*(Label(blob, self._job.residency) for blob in blobs))
+        # Any member may ask, and must not open up an update that way. Blobs that were fetched are open already.
+        self._outbox.emit(*(
+            Label(blob, self._job.residency, readers=() if blob in self._guests else None) for blob in blobs
+        ))  # fmt: skip
         self._outbox.emit(SendReply(call, Done()))
 
     def blob_arrived(self, digest: Digest, _now: float) -> None:
@@ -174,8 +177,9 @@ class BlobPins:
         """The register holds ``value``: forget parameters older than those of the previous round."""
         if value.parameters is not None and self._parameters.get(value.parameters) != self._step:
             self._step += 1
-        for blob in value.blobs:
-            self._guests.pop(blob, None)  # the site that requested it has become the aggregator
+        for blob in sorted(value.blobs & self._guests.keys()):
+            del self._guests[blob]  # the site that requested it has become the aggregator
+            self._outbox.emit(Label(blob, self._job.residency))
         if value.sum is not None:  # a successor fetches them from the committee
             self._outbox.emit(*(Label(blob, self._job.residency) for blob in value.sum.blobs))
         for made in (value.parameters, value.carried):
@@ -211,7 +215,7 @@ class BlobPins:
         """Keep a blob of an update that is to be counted until the round is over here."""
         self._borrowed[update] = None
         self._returned.pop(update, None)
-        self._outbox.emit(Label(update, self._job.residency))
+        self._outbox.emit(Label(update, self._job.residency, readers=()))
 
     def made(self, digest: Digest) -> None:
         """Keep parameters or a model that this site has made; a commit may name them."""

@@ -75,6 +75,10 @@ class JobContext(Signer, Protocol):
         """Whether the job's residency label lets its parameters and updates go to ``site``."""
         ...
 
+    def names_its_helpers(self, aggregator: SiteId) -> bool:
+        """Whether the site's release sends ``LetFetch``."""
+        ...
+
     def region(self, site: SiteId) -> str:
         """The region in the certificate of ``site``; empty if the site is not known."""
         ...

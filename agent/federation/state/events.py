@@ -354,6 +354,9 @@ class Label:
     is_own: bool = False
     """True if the blob was made here without input from other sites. Two jobs may make the same bytes from one seed,
     and each may then label them."""
+    readers: tuple[SiteId, ...] | None = None
+    """For a site's update: only these, and the readers of its earlier labels, may fetch it. A blob that any label without
+    readers names is no secret, such as an update that has become the job's parameters."""
 
 
 @dataclass(frozen=True, slots=True)

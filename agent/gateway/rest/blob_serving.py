@@ -1,7 +1,7 @@
 """Serves blobs to other sites, as manifests and chunks, within their residency labels.
 
 Only blobs that the view lists are served, and only to sites whose certificate places them in a jurisdiction that the
-blob's label allows. A blob that is still being fetched is served as far as it is complete. An audit entry is on disk
+blob's label allows; an update only to its readers. A blob that is still being fetched is served as far as it is complete. An audit entry is on disk
 before a site gets the first part of a blob, and again before it resumes after ``READER_S``.
 """
 
@@ -152,9 +152,12 @@ class BlobEndpoints:
         label = self._state.view.label(digest) if self._state.has_view else None
         if label is None:
             raise NotFound(f"no blob {short(digest)} here")
-        if not is_within(identity.claims.jurisdiction, label, self._state.view.groups):
-            name, place = identity.claims.name, identity.claims.jurisdiction
+        name, place, why = identity.claims.name, identity.claims.jurisdiction, ""
+        if not is_within(place, label, self._state.view.groups):
             why = f"it may be held in {', '.join(label)}, the site is in {place}"
+        elif not self._state.view.is_reader(digest, identity.site):
+            why = "it is an update, and the site does not aggregate it"
+        if why:
             self._state.refusals.note(f"blob {short(digest)}", f"site {name}", why)
             raise Refused(f"blob {short(digest)} must not go to {name}", why=why)
         relay = request.get(RELAY)

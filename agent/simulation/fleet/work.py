@@ -106,7 +106,7 @@ class Work:
     def _offer(self, digest: Digest, source: Process, exchange: Exchange) -> None:
         fetch = self._fetches.get((source, digest))
         has_chunks = digest in source.host.blobs or (fetch is not None and fetch.is_found)
-        is_offered = has_chunks and digest in source.site.labels
+        is_offered = has_chunks and source.site.labels.allows(digest, exchange.caller.host.id)
         self._calls.answer(exchange, source if is_offered else None, 0)
 
     def _offered(self, one: _Fetch, source: object) -> None:

@@ -338,8 +338,8 @@ class SiteBlobs:
         self.search.stored(digest)
         self.damaged_here.discard(digest)
         self._label_models({digest})
-        if (residency := self.labels.get(digest)) is not None:
-            self._emit(job.Label(digest, residency))
+        if digest in self.labels:
+            self._tell_label(digest)
         for effect in self.site_models.advance(now):
             self._emit(effect)
         self._emit(GatewayChanged())
@@ -365,10 +365,12 @@ class SiteBlobs:
             self.search.find(digest, self.leads.of_blob(digest, label), BLOB_BYTES_MAX)
 
     def withdraw(self, digest: Digest) -> tuple[str, ...] | None:
-        """Stop offering a blob to others; returns its residency label, if it had one."""
+        """Stop offering a blob to others; returns its residency label, if it had one and is no update."""
         self.held.discard(digest)
         self.damaged_here.discard(digest)
-        return self.labels.pop(digest, None)
+        is_update = self.labels.readers(digest) is not None
+        label = self.labels.pop(digest, None)
+        return None if is_update else label
 
     def label(self, effect: job.Label) -> None:
         """Set a blob's residency label as a job asks.
@@ -380,8 +382,11 @@ class SiteBlobs:
         residency = wanted if known is None else known
         if known is not None and effect.is_own:
             residency = _either(known, wanted)
-        self.labels[effect.digest] = residency
-        self._emit(job.Label(effect.digest, residency))  # before the job offers it to others
+        self.labels.give(effect.digest, residency, effect.readers)
+        self._tell_label(effect.digest)  # before the job offers it to others
+
+    def _tell_label(self, digest: Digest) -> None:
+        self._emit(job.Label(digest, self.labels[digest], readers=self.labels.readers(digest)))
 
     def offer(self, digests: Collection[Digest]) -> None:
         """Let any member fetch these blobs."""

@@ -83,6 +83,7 @@ class Around:
         self.aggregates = self.runs = True
         self.is_undecided = self.lacks_packages = False
         self.outlaws: set[SiteId] = set()
+        self.older: set[SiteId] = set()
         self.uncallable: set[SiteId] = set()
         self.gone: set[SiteId] = set()
         self.away = False
@@ -125,6 +126,9 @@ class Around:
 
     def unix_s(self, now: float) -> float:
         return now
+
+    def names_its_helpers(self, aggregator: SiteId) -> bool:
+        return aggregator not in self.older
 
     def may_hold(self, job: Job, site: SiteId) -> bool:  # noqa: ARG002
         return site not in self.outlaws

@@ -25,6 +25,7 @@ from agent.site.site_events_and_effects import (
     WallClock,
 )
 from agent.site.transfer_hours import TransferHours
+from agent.training.privacy_floor import PrivacyFloor
 from agent.wire.catalog_documents import Privacy, Region
 from agent.wire.membership_records import Closed
 from agent.wire.mesh_calls import Buried, Read
@@ -174,7 +175,7 @@ def test_an_update_may_be_fetched_before_it_is_offered() -> None:
     assert not [effect for effect in effects if isinstance(effect, job.Label)]
     trained = job.Trained(1, Digest(b"p" * 32), update, 7, ())
     effects = one.site.step(JobEventReceived(machine.job.id, trained), world.now)
-    assert job.Label(update, ()) in effects
+    assert job.Label(update, (), readers=(one.site.me,)) in effects
 
 
 def test_a_blob_that_a_job_needs_is_not_removed_for_another() -> None:
@@ -249,3 +250,29 @@ def test_a_hub_is_not_cut_off_because_its_pings_miss_a_hidden_site(closed, monke
     monkeypatch.setattr(hub.site.swim, "members", lambda: {member.site: member})
     monkeypatch.setattr(hub.site.reachability, "current_call", lambda _: None)
     assert hub.site._job_context.is_callable(member.site) == bool(closed)
+
+
+SECURE = Privacy(secure_sum=True)
+REGIONS = (Region("north", ()),)
+
+
+@pytest.mark.parametrize(
+    ("floor", "keys", "needed"),
+    [
+        (PrivacyFloor(), {}, ""),
+        (PrivacyFloor(secure_sum=True), {"privacy": Privacy(epsilon=1.0)}, "[privacy] secure_sum = true"),
+        (PrivacyFloor(epsilon_total=5.0), {"privacy": SECURE}, "[privacy] epsilon"),
+        (PrivacyFloor(True, 5), {"sites_min": 4}, "[privacy] secure_sum = true and sites_min = 5"),
+        (PrivacyFloor(True, 5), {"sites_min": 5, "privacy": SECURE}, ""),
+        (PrivacyFloor(True, 5), {"sites_min": 5, "privacy": SECURE, "regions": REGIONS}, "region_sites_min = 5"),
+        (PrivacyFloor(True, 5), {"region_sites_min": 5, "privacy": SECURE, "regions": REGIONS}, ""),
+        (PrivacyFloor(sites_min=5), {"region_sites_min": 5, "regions": REGIONS}, "sites_min = 5"),
+    ],
+)  # fmt: skip
+def test_a_job_below_the_floor_of_a_data_set_gets_no_data_and_is_told_the_keys(
+    floor: PrivacyFloor, keys: dict[str, object], needed: str
+) -> None:
+    one = World().add(dataset_floors={"d": floor})
+    wanted = replace(a_job("j-1", one.site.me), **keys)
+    assert one.site.site_jobs.refusal(wanted).rpartition("only to jobs with ")[2] == needed
+    assert ("data" in one.site.permissions(wanted)) == (not needed)

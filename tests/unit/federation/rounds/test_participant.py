@@ -11,6 +11,7 @@ from agent.federation.rounds.update_submission import RETRY_AFTER_MAX_S, OfferLi
 from agent.federation.state.effect_queue import JobEnv
 from agent.federation.state.events import (
     AttemptEnded,
+    CarryRemainder,
     FetchBlob,
     ForgetBlob,
     JobEffect,
@@ -425,3 +426,43 @@ def test_the_columns_of_an_update_are_stored_and_offered_after_a_restart() -> No
     again.participant.follow(value(aggregator=ANNA), 2.0)
     (offer,) = asked(again.outbox.take(), Offer)
     assert offer.message.data == report
+
+
+def readers(effects: list[JobEffect]) -> list[tuple[object, object]]:
+    return [(one.digest, one.readers) for one in of(effects, Label)]
+
+
+def test_an_update_is_given_to_each_aggregator_before_it_is_offered_and_to_no_other_site() -> None:
+    bench = Bench()
+    bench.participant.follow(value(), 0.0)
+    bench.outbox.take()
+    effects = bench.trained()
+    assert readers(effects) == [(digest("u1"), ()), (digest("u1"), (ANNA,))]
+    (offer,) = asked(effects[-1:], Offer)
+    bench.outbox.replied(offer.call, OfferReply("collected"), 1.0)
+    bench.participant.follow(value(epoch=2, aggregator=BERT), 2.0)
+    assert readers(bench.outbox.take()) == [(digest("u1"), (BERT,))]
+    again = Bench(staleness_max=1)
+    again.participant.restore(bench.participant.update)
+    assert readers(again.outbox.take()) == [(digest("u1"), ()), (digest("p0"), None)]
+
+
+def test_parts_are_open_to_those_who_know_them_if_the_aggregator_cannot_name_its_helpers() -> None:
+    for is_older in (False, True):
+        bench, parts = Bench(ranges=2), (digest("a"), digest("b"))
+        bench.around.older = {ANNA} if is_older else set()
+        bench.around.held.update((digest("u1"), *parts))
+        bench.participant.follow(value(), 0.0)
+        bench.outbox.take()
+        bench.participant.trained(Trained(1, digest("p0"), digest("u1"), 7, (), parts), 1.0)
+        opened = [blob for blob, sites in readers(bench.outbox.take()) if sites is None]
+        assert opened == list(parts) * is_older
+
+
+def test_what_rounding_has_left_over_is_carried_only_if_the_update_was_counted() -> None:
+    for counted in ((), (Contribution(ME, digest("u1"), 7),)):
+        bench = Bench(update_bits=8)
+        bench.participant.follow(value(), 0.0)
+        assert not of(bench.trained(), CarryRemainder)
+        bench.settled(contributions(1, None, *counted)[2])
+        assert [one.round for one in of(bench.outbox.take(), CarryRemainder)] == [1] * len(counted)

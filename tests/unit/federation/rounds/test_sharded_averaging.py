@@ -14,13 +14,22 @@ from agent.federation.rounds.sharded_averaging import (
 from agent.federation.rounds.update_collection import Cohort
 from agent.federation.rounds.update_weighting import CountedUpdate
 from agent.federation.state.blob_pins import BlobPins
-from agent.federation.state.effect_queue import JobEnv
-from agent.federation.state.events import AggregateRange, Ask, FetchBlob, ForgetBlob, Label
+from agent.federation.state.effect_queue import JobEnv, Outbox
+from agent.federation.state.events import (
+    AggregateRange,
+    Ask,
+    FetchBlob,
+    ForgetBlob,
+    JobEffect,
+    Label,
+)
 from agent.federation.state.job_register_transitions import blob_digest
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.wire.mesh_calls import (
     Declined,
+    Done,
+    LetFetch,
     Offer,
     RangeNotSummed,
     RangeSummed,
@@ -220,6 +229,14 @@ def test_an_aggregator_that_asks_for_ever_new_ranges_fills_no_memory() -> None:
 
 
 # --- the aggregator ------------------------------------------------------------------------------
+def after_introductions(outbox: Outbox, now: float) -> list[JobEffect]:
+    """The effects so far, and those that follow when every site has answered ``LetFetch``."""
+    effects = outbox.take()
+    for ask in asked(effects, LetFetch):
+        outbox.replied(ask.call, Done(), now)
+    return effects + outbox.take()
+
+
 class Aggregator:
     """Has the mean of three sites' updates made."""
 
@@ -229,6 +246,7 @@ class Aggregator:
         wanted_job = job(ranges=PARTS)
         self.range_worker = RangeWorker(JobEnv(wanted_job, ME, self.outbox, self.around))
         self.range_worker.moved(value(aggregator=ME, round=1), 0.0)
+        self.now = 0.0
         self.borrowed: list[Digest] = []
         self.ended: list[RangesEnded] = []
         self.sharing = RangeCoordinator(
@@ -249,7 +267,7 @@ class Aggregator:
 
     def asks(self) -> dict[int, SiteId]:
         self.calls: dict[int, Ask] = {}
-        for ask in asked(self.outbox.take(), SumRange):
+        for ask in asked(after_introductions(self.outbox, self.now), SumRange):
             assert isinstance(ask.message, SumRange)
             self.calls[ask.message.part] = ask
         return {part: ask.site for part, ask in self.calls.items()}
@@ -260,6 +278,7 @@ class Aggregator:
         return [one for one in found if isinstance(one, SumRange)]
 
     def answer(self, part: int, reply: Reply | None, now: float = 1.0) -> None:
+        self.now = now
         self.outbox.replied(self.calls[part].call, reply, now)
 
     def arrive(self, blob: Digest) -> None:
@@ -295,6 +314,36 @@ def test_each_range_is_made_by_another_site_and_all_come_here() -> None:
     bench.around.held.add(digest("r2"))
     bench.range_worker.work_done(work.token, digest("r2"), 1.0)
     assert bench.ended == [RangesEnded((digest("r0"), digest("r1"), digest("r2")))]
+
+
+def test_a_helper_is_asked_only_when_the_sites_know_that_it_may_fetch_their_updates() -> None:
+    bench = Aggregator()
+    bench.around.living[CARL] = 1.0
+    bench.counted.append(CountedUpdate(offer("carl"), CARL))
+    bench.sharing.begin(2, 1, digest("p0"), bench.counted, 0.0)
+    effects, helpers = bench.outbox.take(), {ANNA, BERT, CARL}
+    told = asked(effects, LetFetch)
+    assert [{one.site, *one.message.sites} for one in told] == [helpers] * 3, "one call for each"
+    own = {one.digest: set(one.readers) for one in of(effects, Label)}
+    assert own == dict.fromkeys(parts_of("me"), helpers)
+    for ask, reply in zip(told, (Done(), None, Declined("no")), strict=True):
+        assert not asked([*effects, *bench.outbox.take()], SumRange)
+        bench.outbox.replied(ask.call, reply, 1.0)
+    assert {one.site for one in asked(bench.outbox.take(), SumRange)} == helpers
+    bench.sharing.begin(2, 1, digest("p0"), bench.counted, 2.0)
+    bench.sharing.stop()
+    assert not asked(after_introductions(bench.outbox, 3.0), SumRange)
+
+
+def test_a_helper_passes_no_update_on_and_gives_its_range_to_the_aggregator_alone() -> None:
+    site = Site()
+    site.range_worker.sum(CARL, wanted(0), lambda *_: None, 0.0)
+    assert [one.readers for one in of(site.outbox.take(), Label)] == [(), ()]
+    site.serve(parts_of("anna")[0], parts_of("bert")[0])
+    site.range_worker.work_done(site.work().token, digest("range"), 2.0)
+    site.range_worker.moved(value(epoch=2, aggregator=BERT), 3.0)
+    site.range_worker.sum(BERT, wanted(0, epoch=2), lambda *_: None, 3.0)
+    assert [one.readers for one in of(site.outbox.take(), Label)] == [(CARL,), (BERT,)]
 
 
 def test_other_sites_begin_in_the_next_round() -> None:

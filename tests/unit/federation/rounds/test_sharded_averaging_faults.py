@@ -9,6 +9,7 @@ from test_sharded_averaging import (
     Aggregator,
     Round,
     Site,
+    after_introductions,
     offer,
     parts_of,
     wanted,
@@ -84,7 +85,7 @@ def round_of_three(
 
     def pump() -> None:
         nonlocal n
-        while effects := bench.outbox.take():
+        while effects := after_introductions(bench.outbox, now):
             made.extend(effects)
             for e in effects:
                 if isinstance(e, FetchBlob):
@@ -310,7 +311,7 @@ def with_a_range_here() -> AggBench:
     bench.register.lease.renewed(1e9)
     for name, site in (("anna", ANNA), ("bert", BERT), ("me", ME)):
         bench.aggregation.collect(site, offer(name), 1.0)
-    ask = asked(bench.outbox.take(), SumRange)[0]
+    ask = asked(after_introductions(bench.outbox, 1.0), SumRange)[0]
     bench.outbox.replied(ask.call, RangeSummed(digest("r0")), 2.0)
     bench.around.held.add(digest("r0"))
     bench.aggregation.blob_arrived(digest("r0"), 2.0)

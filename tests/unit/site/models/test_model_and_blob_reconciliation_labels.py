@@ -3,8 +3,8 @@
 from agent.federation.state import events as job
 from agent.federation.state.job_register_transitions import blob_digest
 from agent.foundation.ids import JobId
-from agent.site.site_events_and_effects import BlobStored, CallReceived
-from agent.wire.mesh_calls import Keep
+from agent.site.site_events_and_effects import BlobStored, CallReceived, SendReply
+from agent.wire.mesh_calls import Declined, Keep, LetFetch
 from tests.unit.site.sites_of_one_cluster import World, a_job
 
 
@@ -38,3 +38,34 @@ def test_what_two_jobs_make_of_one_seed_may_go_where_either_allows() -> None:
     assert one.site.labels[first] == ("DE", "FR")
     site_blobs.label(job.Label(first, (), is_own=True))
     assert one.site.labels[first] == ()
+
+
+def test_no_call_of_a_member_opens_up_an_update() -> None:
+    world = World()
+    one, other, aggregator = world.fleet("DE", "DE", "DE")
+    world.submit(one, a_job("open-00000001", aggregator.site.me))
+    update, left_over = blob_digest(b"an update"), blob_digest(b"one from before a restart")
+    for blob in (update, left_over):
+        world.feed(one, BlobStored(blob))
+    one.site.site_blobs.label(job.Label(update, (), readers=(aggregator.site.me,)))
+    for _ in range(2):
+        keep = Keep(JobId("open-00000001"), (update, left_over))
+        world.feed(one, CallReceived(7, other.site.me, keep))
+    call = CallReceived(8, other.site.me, LetFetch(JobId("open-00000001"), (other.site.me,)))
+    (reply,) = (
+        found.reply for found in one.site.step(call, world.now) if isinstance(found, SendReply)
+    )
+    assert isinstance(reply, Declined)
+    assert [one.site.labels.readers(blob) for blob in (update, left_over)] == [
+        (aggregator.site.me,),
+        (),
+    ]
+
+
+def test_an_update_that_is_also_the_jobs_parameters_is_open_in_either_order() -> None:
+    one = World().add("DE")
+    for order in ((None, ()), ((), None)):
+        blob = blob_digest(repr(order).encode())
+        for readers in order:
+            one.site.site_blobs.label(job.Label(blob, (), readers=readers))
+        assert one.site.labels.allows(blob, one.site.me)
