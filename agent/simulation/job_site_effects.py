@@ -101,9 +101,9 @@ class SimulatedContext:
         """Virtual time."""
         return now + self._site.wall_offset_s
 
-    def names_its_helpers(self, aggregator: SiteId) -> bool:  # noqa: ARG002 - the protocol's shape
-        """Always true: all simulated sites run this release."""
-        return True
+    def is_older(self, site: SiteId) -> bool:  # noqa: ARG002 - the protocol's shape
+        """Never: all simulated sites run this release."""
+        return False
 
     def may_hold(self, job: Job, site: SiteId) -> bool:  # noqa: ARG002 - the protocol's shape
         """Always true: the simulation has no residency labels."""

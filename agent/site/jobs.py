@@ -226,18 +226,15 @@ class SiteJobContext:
 
         False for unknown sites.
         """
-        if job.is_protected and self._is_older(site):
+        if job.is_protected and self.is_older(site):
             return False
         identity = self._identity_of(site)
         return identity is not None and is_within(
             identity.claims.jurisdiction, job.residency, self._identities.groups
         )
 
-    def names_its_helpers(self, aggregator: SiteId) -> bool:
+    def is_older(self, site: SiteId) -> bool:
         """See ``JobContext``."""
-        return not self._is_older(aggregator)
-
-    def _is_older(self, site: SiteId) -> bool:
         member = self._swim.members().get(site)
         return member is not None and not member.record.features & Feature.PRIVACY
 

@@ -12,11 +12,12 @@ from nat_networks import NetworkSite
 
 RELEASED = "3a624c4e"
 """The last release in which every site had to be able to call every other."""
+FIRST_RELEASED = "4ffc3cd"
 
 
-def released_program(folder: Path) -> tuple[str, ...]:
+def released_program(folder: Path, commit: str = RELEASED) -> tuple[str, ...]:
     """Unpack the release into ``folder``, and return its ``atoll`` command."""
-    words = ["git", "archive", RELEASED, "agent", "firmware_profiles"]
+    words = ["git", "archive", commit, "agent", "firmware_profiles"]
     done = subprocess.run(words, cwd=ROOT, capture_output=True, check=False)
     assert done.returncode == 0, f"this test needs the git history: {done.stderr.decode()}"
     with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:

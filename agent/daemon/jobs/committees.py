@@ -73,7 +73,7 @@ class AdminCommittees:
             raise Refused(f"{by} is in the committee already", mend="name another site")
         if not site_jobs.may_hold(machine.job, new):
             raise Refused(
-                f"the job's residency, or its region, does not allow its parameters at {by}"
+                f"the job's residency, or its region, does not allow its parameters at {by}{_or_older(machine)}"
             )
         return new
 
@@ -94,7 +94,7 @@ class AdminCommittees:
         for one, name in zip(new, members, strict=True):
             if not site.site_jobs.may_hold(machine.job, one):
                 raise Refused(
-                    f"the job's residency, or its region, does not allow its parameters at {name}"
+                    f"the job's residency, or its region, does not allow its parameters at {name}{_or_older(machine)}"
                 )
         present = machine.holders
         left = [one for one in present if not site.identities.is_gone(one)]
@@ -201,3 +201,7 @@ def _name(body: Mapping[str, Any], key: str) -> str:
     if not isinstance(found, str) or len(found) > NAME_CHARS_MAX:
         raise UsageError(f"{key}: expected the name of a site")
     return found
+
+
+def _or_older(machine: JobMachine) -> str:
+    return ", or the Atoll there is too old for the job" if machine.job.is_protected else ""

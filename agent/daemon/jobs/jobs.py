@@ -52,6 +52,7 @@ from agent.foundation.valid_name_patterns import JOB_ID
 from agent.membership.member_addresses import is_hidden, is_reachable
 from agent.site.jobs import without_data
 from agent.site.site import Site
+from agent.training.privacy_floor import floor_refusal
 from agent.wire.catalog_documents import BODIES, Job
 from agent.wire.membership_records import Feature
 from agent.wire.residency_matching import is_within
@@ -347,7 +348,7 @@ class AdminJobs:
                 why=f"none that is alive is in {', '.join(spec.residency) or 'the cluster'}",
             )
         if spec.sites_per_round or spec.controls_rounds:  # the committee is first to aggregate
-            older = set(self._without_sampling(spec.residency))
+            older = set(self._without(Feature.JOBS, spec.residency))
             newer = [seat for seat in allowed if seat.site not in older]
             allowed = newer if len(newer) >= min(SIZES) else allowed
         committee = choose_committee(identifier, allowed)
@@ -359,14 +360,14 @@ class AdminJobs:
             job = replace(job, origin=self._site.me, start_job=start_job)
         return spec.dated(job, wall_s())
 
-    def _without_sampling(self, residency: tuple[str, ...]) -> list[SiteId]:
-        """Living sites within ``residency`` whose version does not know ``sites_per_round``."""
+    def _without(self, feature: Feature, residency: tuple[str, ...]) -> list[SiteId]:
+        """Living sites within ``residency`` whose version lacks ``feature``."""
         site = self._site
         return [
             member.site
             for member in site.swim.members().values()
             if member.state == "alive"
-            and not member.record.features & Feature.JOBS
+            and not member.record.features & feature
             and (one := site.identities.get(member.site)) is not None
             and is_within(one.claims.jurisdiction, residency, site.identities.groups)
         ]
@@ -375,14 +376,26 @@ class AdminJobs:
         """What the author of a new job should know; empty if nothing."""
         found = [without_data(job.dataset, self._site.settings.datasets)]
         found.append(await self._privacy.warning(job))
-        if job.sites_per_round and (older := self._without_sampling(job.residency)):
-            names = sorted(map(self._name, older))
-            more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
+        bound = self._site.settings.dataset_floors.get(job.dataset)
+        if bound is not None and (why := floor_refusal(job, bound)):
+            found.append(f"this site takes no part: {why}")
+        if job.is_protected:
+            if older := self._without(Feature.PRIVACY, job.residency):
+                found.append(
+                    f"an older Atoll, which cannot read this job, runs at {self._some(older)}:"
+                    " such a site takes no part and does not serve the result until it is upgraded"
+                )
+        elif job.sites_per_round and (older := self._without(Feature.JOBS, job.residency)):
             found.append(
-                f"an older Atoll, which does not know sites_per_round, runs at {', '.join(names[:NAMED_MAX])}{more}:"
+                f"an older Atoll, which does not know sites_per_round, runs at {self._some(older)}:"
                 " such a site trains in every round, and while one aggregates, all sites are counted; upgrade it"
             )
         return "; ".join(filter(None, found))
+
+    def _some(self, sites: list[SiteId]) -> str:
+        names = sorted(map(self._name, sites))
+        more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
+        return ", ".join(names[:NAMED_MAX]) + more
 
     def _seats(self, spec: JobSpec) -> list[Seat]:
         """Living sites that may hold the register; unreachable ones only if there are no others."""

@@ -457,8 +457,8 @@ class Participant:
         if self._given != (update.digest, value.epoch):
             self._given = (update.digest, value.epoch)
             self._label(update.blobs, (value.aggregator,))
-            if update.parts and not self._context.names_its_helpers(value.aggregator):
-                # Only the aggregator and its helpers ever learn the digests of parts.
+            if update.parts and self._context.is_older(value.aggregator):
+                # It does not name its helpers. Only it and they ever learn the digests of parts.
                 self._label(update.parts, None)
         offer = Offer(
             self._job.id, value.epoch, update.round, update.base, update.digest, update.samples,

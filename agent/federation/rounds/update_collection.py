@@ -184,7 +184,11 @@ class Cohort:
 
     def _enter(self, site: SiteId, now: float) -> CohortMember:
         """Note what is known of a site without asking it; it is ``invited`` if it has to be asked."""
-        if not self._context.may_hold(self._job, site):
+        if self._job.is_protected and self._context.is_older(site):
+            entry = CohortMember(
+                "out", site, reason="its Atoll is too old for this job; upgrade it"
+            )
+        elif not self._context.may_hold(self._job, site):
             entry = CohortMember("out", site, reason="its jurisdiction is not allowed")
         elif site == self._me:
             reason = self._context.refusal(self._job)

@@ -75,8 +75,8 @@ class JobContext(Signer, Protocol):
         """Whether the job's residency label lets its parameters and updates go to ``site``."""
         ...
 
-    def names_its_helpers(self, aggregator: SiteId) -> bool:
-        """Whether the site's release sends ``LetFetch``."""
+    def is_older(self, site: SiteId) -> bool:
+        """Whether the site's release neither reads protected jobs nor sends ``LetFetch``."""
         ...
 
     def region(self, site: SiteId) -> str:

@@ -124,9 +124,9 @@ class RegionContext:
         """Whether ``site`` is in the region and the residency of the whole job allows it."""
         return self._is_within(site) and self._around.may_hold(self._whole, site)
 
-    def names_its_helpers(self, aggregator: SiteId) -> bool:
+    def is_older(self, site: SiteId) -> bool:
         """See ``JobContext``."""
-        return self._around.names_its_helpers(aggregator)
+        return self._around.is_older(site)
 
     def name(self, site: SiteId) -> str:
         """See ``JobContext``."""

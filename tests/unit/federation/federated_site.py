@@ -127,8 +127,8 @@ class Around:
     def unix_s(self, now: float) -> float:
         return now
 
-    def names_its_helpers(self, aggregator: SiteId) -> bool:
-        return aggregator not in self.older
+    def is_older(self, site: SiteId) -> bool:
+        return site in self.older
 
     def may_hold(self, job: Job, site: SiteId) -> bool:  # noqa: ARG002
         return site not in self.outlaws

@@ -1,0 +1,152 @@
+"""Real sites, among them both released versions: who takes part in a protected job, and who gets an update."""
+
+import contextlib
+import http.client
+import sqlite3
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from daemon_cluster import (
+    Daemon,
+    make_cluster,
+    running,
+    scratch,
+    start_together,
+    submit_job,
+    wait_for,
+    write_digits,
+)
+from released_sites import FIRST_RELEASED, RELEASED, released_program
+
+from agent.drivers.network import tls
+from agent.drivers.system import keystore
+from tests.effort import PROVES
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
+
+NEW, OLD = ("a", "b", "strict"), {"old": RELEASED, "older": FIRST_RELEASED}
+FLOOR = "[datasets.digits.privacy]\nsites_min = 3"
+Sites = dict[str, Daemon]
+
+
+def bind(site: Daemon, floor: str = "") -> None:
+    site.configure(f'[datasets.digits]\npath = "{site.folder / "data"}"\n{floor}')
+
+
+@pytest.fixture(scope="module")
+def sites() -> Iterator[Sites]:
+    """All have data; the operator of ``strict`` has set a floor."""
+    with scratch() as folder:
+        every = {name: Daemon(folder, name) for name in (*NEW, *OLD)}
+        make_cluster(list(every.values()))
+        for part, (name, site) in enumerate(every.items()):
+            write_digits(site.folder / "data", part=part, samples=300)
+            bind(site, FLOOR if name == "strict" else "")
+        for name, commit in OLD.items():
+            every[name].program = released_program(folder / commit, commit)
+        with running(*every.values()):
+            start_together(*every.values())
+            yield every
+
+
+def finished(site: Daemon, job: str) -> dict[str, Any]:
+    def look() -> dict[str, Any] | None:
+        found = site.get(f"/1/jobs/{job}")
+        assert found["state"] != "failed", found["reason"]
+        is_whole = len(found["rounds_done"]) == found["rounds"]
+        return found if found["state"] == "finished" and is_whole else None
+
+    return wait_for(look, 240, f"the end of {job}", [site])
+
+
+def counted(found: dict[str, Any]) -> set[str]:
+    return {one["name"] for row in found["rounds_done"] for one in row["counted"]}
+
+
+def updates_of(site: Daemon, job: str) -> list[bytes]:
+    with contextlib.closing(sqlite3.connect(site.state_dir / "atoll.db")) as database:
+        rows = database.execute("SELECT digest FROM updates WHERE job = ?", [job]).fetchall()
+    return [digest for (digest,) in rows]
+
+
+def fetched(asker: Daemon, holder: Daemon, digest: bytes) -> int:
+    """The status with which ``holder`` answers a member's request for the start of a blob."""
+    context = tls.client_context(keystore.load(asker.identity_dir))
+    call = http.client.HTTPSConnection(holder.host, 7412, context=context, timeout=120)
+    with contextlib.closing(call):
+        call.request("GET", f"/blobs/{digest.hex()}/chunks/0")
+        return call.getresponse().status
+
+
+def test_released_sites_and_one_with_a_higher_floor_stay_out_of_a_protected_job(
+    sites: Sites,
+) -> None:
+    draft = {"name": "d", "recipe": "mnist-2nn", "dataset": "digits", "update_bits": 8}
+    warning = sites["strict"].admin.post("/1/jobs/draft", draft)["warning"]
+    assert "runs at old, older:" in warning
+    assert "only to jobs with sites_min = 3" in warning
+    job = submit_job(sites["a"], update_bits=8, rounds=3, epochs=3)
+    found = finished(sites["a"], job)
+    assert set(found["committee"]) == set(NEW)
+    assert counted(found) == {"a", "b"}
+    assert found["final"]["accuracy"] > 0.4
+    for name in ("strict", *OLD):
+        assert not updates_of(sites[name], job)
+    for name in OLD:
+        assert not sites[name].get("/1/jobs")["jobs"]
+        assert "refused" not in sites[name].log()
+
+
+def test_an_update_of_any_job_goes_only_to_the_aggregator_also_after_a_restart(
+    sites: Sites,
+) -> None:
+    job = submit_job(sites["a"], sites_min=len(sites) + 1)  # so that the round stays open
+
+    def offered() -> dict[str, Any] | None:
+        found = sites["a"].get(f"/1/jobs/{job}")
+        states = [one["state"] for one in found["participants"]]
+        is_older = found["aggregator"] in OLD and all(updates_of(sites[one], job) for one in NEW)
+        return found if is_older or states == ["fetched"] * len(sites) else None
+
+    aggregator = sites[wait_for(offered, 240, "all have trained", sites.values())["aggregator"]]
+    holder = sites["b" if aggregator.name != "b" else "strict"]
+    (update,) = updates_of(holder, job)
+    for is_restarted in (False, True):
+        if is_restarted:
+            holder.stop()
+            holder.start().wait_ready()
+        wait_for(lambda: fetched(aggregator, holder, update) == 200, 120, "it is given", [holder])
+        others = [one for one in sites.values() if one not in (holder, aggregator)]
+        assert {fetched(one, holder, update) for one in others} == {403}
+        assert {fetched(one, aggregator, update) for one in others} == {
+            403
+        } or aggregator.name in OLD
+    sites["a"].cli("job", "cancel", job)
+
+
+@pytest.mark.skipif(not PROVES, reason="restarts sites")
+def test_a_waiting_job_goes_on_with_a_site_that_is_upgraded_and_one_whose_floor_is_lowered(
+    sites: Sites,
+) -> None:
+    old, strict = sites["old"], sites["strict"]
+    bind(strict, "[datasets.digits.privacy]\nsecure_sum = true")
+    strict.cli("reload")
+    job = submit_job(sites["a"], rule="median", update_bits=4, sites_min=4)
+
+    def has_reasons() -> bool:
+        shown = sites["a"].cli("job", "show", job).stdout
+        return "too old for this job" in shown and "[privacy] secure_sum = true" in shown
+
+    wait_for(has_reasons, 120, "the job says what it lacks", sites.values())
+    bind(strict, FLOOR)
+    strict.cli("reload")
+    old.stop()
+    released = old.program
+    del old.program
+    old.start().wait_ready()
+    assert counted(finished(sites["a"], job)) == {*NEW, "old"}
+    old.stop()
+    old.program = released
+    old.start().wait_ready()
+    assert job not in {one["id"] for one in old.get("/1/jobs")["jobs"]}
