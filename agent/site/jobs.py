@@ -127,7 +127,7 @@ class SiteJobContext:
         """Why this site does not train for ``job``; empty if it does."""
         if why := self._access_refusal(job):
             return why
-        allowed = self.settings.dataset_code.get(job.dataset, "none")
+        allowed = self._code_allowed(job, "none")
         reason = self.code.refusal(job, allowed) or self._label_refusal(job)
         missing = [] if reason else [one for one in self.needed(job) if not self.is_held(one)]
         if missing:
@@ -168,6 +168,13 @@ class SiteJobContext:
         columns = self.settings.dataset_trees.get(job.dataset, ())
         return trees_refusal(job, columns) or floor_refusal(job, floor)
 
+    def _code_allowed(self, job: Job, without_data: str) -> str:
+        """The data set's ``code``. DP-SGD keeps a budget only if the job's code lets it, so somebody must have read that."""
+        allowed = self.settings.dataset_code.get(job.dataset, without_data)
+        floor = self.settings.dataset_floors.get(job.dataset, PrivacyFloor())
+        relies_on_code = floor.epsilon_total and job.privacy.is_dp_sgd
+        return "approved" if allowed == "signers" and relies_on_code else allowed
+
     def _label_refusal(self, job: Job) -> str:
         label = self.settings.dataset_labels.get(job.dataset, ())
         if label and not self._stays_within(job, label):
@@ -200,7 +207,7 @@ class SiteJobContext:
 
     def may_run(self, job: Job) -> bool:
         """Whether the operator allows the job's code here; a site without the data set requires approval."""
-        return not self.code.refusal(job, self.settings.dataset_code.get(job.dataset, "approved"))
+        return not self.code.refusal(job, self._code_allowed(job, "approved"))
 
     def needed(self, job: Job) -> tuple[Digest, ...]:
         """See ``JobContext``."""
@@ -209,7 +216,7 @@ class SiteJobContext:
 
     def awaits_approval(self, job: Job) -> bool:
         """Whether the operator lets code run on the job's data set, and this one is not approved."""
-        allowed = self.settings.dataset_code.get(job.dataset, "none")
+        allowed = self._code_allowed(job, "none")
         return bool(job.code) and self.code.lacks_approval(Digest(job.code), allowed)
 
     def lacks_approval(self, job: Job) -> bool:

@@ -22,8 +22,9 @@ def released_program(folder: Path, commit: str = RELEASED) -> tuple[str, ...]:
     assert done.returncode == 0, f"this test needs the git history: {done.stderr.decode()}"
     with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
         archive.extractall(folder)
+    place = ("-C", str(folder)) if commit == FIRST_RELEASED else ()  # its children start without -P
     variables = (f"PYTHONPATH={folder}", "PYTHONDONTWRITEBYTECODE=")
-    return "env", *variables, sys.executable, "-P", "-m", "agent"
+    return "env", *place, *variables, sys.executable, "-P", "-m", "agent"
 
 
 class ReleasedSite(NetworkSite):

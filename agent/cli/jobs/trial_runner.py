@@ -88,6 +88,8 @@ class JobTrial:
         self.has_trees = job.trees is not None
         self.kind = job.publish_as
         """What the job would publish, as ``Job.publish_as``; known after ``samples``."""
+        self.update_bytes = 0
+        """Size of a site's update in the last round."""
         self.files: dict[str, Path] = {}
         """Results so far, by the names that ``atoll job result`` gives them."""
 
@@ -180,6 +182,9 @@ class JobTrial:
             ),
             self.cohort(number),
         )
+        self.update_bytes = updates[0].update.stat().st_size
+        for site in self.cohort(number):
+            trainers.gate.counted(self._jobs[site], number)
         weighted = [WeightedUpdate(one.update, one.samples) for one in updates]
         averaging = trainers.aggregation.aggregate(
             self._jobs[0], number, weighted, base, start.carried

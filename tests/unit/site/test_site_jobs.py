@@ -26,7 +26,7 @@ from agent.site.site_events_and_effects import (
 )
 from agent.site.transfer_hours import TransferHours
 from agent.training.privacy_floor import PrivacyFloor
-from agent.wire.catalog_documents import Privacy, Region
+from agent.wire.catalog_documents import Privacy, PrivacyUnit, Region
 from agent.wire.membership_records import Closed
 from agent.wire.mesh_calls import Buried, Read
 from tests.unit.site.sites_of_one_cluster import NOW, Node, World, a_job
@@ -262,6 +262,7 @@ REGIONS = (Region("north", ()),)
         (PrivacyFloor(), {}, ""),
         (PrivacyFloor(secure_sum=True), {"privacy": Privacy(epsilon=1.0)}, "[privacy] secure_sum = true"),
         (PrivacyFloor(epsilon_total=5.0), {"privacy": SECURE}, "[privacy] epsilon"),
+        (PrivacyFloor(epsilon_total=5.0), {"privacy": Privacy(epsilon=1.0), "correction": "scaffold"}, 'correction = "none"'),
         (PrivacyFloor(True, 5), {"sites_min": 4}, "[privacy] secure_sum = true and sites_min = 5"),
         (PrivacyFloor(True, 5), {"sites_min": 5, "privacy": SECURE}, ""),
         (PrivacyFloor(True, 5), {"sites_min": 5, "privacy": SECURE, "regions": REGIONS}, "region_sites_min = 5"),
@@ -276,3 +277,16 @@ def test_a_job_below_the_floor_of_a_data_set_gets_no_data_and_is_told_the_keys(
     wanted = replace(a_job("j-1", one.site.me), **keys)
     assert one.site.site_jobs.refusal(wanted).rpartition("only to jobs with ")[2] == needed
     assert ("data" in one.site.permissions(wanted)) == (not needed)
+
+
+@pytest.mark.parametrize(
+    ("budget", "unit", "is_needed"),
+    [(5.0, "record", True), (5.0, "shard", False), (0.0, "record", False)],
+)
+def test_code_that_could_get_around_a_budget_needs_an_approval_even_from_signers(
+    budget: float, unit: PrivacyUnit, *, is_needed: bool
+) -> None:
+    one = World().add(code="signers", dataset_floors={"d": PrivacyFloor(epsilon_total=budget)})
+    privacy = Privacy(epsilon=1.0, unit=unit)
+    wanted = replace(a_job("j-1", one.site.me), code=bytes(32), privacy=privacy)
+    assert one.site._job_context.lacks_approval(wanted) == is_needed
