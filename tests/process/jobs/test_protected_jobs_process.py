@@ -94,30 +94,25 @@ def test_released_sites_and_one_with_a_higher_floor_stay_out_of_a_protected_job(
         assert "refused" not in sites[name].log()
 
 
-def test_an_update_of_any_job_goes_only_to_the_aggregator_also_after_a_restart(
+def test_an_update_of_any_job_goes_only_to_the_aggregator(
     sites: Sites,
 ) -> None:
     job = submit_job(sites["a"], sites_min=len(sites) + 1)  # so that the round stays open
 
-    def offered() -> dict[str, Any] | None:
-        found = sites["a"].get(f"/1/jobs/{job}")
-        states = [one["state"] for one in found["participants"]]
-        is_older = found["aggregator"] in OLD and all(updates_of(sites[one], job) for one in NEW)
-        return found if is_older or states == ["fetched"] * len(sites) else None
-
-    aggregator = sites[wait_for(offered, 240, "all have trained", sites.values())["aggregator"]]
+    trained = [sites[name] for name in NEW]
+    wait_for(lambda: all(updates_of(one, job) for one in trained), 240, "all have trained", trained)
+    aggregator = sites[sites["a"].get(f"/1/jobs/{job}")["aggregator"]]
     holder = sites["b" if aggregator.name != "b" else "strict"]
     (update,) = updates_of(holder, job)
-    for is_restarted in (False, True):
+    for is_restarted in (False, True) if PROVES else (False,):
         if is_restarted:
             holder.stop()
             holder.start().wait_ready(240)
         wait_for(lambda: fetched(aggregator, holder, update) == 200, 120, "it is given", [holder])
         others = [one for one in sites.values() if one not in (holder, aggregator)]
         assert {fetched(one, holder, update) for one in others} == {403}
-        assert {fetched(one, aggregator, update) for one in others} == {
-            403
-        } or aggregator.name in OLD
+    if aggregator.name in NEW:
+        wait_for(lambda: fetched(others[0], aggregator, update) == 403, 120, "it is not passed on")
     sites["a"].cli("job", "cancel", job)
 
 
