@@ -88,6 +88,10 @@ def test_a_job_pays_for_all_that_leaves_also_at_a_site_that_is_killed(sites: lis
     berlin, paris, rome = sites
     rome.cli("backup", *backup_words(rome))
     job, told = submitted(berlin, 3.0)
+    code = berlin.get(f"/1/jobs/{job}")["code"]
+    for site in sites:  # with a budget, being a signer's is not enough for code that does DP-SGD
+        wait_for(lambda site=site: site.cli("code", "show", code, ok=False).stdout, 120, "the code")
+        site.cli("code", "approve", code)
     assert "budget" not in told
     wait_for(lambda: berlin.get(f"/1/jobs/{job}")["round"], 400, "a round is done", sites)
     paris.kill()
