@@ -32,9 +32,8 @@ def floor_refusal(job: Job, floor: PrivacyFloor) -> str:
         needed.append("[privacy] secure_sum = true")
     if floor.epsilon_total and not job.privacy.epsilon:
         needed.append("[privacy] epsilon")
-    if (
-        floor.epsilon_total and job.correction != "none"
-    ):  # the submission's checks run at another site
+    # The submission refuses this too, but at another site.
+    if floor.epsilon_total and job.correction != "none":
         needed.append('correction = "none"')
     # A site's update is first summed in its region, if it has one. With secure sums, every site has one.
     if job.regions and job.region_sites_min < floor.sites_min:
