@@ -5,9 +5,12 @@ No cell is among the sums, and no name of a class: the request lists those.
 """
 
 import os
+import re
 import sys
 from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
+from datetime import UTC, datetime
 from itertools import chain, starmap
 from pathlib import Path
 
@@ -15,7 +18,7 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
-from agent.bundles.cell_values import MISSING, plain
+from agent.bundles.cell_values import MISSING, TRUTH, plain
 from agent.bundles.column_kinds import CLASSES, DATES, EMPTY, NUMBERS, TEXT, column_name
 from agent.bundles.error_summary import summary_of
 from agent.foundation.errors import AtollError, Refused
@@ -48,6 +51,9 @@ HISTOGRAMS_MAX = 64
 """Columns whose buckets are sent: those of a million rows take up to 50 kB each, and a message has 4 MiB."""
 NICENESS = 10
 """As a trainer's."""
+DECIMAL_COMMA = re.compile(r",(?!\d{3}$)")
+"""Before three digits, it may separate thousands."""
+EXCEL_1970, DAY_S = 25_569, 86_400
 WITH_NAMES = (Format.SQLITE, Format.PARQUET, Format.JSON)
 """Files whose names of columns cannot be cells."""
 
@@ -97,6 +103,9 @@ def sums_of(data: LocalData, allowed: Collection[str], request: StatisticsReques
         for name, one in request.types.items()
         if is_wanted(column_name(name))
     }
+    is_cell_by_cell = bool(request.epsilon) and not path.is_dir()
+    if is_cell_by_cell:
+        types = {name: "text" for name in lists[1] if is_wanted(name) and name not in classes}
     tables = read_local_data(
         data, {name: [*some, *NO_CLASSES] for name, some in declared.items()}, types=types
     )
@@ -115,6 +124,8 @@ def sums_of(data: LocalData, allowed: Collection[str], request: StatisticsReques
     for at, info in enumerate(wanted):
         if form is Format.IDX and info.name == LABEL:
             column = _numbered_labels(tables, classes.get(LABEL))
+        elif is_cell_by_cell and info.name not in classes:
+            column = _as_requested(tables, info.name, request)
         else:
             column = _column(tables, info.name, info.kind, len(classes.get(info.name, ())))
         # Those of few values are always sent, because they show whether the mean would betray a small cell.
@@ -146,6 +157,32 @@ def _column(tables: Sequence[ColumnTable], name: str, kind: str, listed: int) ->
     except ColumnUnclear:
         return ColumnSums(name, UNCLEAR)  # its text has a cell
     return ColumnSums(name, kind)
+
+
+def _as_requested(
+    tables: Sequence[ColumnTable], name: str, request: StatisticsRequest
+) -> ColumnSums:
+    """Read a column for sums with noise, which hides one row only if no cell decides the kind, or how others are read."""
+    if name not in map(column_name, request.ranges):
+        return _column(tables, name, TEXT, 0)
+    wanted = {column_name(key): one for key, one in request.types.items()}.get(name, "")
+    kind = DATES if wanted.endswith("date") else NUMBERS
+    values = np.array([_value(str(cell), wanted) for cell in _cells(tables, name)])
+    return replace(_numbers(name, kind, values), kind=kind)
+
+
+def _value(cell: str, wanted: str) -> float:
+    """Return a number, or an ISO date in days since 1970; NaN for any other cell. ``wanted``: the column's type."""
+    word = cell.strip().lower()
+    with suppress(ValueError):
+        if wanted != "date":
+            number = float(DECIMAL_COMMA.sub(".", str(TRUTH.get(word, word))))
+            return number - EXCEL_1970 * (wanted == "excel_date")
+    with suppress(ValueError, OverflowError):
+        if wanted.endswith("date"):
+            moment = datetime.fromisoformat(cell.strip())
+            return moment.replace(tzinfo=moment.tzinfo or UTC).timestamp() / DAY_S
+    return np.nan
 
 
 def _numbered_labels(tables: Sequence[ColumnTable], names: Sequence[str] | None) -> ColumnSums:

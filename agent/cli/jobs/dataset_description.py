@@ -2,6 +2,7 @@
 
 import argparse
 import json
+import re
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -32,6 +33,9 @@ def describe(args: argparse.Namespace) -> int:
     classes = dict(args.classes or ())
     types = {column: ",".join(names) for column, names in args.types or ()}
     ranges = {column: [*map(_end_of_range, ends)] for column, ends in args.ranges or ()}
+    for column, ends in args.ranges or ():
+        if any(re.fullmatch(r"\d{4}-\d\d-\d\d", one) for one in ends):
+            types.setdefault(column, "date")  # with noise, sites do not infer a column's kind
     named = [*dict.fromkeys((*args.columns, *classes, *types, *ranges))]
     columns = named if args.columns or (args.epsilon and named) else [ALL]
     asked: dict[str, Any] = {
@@ -112,6 +116,8 @@ def _print(found: Json, *, is_detailed: bool) -> None:
     print(f"\nWhat would tell of fewer than {CELL_ROWS_MIN} rows is hidden (? in a histogram).")
     if epsilon := found.get("epsilon"):
         print(f"All but the rows have noise; each site has charged its ledger epsilon {epsilon:g}.")
+        if any(one["kind"] == TEXT for one in columns.values()):
+            print("With noise, a column counts as text unless it has --range COLUMN=LOW,HIGH.")
     if not is_detailed:
         print("--columns A,B shows the histograms and quantiles of these columns in full.")
     if any(one["kind"] in (TEXT, CLASSES) and not one.get("classes") for one in columns.values()):

@@ -79,8 +79,9 @@ class StatisticsContribution:
         self._sums: dict[str, asyncio.Task[DataSums | SumsFailed]] = {}
         """By the text of their request."""
         self._offered: dict[bytes, _Offered] = {}
-        self._used: dict[bytes, bytes] = {}
-        """The key that has answered each request, for as long as its signature may be valid."""
+        self._answered: set[bytes] = set()
+        """Requests that have got their offer, for as long as their signatures may be valid."""
+        self._started_s = wall_s()
         self._masking = asyncio.Lock()
 
     def reconfigure(self, settings: SiteSettings) -> None:
@@ -147,7 +148,12 @@ class StatisticsContribution:
             self._audit.note(decision_about(refusal, self._site.me), int(wall_s() * 1000))
             return Declined(why[:REASON_CHARS_MAX])
         if not self._site.settings.can_train:
-            return Declined(self._site.settings.why_not)
+            raise Refused(self._site.settings.why_not)
+        digest = request_digest(wanted.request)
+        if (offered := self._offered.get(digest)) is not None and offered.bound == bound:
+            await self._record(sender, request, offered, "the same offer again", offered.own.offer)
+            return offered.own.offer
+        self._check_new(digest, request)
         reading = self._started(wanted.request, bound)
         await asyncio.wait({reading}, timeout=WAIT_S)
         is_outdated = self._settings.datasets.get(request.dataset) != bound
@@ -156,6 +162,9 @@ class StatisticsContribution:
         self._sums.pop(wanted.request, None)
         if isinstance(sums := reading.result(), SumsFailed):
             return Declined(sums.summary[:REASON_CHARS_MAX])
+        self._check_new(digest, request)  # two calls may have waited for this reading
+        self._answered.add(digest)
+        asyncio.get_running_loop().call_later(2 * SIGNED_S_MAX, self._answered.discard, digest)
         sums = replace(await self._ledgers.pay_for_statistics(request, sums), label=bound.residency)
         floor = bound.privacy
         sites_min = max(
@@ -170,19 +179,29 @@ class StatisticsContribution:
         offered = _Offered(wanted, bound, own, f"asked by {who}{purpose}")
         told = f"{sums.rows} rows, {len(sums.columns)} columns: {names}"
         await self._record(sender, request, offered, told, own.offer)
-        digest = request_digest(wanted.request)
-        self._offered.pop(digest, None)
         self._offered[digest] = offered
         if len(self._offered) > OFFERS_MAX:
             del self._offered[next(iter(self._offered))]
         asyncio.get_running_loop().call_later(SIGNED_S_MAX, self._offered.pop, digest, None)
         return own.offer
 
+    def _check_new(self, digest: bytes, request: StatisticsRequest) -> None:
+        """Check that a signature gets one offer. With a second, the asking site could subtract two totals, or use up a budget.
+
+        Raises:
+            Refused: it has got one, or may have before a restart.
+        """
+        if digest in self._answered:
+            raise Refused("it has answered this signed request already", mend="ask again")
+        if request.at < self._started_s:
+            raise Refused(
+                "it has started after the request was signed", mend="ask again, or set the clocks"
+            )
+
     async def _masked(self, sender: SiteId, wanted: MaskedSumsWanted) -> Reply:
         if (offered := self._offered.get(wanted.request)) is None:
             raise Refused("it has restarted, or has had many other requests since it read its data")
         request, _ = self.checked(sender, offered.wanted)
-        self._use_once(wanted.request, offered.own.offer.key.public)
         offered.own.join(wanted.cohort)
         async with self._masking:
             reply = MaskedSums(await asyncio.to_thread(offered.own.masked_row, wanted))
@@ -195,17 +214,6 @@ class StatisticsContribution:
         if wanted.level == len(SPANS) - 1:
             self._offered.pop(wanted.request, None)
         return reply
-
-    def _use_once(self, request: bytes, key: bytes) -> None:
-        """Keep the asking site from using a signature again with other sites, to subtract the totals.
-
-        Raises:
-            Refused: an earlier offer has answered this request.
-        """
-        if request not in self._used:
-            asyncio.get_running_loop().call_later(2 * SIGNED_S_MAX, self._used.pop, request, None)
-        if self._used.setdefault(request, key) != key:
-            raise Refused("it has answered this signed request already", mend="ask again")
 
     async def _record(
         self, receiver: SiteId, request: StatisticsRequest, offered: _Offered, told: str, reply: Reply

@@ -1,7 +1,10 @@
 """The statistics of several sites' files, against numpy on the pooled rows."""
 
 import json
+import sqlite3
 from collections import Counter
+from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -9,10 +12,10 @@ import pytest
 from PIL import Image
 
 from agent.training.data_statistics.disclosure import describe
-from agent.training.data_statistics.request import parse_request
+from agent.training.data_statistics.request import StatisticsRequest, parse_request
 from agent.training.data_statistics.sums import Totals
+from agent.training.data_statistics.worker_messages import FROM_SUMS
 from agent.training.trainer_messages import LocalData
-from agent.wire.mesh_calls import REPLIES
 from agent.workers import dataset_sums
 from agent.workers.dataset_sums import Unsuitable, sums_of
 from tests.table_files import write_csv
@@ -22,13 +25,13 @@ ROWS = 2000
 
 def sent(path: Path, allowed=("*",), **asked) -> bytes:
     request = parse_request(json.dumps({"dataset": "d", **asked}))
-    return REPLIES.pack(sums_of(LocalData(str(path)), allowed, request))
+    return FROM_SUMS.pack(sums_of(LocalData(str(path)), allowed, request))
 
 
 def described(*paths: Path, allowed=("*",), **asked) -> dict:
     totals = Totals(parse_request(json.dumps({"dataset": "d", **asked})))
     for path in paths:
-        totals.add(REPLIES.unpack(sent(path, allowed, **asked)))
+        totals.add(FROM_SUMS.unpack(sent(path, allowed, **asked)))
     return describe(totals)["columns"]
 
 
@@ -179,3 +182,32 @@ def test_a_folder_with_boxes_is_counted_without_the_names_of_its_classes(tmp_pat
     assert b"secret" not in sent(tmp_path)
     found = {name: one["count"] for name, one in described(tmp_path).items()}
     assert found == {"boxes": 12, "image": 12, "labels": 12}
+
+
+@pytest.mark.parametrize("cell", ["", "7", "about 5", "1,234", "2024-01-01"])
+def test_with_noise_no_cell_decides_a_kind_or_how_others_are_read(
+    cell: str, tmp_path: Path
+) -> None:
+    lines = [f"1;{cell};{cell};{cell};{cell}", *["2;;27,5;2024-03-01;3"] * 20]
+    (path := tmp_path / "t.csv").write_text("\n".join(["id;rare;bmi;seen;free", *lines]))
+    request = StatisticsRequest(
+        "d", ("rare", "BMI", "seen", "free"), types={"seen": "date"}, epsilon=1.0,
+        ranges={"rare": [0, 9], "BMI": [0, 50], "seen": [0, 30_000]},
+    )  # fmt: skip
+    found = sums_of(LocalData(str(path)), ["*"], request).columns
+    assert [(one.name, one.kind, one.missing) for one in found] == [
+        ("bmi", "numbers", cell != "7"), ("free", "text", not cell), ("rare", "numbers", 20 + (cell != "7")),
+        ("seen", "dates", cell != "2024-01-01"),
+    ]  # fmt: skip
+
+
+def test_with_noise_numbers_and_dates_of_a_database_keep_their_values(tmp_path: Path) -> None:
+    with closing(sqlite3.connect(path := tmp_path / "t.sqlite")) as database, database:
+        database.execute("create table t (bmi real, seen text, serial integer)")
+        database.executemany("insert into t values (?, ?, ?)", [(27.5, "1970-01-11", 25_579)] * 20)
+    types, names = {"seen": "date", "serial": "excel_date"}, ("bmi", "seen", "serial")
+    exact = StatisticsRequest("d", names, types=types)
+    noisy = replace(exact, epsilon=1.0, ranges={name: [0, 50] for name in names})
+    assert sums_of(LocalData(str(path)), ["*"], noisy) == sums_of(
+        LocalData(str(path)), ["*"], exact
+    )

@@ -149,11 +149,12 @@ async def test_a_budget_allows_only_statistics_with_noise_and_only_until_it_is_s
 ) -> None:
     site.datasets["d"] = replace(site.datasets["d"], privacy=PrivacyFloor(epsilon_total=1.5))
     assert "ask with atoll dataset describe --epsilon" in (await site.answer(ME, wanted())).reason
-    again = wanted(columns=["ward"], epsilon=1.0)  # the same signature pays each time
-    answers = [await site.answer(ME, again) for _ in range(3)]
+    signed = [wanted(columns=[name], epsilon=1.0) for name in "abc"]
+    answers = [await site.answer(ME, one) for one in signed]
     assert [type(one) for one in answers] == [StatisticsOffer, StatisticsOffer, Declined]
     assert "its budget is 1.5" in answers[2].reason
     assert len(site.entries) == 2
+    assert await site.answer(ME, signed[0]) == answers[0], "a repeated call does not pay again"
 
 
 @pytest.mark.parametrize(
@@ -176,7 +177,8 @@ async def test_sums_stay_here_if_something_forbids_them_after_the_offer(site, ch
 
 @pytest.mark.parametrize(
     ("floor", "least"),
-    [({"secure_sum": True}, 3), ({"secure_sum": True, "sites_min": 5}, 5), ({"sites_min": 2}, 2), ({"secure_sum": True, "colluders": 4}, 6)],
+    [({"secure_sum": True}, 3), ({"secure_sum": True, "sites_min": 5}, 5), ({"sites_min": 2}, 2),
+                         ({"secure_sum": True, "colluders": 2}, 4), ({"secure_sum": True, "colluders": 4}, 6)],
 )  # fmt: skip
 async def test_a_floor_keeps_the_numbers_out_of_smaller_sums(
     site: PlayedSite, floor, least
@@ -187,10 +189,13 @@ async def test_a_floor_keeps_the_numbers_out_of_smaller_sums(
     assert f"only into a sum of {least} different sites" in (await site.answer(ME, call)).reason
 
 
-async def test_a_signature_opens_one_total(site: PlayedSite) -> None:
-    signed, answers = wanted(), []
-    for _ in range(2):
-        call = CohortTotal(signed.request, [await site.answer(ME, signed)]).wanted
-        answers.append(await site.answer(ME, call))
-    assert isinstance(answers[0], MaskedSums)
-    assert "answered this signed request already" in answers[1].reason
+async def test_a_signature_opens_one_total_also_after_a_restart(site: PlayedSite) -> None:
+    signed = wanted()
+    offer = await site.answer(ME, signed)
+    assert await site.answer(ME, signed) == offer, "the first reply may have been lost"
+    total = CohortTotal(signed.request, [offer])
+    while total.wanted is not None:
+        total.open((await site.answer(ME, total.wanted)).row)
+    assert "answered this signed request already" in (await site.answer(ME, signed)).reason
+    assert "started after the request" in (await PlayedSite().answer(ME, signed)).reason
+    assert site.reads == 1
