@@ -159,6 +159,7 @@ def test_a_restored_site_waits_for_its_operator(sites: list[Daemon]) -> None:
     lost = f"it may lack some of {true['accounts'][1]['name']}"
     wait_for(lambda: lost in rome.cli("audit", "report").stdout, 120, "it knows the job", sites)
     wait_for(lambda: "rome (not confirmed)" in _warning(berlin), 120, "authors are told", sites)
+    assert ledger(rome)["spent_max"] >= true["spent"]
     words = ("dataset", "confirm", "patients", "--spent")
     assert "at least epsilon 1.00" in rome.cli(*words, "0.5", ok=False).stderr
     confirmed = rome.json(*words, str(true["spent"]))
