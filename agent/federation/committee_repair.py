@@ -170,11 +170,15 @@ class CommitteeChange:
         except Malformed as error:
             self.trouble = f"a survivor holds a value of another version: {error.what}"
             return
-        # An open secure sum is given up, as its blobs may be lost; sites that have joined it join no other for its round.
-        known = [replace(one, sum=None) for one in found if one is not None]
-        if not known:
+        values = [one for one in found if one is not None]
+        if not values:
             self.trouble = "no survivor has any state of the job: submit the job again"
             return
+        # A secure sum without survivors is given up, as the lost members may have named some. One with survivors may
+        # have been opened, and a second one could be subtracted from it: it goes on unless its blobs are lost.
+        known = [replace(one, sum=None) for one in values]
+        newest = max(values, key=lambda one: one.progress)
+        known += [newest] if newest.sum is not None and newest.sum.survivors else []
         seen = max((one.accepted.number for one in answers if one.accepted), default=0)
         best = self._best(known)
         if best is None:

@@ -257,8 +257,7 @@ class JobMachine:
         value, update = restored.value, restored.update
         for one in restored.rounds:
             self.history.restore(one)
-        if restored.sums is not None:
-            self.sums.restore(restored.sums, is_barred=bool(restored.barred_because))
+        self.sums.restore(restored.sums, is_barred=bool(restored.barred_because))
         if update is not None and isinstance(self.participant, Participant):
             self.participant.restore(update)
         # Other sites may still fetch these; labels are not stored.

@@ -13,6 +13,8 @@ JobId = NewType("JobId", str)
 
 ID_BYTES = 32
 SHORT_HEX = 8
+BOOT_EPOCH_JUMP = 1 << 16
+"""Added to the number of a site's start if its database was damaged or restored, to get beyond any that may have been used."""
 
 
 def short(identifier: bytes) -> str:

@@ -130,8 +130,8 @@ class SimulatedContext:
         return sha512(self._site.id + body).digest()
 
     def is_signed_by(self, site: SiteId, body: bytes, signature: bytes) -> bool:
-        """Whether it is that hash."""
-        return signature == sha512(site + body).digest()
+        """Whether it is that hash; a revoked site's certificate proves nothing any more."""
+        return not self.is_gone(site) and signature == sha512(site + body).digest()
 
 
 class SimulatedEffects:

@@ -1,4 +1,4 @@
-"""Calls of a secure sum (``agent.federation.sums``). Keys, masked vectors and shares are opaque here."""
+"""Calls of a secure sum (``agent.federation.rounds.sum_collection``). Keys, masked vectors and shares are opaque here."""
 
 from dataclasses import dataclass
 from itertools import pairwise
@@ -126,6 +126,8 @@ class SumRefused:
     """The site will never do this; after ``Declined`` it may be asked again."""
 
     reason: Annotated[str, AtMost(200)]
+    spent: Counter = 0
+    """If that is the reason: the round up to which it joins no other cohort."""
 
 
 SumCall = MaskWanted | SignatureWanted | SharesWanted

@@ -22,7 +22,8 @@ from agent.simulation.job_site import JobSite
 from agent.simulation.job_world import JobReport, JobWorld, simulate
 from agent.simulation.secure_sums.liar import Lie
 from agent.training.secure_sums import agreement
-from agent.training.secure_sums.agreement import SumMember
+from agent.training.secure_sums.agreement import Pledge, SumMember
+from agent.wire.mesh_calls import Declined
 from agent.wire.secure_sum_messages import SumCohort
 from tests.effort import portion
 
@@ -193,6 +194,116 @@ def test_a_sum_with_survivors_is_never_replaced_by_another() -> None:
     failed = last_value(losing("opening SignatureWanted", 3, is_revoked=True).evidence)
     assert (failed.state, failed.round) == ("failed", 0)
     assert "0 of the 5 shares" in failed.reason
+
+
+# --- revocations and recoveries ------------------------------------------------------------------
+def outsiders(world: JobWorld) -> list[JobSite]:
+    return [one for one in world.sites if one.id not in world.job.committee]
+
+
+def lose(world: JobWorld, sites: list[JobSite]) -> None:
+    for one in sites:
+        world._destroy(one)
+        world._revoke(one.id)
+
+
+def test_a_site_that_is_revoked_after_its_offer_is_not_in_the_cohort() -> None:
+    def revoke(world: Stepwise, site: JobSite, effect: JobEffect) -> None:
+        acting = site.machine and site.machine.aggregation
+        if acting and isinstance(effect, events.SendReply) and not world.revoked:
+            offered = (one.site for one in acting.entries.values() if one.state == "fetched")
+            # It runs on, and the views do not show yet that it has gone.
+            world.revoked.update([one for one in offered if one not in world.job.committee][:1])
+
+    world = Stepwise(replace(SEVEN, rounds=1), revoke)
+    (only,) = rounds_of(world.run())
+    assert len(only.entries) == 6
+    assert {one.site for one in only.left_out} == world.revoked
+
+
+def test_a_cohort_with_the_key_of_a_revoked_site_does_not_wait_for_ever() -> None:
+    def revoke(world: Stepwise, site: JobSite, effect: JobEffect) -> None:
+        if step_of(site, effect) == "masking MaskWanted" and not world.revoked:
+            lose(world, outsiders(world)[:1])
+
+    failed = last_value(Stepwise(replace(SEVEN, rounds=1), revoke).run().evidence)
+    assert failed.state == "failed"
+    assert "revoked" in failed.reason
+
+
+def test_a_dropout_that_is_back_stands_in_for_revoked_sites() -> None:
+    def replace_sites(world: Stepwise, site: JobSite, effect: JobEffect) -> None:
+        step = step_of(site, effect)
+        dropout, *others = outsiders(world)
+        if step == "masking MaskWanted":
+            world.crash(dropout)
+        elif step == "opening SignatureWanted" and not world.revoked:
+            lose(world, others[:2])
+            world.start(dropout)
+
+    report = Stepwise(SEVEN, replace_sites).run()
+    assert report.violations == []
+    assert [len(one.entries) for one in rounds_of(report)] == [6, 5]
+
+
+def test_a_sum_fails_if_too_few_signatures_outlive_revocations(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world, release = Stepwise(replace(SEVEN, patience_s=300.0), lambda *_: None), SumMember.release
+    first = outsiders(world)[:3]
+
+    def at_three_sites_first(self: SumMember, *arguments):
+        if world.revoked:
+            return release(self, *arguments)
+        if self._me not in {one.id for one in first}:
+            return Declined("not yet")
+        world.network.call_at(world.network.now + 5.0, lose, world, first)
+        return release(self, *arguments)
+
+    monkeypatch.setattr(SumMember, "release", at_three_sites_first)
+    failed = last_value(world.run().evidence)
+    assert failed.state == "failed"
+    assert "3 of the 5 shares" in failed.reason
+
+
+def test_a_recovery_finishes_a_sum_that_may_have_been_opened() -> None:
+    def lose_the_majority(world: Stepwise, site: JobSite, effect: JobEffect) -> None:
+        if step_of(site, effect) == "opening Unmask" and not world.revoked:
+            members = [world.sites[world.index[one]] for one in world.job.committee]
+            kept = next(one for one in members if one is not site)
+            lost = [one for one in members if one is not kept]
+            lose(world, lost)
+            world.network.call_at(
+                world.network.now + 3.0, world._recover, {one.index for one in lost}
+            )
+
+    report = Stepwise(SEVEN, lose_the_majority).run()
+    assert last_value(report.evidence).recoveries == 1
+    first, second = rounds_of(report)
+    assert (len(first.entries), len(second.entries)) == (7, 5)
+    assert first.base != second.base
+
+
+def after_pledges(round_: int, rounds: int) -> JobReport:
+    """A job whose sites have joined a cohort of that round before, as after a recovery that has gone back."""
+
+    def pledge(_world: Stepwise, site: JobSite, _effect: JobEffect) -> None:
+        member = site.machine and site.machine.sums._member
+        if member and member.memory.pledge is None:
+            member.memory = replace(member.memory, pledge=Pledge(round_, b"lost", b"lost"))
+
+    return Stepwise(replace(SEVEN, rounds=rounds), pledge).run()
+
+
+def test_rounds_that_the_sites_have_spent_are_empty_and_the_job_goes_on() -> None:
+    report = after_pledges(3, rounds=4)
+    assert [len(one.entries) for one in rounds_of(report)] == [0, 0, 0, 7]
+    assert last_value(report.evidence).state == "finished"
+
+
+def test_a_job_whose_rounds_are_all_spent_fails_and_publishes_nothing() -> None:
+    failed = last_value(after_pledges(2, rounds=2).evidence)
+    assert (failed.state, failed.round) == ("failed", 0)
 
 
 # --- lies ----------------------------------------------------------------------------------------

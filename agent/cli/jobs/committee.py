@@ -1,6 +1,7 @@
 """Changes of a job's committee."""
 
 import argparse
+import sys
 
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json
@@ -26,6 +27,8 @@ def recover(args: argparse.Namespace) -> int:
     )
     word = f"taken over at round {answer['round']}, epoch {answer['epoch']}; the committee is now"
     _print(args, answer, word)
+    if warning := answer.get("warning"):
+        print(f"atoll: {clean(warning)}", file=sys.stderr)
     return 0
 
 

@@ -28,7 +28,7 @@ from agent.federation.state.history import read_back
 from agent.federation.state.job_register_transitions import Contributions, JobValue
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import AtollError, Malformed
-from agent.foundation.ids import Digest, JobId, SiteId
+from agent.foundation.ids import BOOT_EPOCH_JUMP, Digest, JobId, SiteId
 from agent.membership.coordinates import Coordinate
 from agent.site.code_permission import APPROVED_KEY, REFUSED_KEY
 from agent.site.mesh.duplicate_identities import COPIED, DUPLICATE, MEND
@@ -45,8 +45,6 @@ Row = dict[str, Any]
 T = TypeVar("T")
 BOOT_EPOCH = "boot_epoch"
 JOIN_SEEDS = "token_seeds"
-BOOT_EPOCH_JUMP = 1 << 16
-"""Added after a damaged database, to get beyond any epoch that may have been used."""
 RESTORED = "restored"
 """Reason for barring an identity from voting, as stored in the row ``VOTING_BARRED_KEY``."""
 

@@ -26,6 +26,10 @@ NAME_CHARS_MAX = 64
 CHANGE_TIMEOUT_S = 20.0
 """A change needs six round trips and the transfer of the parameters; after that the operator may
 retry."""
+SECOND_SUM = (
+    "if the lost sites had opened a secure sum that is unknown here, the job now sums the same parameters again, and"
+    " the difference shows the metrics of the missing sites; see docs/secure-sums.md, or cancel the job"
+)
 
 
 class AdminCommittees:
@@ -80,7 +84,7 @@ class AdminCommittees:
     async def recover(self, job: str, members: tuple[str, ...]) -> Json:
         """Move the job's register to ``members`` after most of its committee was lost for good.
 
-        Keys: committee [name], epoch, round.
+        Keys: committee [name], epoch, round, and with secure sums a warning.
 
         Raises:
             NotFound: no such job, or no such site.
@@ -124,7 +128,8 @@ class AdminCommittees:
         )  # fmt: skip
         value = machine.value
         assert value is not None
-        return {**self._committee(machine), "epoch": value.epoch, "round": value.round}
+        found = {**self._committee(machine), "epoch": value.epoch, "round": value.round}
+        return {**found, "warning": SECOND_SUM} if machine.job.privacy.secure_sum else found
 
     async def _until(self, machine: JobMachine, is_done: Callable[[], bool], what: str) -> None:
         changed = asyncio.Event()

@@ -547,6 +547,7 @@ class Aggregator:
         if self.phase != "collecting":
             return
         self._cohort.compare_data(self._value.round + 1)
+        self._cohort.drop_revoked_keys()
         self._cohort.fill_seats(now, partial(self._notify, now))
         status = self._cohort.status()
         self._timers.pop("consider", None)
@@ -912,12 +913,18 @@ class Aggregator:
         """Commit an empty round, since its sites join no second cohort; else wait, or fail the job.
 
         Once survivors are named, some aggregator may have opened their sum, and the difference to a new one from the
-        same parameters would be the updates of the missing sites. Two empty rounds in a row are no accident.
+        same parameters would be the updates of the missing sites. Two empty rounds in a row are no accident,
+        unless a recovery has gone back to rounds that the sites have spent.
         """
         value = self._value
         last = self._history.content(value.round)
-        may_be_empty = self._job.rounds > 1 and (last is None or bool(last.entries))
-        if value.state == "exporting" or (stall.is_unopened and may_be_empty):
+        is_first = stall.is_unopened and (last is None or bool(last.entries))
+        is_spent = stall.spent > value.round
+        is_outlived = stall.spent > value.round + 1 and value.recoveries > 0
+        may_be_empty = is_first or (stall.is_unopened and is_spent) or is_outlived
+        # A job of empty rounds would publish its first parameters as a result.
+        has_other_round = value.round > 0 or self._job.rounds > max(1, stall.spent)
+        if value.state == "exporting" or (may_be_empty and has_other_round):
             self.sum_ended(stall.given_up, now)
         elif stall.is_hopeless and self._whole_job is None:
             self._fail_job(f"round {value.round + 1}: {stall.reason}", now)

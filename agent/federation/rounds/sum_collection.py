@@ -105,6 +105,8 @@ class _Site:
     is_silent: bool = False
     """Its last call got no answer."""
     reason: str = ""
+    spent: int = 0
+    """As in ``SumRefused``."""
     vector: MaskedVector | None = None
     signature: SurvivorsSigned | None = None
     shares: bytes = b""
@@ -308,8 +310,8 @@ class SumCollection:
                         other.state = "due" if other.state == "signed" else other.state
             case SharesReleased(shares) if not is_masking:
                 one.state, one.shares = "done", shares
-            case SumRefused(reason):
-                one.state, one.reason = "refused", reason
+            case SumRefused(reason, spent):
+                one.state, one.reason, one.spent = "refused", reason, spent
             case _:
                 if reply is None and not one.failures:
                     self._outbox.emit(Doubt(site))
@@ -358,13 +360,23 @@ class SumCollection:
             return
         done, needed, is_overdue = self._done(), self._needed(), self._overdue_at == NEVER
         if len(done) < needed:
-            is_hopeless = len(done) + len(self._pending()) < needed
+            is_hopeless = len(done) + len(self._pending()) < needed or (
+                is_overdue and self._lacks_signers()
+            )
             if is_hopeless or (is_overdue and len(done) + len(self._at_work()) < needed):
                 self._stalled(now, is_hopeless=is_hopeless)
         elif self._step.survivors:
             self._unmask(done)
         elif is_overdue or not self._at_work():
             self._add(done, now)
+
+    def _lacks_signers(self) -> bool:
+        """Whether no site can be shown the threshold of signatures any more: those of revoked sites do not count."""
+        able = sum(
+            not self._context.is_gone(site) and (one.state != "refused" or bool(one.signature))
+            for site, one in self._sites.items()
+        )
+        return bool(self._step.survivors) and able < self._cohort.threshold
 
     def _stalled(self, now: float, *, is_hopeless: bool) -> None:
         assert self._record is not None, "loaded"
@@ -380,8 +392,9 @@ class SumCollection:
             for site, one in self._sites.items()
         )
         given_up = SumOutcome(self._record, dropouts=dropouts)
+        spent = max(sorted(one.spent for one in self._sites.values())[: self._needed()], default=0)
         self._listener.sum_stalled(
-            Stall(reason, is_hopeless, given_up, not self._step.survivors), now
+            Stall(reason, is_hopeless, given_up, not self._step.survivors, spent), now
         )
 
     @property

@@ -26,7 +26,7 @@ from agent.federation.state.events import (
 )
 from agent.federation.state.job_register_transitions import JobValue
 from agent.foundation.database_write_requests import Put
-from agent.foundation.ids import Digest, SiteId
+from agent.foundation.ids import BOOT_EPOCH_JUMP, Digest, SiteId
 from agent.training.secure_sums.agreement import OwnVector, SumMember, SumMemory, Terms
 from agent.wire.catalog_documents import Job
 from agent.wire.membership_records import Counter
@@ -60,6 +60,8 @@ class StoredSums:
     memory: SumMemory
     boot_epoch: Counter
     """Of the process that wrote it."""
+    was_barred: bool = False
+    """That process knew already that the site had been restored or copied."""
 
 
 def terms_of(job: Job) -> Terms:
@@ -106,7 +108,7 @@ class SumContribution:
         self._saved = SumMemory()
         self._member = SumMember(env.me, env.context, terms_of(env.job), self._saved)
         self._value: JobValue | None = None
-        self._is_over = False
+        self._is_over = self._is_barred = False
         self._masking, self._opening = _Work(), _Work()
         self._wanted: SharesWanted | None = None
         """What ``_opening`` is for."""
@@ -114,20 +116,26 @@ class SumContribution:
         self._is_fetching = False
         self._unwanted: deque[Digest] = deque(maxlen=UNWANTED_MAX)
 
-    def restore(self, stored: StoredSums, *, is_barred: bool) -> None:
+    def restore(self, stored: StoredSums | None, *, is_barred: bool) -> None:
         """Go on from the database. ``is_barred``: it may be a backup or a copy, which has missed later promises."""
+        self._is_barred = is_barred
+        if stored is None:
+            return
         self._member.memory = self._saved = stored.memory
-        if is_barred and stored.boot_epoch != self._boot_epoch:
+        # A site stays barred for good, but what it has written since its last loss is complete.
+        is_older = not stored.was_barred or self._boot_epoch - stored.boot_epoch >= BOOT_EPOCH_JUMP
+        if is_barred and is_older:
             self.leave()
 
     def leave(self) -> None:
-        """Drop out of the open sum."""
+        """Drop out of the open sum: this site has turned out to be a backup or a copy."""
+        self._is_barred = True
         self._member.leave()
 
     def _save(self) -> None:
         if self._member.memory != self._saved:
             self._saved = self._member.memory
-            row = pack(StoredSums(self._saved, self._boot_epoch))
+            row = pack(StoredSums(self._saved, self._boot_epoch, self._is_barred))
             self._outbox.emit(
                 Persist((Put("meta", {"key": SUM_KEY + self._job.id, "value": row}),))
             )
@@ -205,7 +213,11 @@ class SumContribution:
 
     def _mask(self, call: MaskWanted, then: Then, now: float) -> None:
         work, reason = self._masking, self._context.refusal(self._job)
-        reply = Declined(reason[:400]) if reason else self._member.join(call.cohort)
+        reply = (
+            Declined(reason[:400])
+            if reason
+            else self._member.join(call.cohort, self._context.is_gone)
+        )
         self._save()
         if reply is not None:
             then(reply, now)

@@ -396,6 +396,12 @@ class Cohort:
             entry.state, entry.reason = "withdrawn", f"update refused: {reason}"[:400]
         return bool(refused)
 
+    def drop_revoked_keys(self) -> None:
+        """Leave out keys whose signatures the sites cannot check any more: none would mask for a cohort with one."""
+        for entry in self.entries.values() if self._job.is_masked else ():
+            if entry.state == "fetched" and self._context.is_gone(entry.site):
+                entry.state, entry.reason = "withdrawn", "it was revoked or retired"
+
     def differently_cut(self, places: Collection[SiteId]) -> set[Digest]:
         """Updates whose number of parts differs from that of most, because their files differ in size."""
         offers = {p: offer for p in places if (offer := self.entries[p].offer) is not None}

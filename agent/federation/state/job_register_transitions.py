@@ -611,7 +611,7 @@ def recover(
         return encode_value(
             _with(
                 base, operation, roster=roster, aggregator=me, epoch=epoch + EPOCH_JUMP,
-                recoveries=base.recoveries + 1, sum=None,
+                recoveries=base.recoveries + 1, sum=base.sum if base.sum == best.sum else None,
             )
         )  # fmt: skip
 

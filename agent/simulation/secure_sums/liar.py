@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from agent.federation.rounds.sum_contribution import SUM_KEY, terms_of
 from agent.federation.state import events as job_events
-from agent.foundation.ids import JobId, SiteId
+from agent.foundation.ids import BOOT_EPOCH_JUMP, JobId, SiteId
 from agent.simulation.job_site import JOB, JobSite
 from agent.simulation.job_site_effects import SimulatedContext
 from agent.training.secure_sums.agreement import OwnVector, SumMember, SumMemory, signers
@@ -112,6 +112,7 @@ class Liar:
         if from_backup and site.index in self._backups and site.id not in self._fleet.job.committee:
             site.disk["meta"][SUM_KEY + JOB,] = self._backups[site.index]
             site.barred_because = "it was restored"
+            site.boot_epoch += BOOT_EPOCH_JUMP
         self._fleet.start(site)
 
     def _call(self, sites: list[JobSite], call: SumCall) -> None:

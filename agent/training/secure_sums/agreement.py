@@ -12,7 +12,7 @@ collector with none of this. Rules:
 The caller makes ``SumMember.memory`` durable whenever it has changed, before any answer leaves.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from hashlib import sha256
 from typing import Annotated
@@ -77,6 +77,8 @@ class Pledge:
     key: Key
     survivors: Survivors = ()
     """The set that it has signed."""
+    may_mask: bool = False
+    """It has checked the signatures of all keys."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,29 +155,45 @@ class SumMember:
         assert self.memory.pledge is not None, "asked after ``join``"
         return self.memory.pledge.key
 
-    def join(self, cohort: SumCohort) -> Objection | None:
-        """Join the cohort; unless this objects, the vector of ``key`` may be masked for it."""
+    def join(
+        self, cohort: SumCohort, is_gone: Callable[[SiteId], bool] = lambda _: False
+    ) -> Objection | None:
+        """Join the cohort; unless this objects, the vector of ``key`` may be masked for it.
+
+        ``is_gone`` tells whether a site is revoked or retired, so that its certificate will never come.
+        """
+        if not isinstance(pledge := self._pledge(cohort), Pledge):
+            return pledge
+        unproven = [
+            one.site
+            for one in (() if pledge.may_mask else cohort.keys)
+            if not is_signed_key(self._signer, cohort.name, cohort.round, cohort.base, one)
+        ]
+        if any(map(is_gone, unproven)):
+            return SumRefused("a site of the cohort was revoked or retired")
+        if unproven:  # their certificates may not have come yet
+            return Declined("a key of the cohort is not signed by a known site")
+        self.memory = replace(self.memory, pledge=replace(pledge, may_mask=True))
+        return None
+
+    def _pledge(self, cohort: SumCohort) -> Pledge | SumRefused:
+        """The pledge that this site has made for the cohort, or can make."""
         pledge, vector = self.memory.pledge, self.memory.vector
         if pledge is not None and pledge.cohort == _hash(cohort):
-            return None
+            return pledge
         if objection := self._spent(cohort) or self._unfit(cohort):
             return objection
         own = next((one for one in cohort.keys if one.site == self._me), None)
         if own is None or vector != OwnVector(cohort.round, cohort.base, own.key, own.weight):
             return SumRefused("it does not have the key that the cohort names")
-        for one in cohort.keys:
-            if not is_signed_key(self._signer, cohort.name, cohort.round, cohort.base, one):
-                # Its certificate may not have come yet.
-                return Declined("a key of the cohort is not signed by a known site")
-        self.memory = replace(self.memory, pledge=Pledge(cohort.round, _hash(cohort), own.key))
-        return None
+        return Pledge(cohort.round, _hash(cohort), own.key)
 
     def _spent(self, cohort: SumCohort) -> SumRefused | None:
         pledge = self.memory.pledge
         if pledge is None or pledge.round < cohort.round:
             return None
         return SumRefused(
-            f"it has joined another cohort, or left this one, in round {pledge.round}"
+            f"it has joined another cohort, or left this one, in round {pledge.round}", pledge.round
         )
 
     def _unfit(self, cohort: SumCohort) -> SumRefused | None:
@@ -189,18 +207,21 @@ class SumMember:
         return None
 
     def sign(self, cohort: SumCohort, survivors: Survivors) -> SurvivorsSigned | Objection:
-        """Sign that these are the survivors. A dropout may do so, too: it holds shares like any other site."""
+        """Sign that these are the survivors. A dropout may do so, too: it holds shares like any other site.
+
+        It masks nothing, so it need not check the keys, which it could not once a site of the cohort is revoked.
+        """
         if survivors != tuple(site for site in cohort.sites if site in survivors):
             return SumRefused("the survivors are not sites of the cohort, each once and in order")
         if len(survivors) < cohort.survivors_min:
             return SumRefused(f"a sum needs at least {cohort.survivors_min} survivors")
-        if objection := self.join(cohort) or self._bind(survivors):
+        if not isinstance(pledge := self._pledge(cohort), Pledge):
+            return pledge
+        if objection := self._bind(pledge, survivors):
             return objection
         return SurvivorsSigned(self._me, self._signer.sign(_of_survivors(cohort, survivors)))
 
-    def _bind(self, survivors: Survivors) -> SumRefused | None:
-        pledge = self.memory.pledge
-        assert pledge is not None, "joined"
+    def _bind(self, pledge: Pledge, survivors: Survivors) -> SumRefused | None:
         if pledge.survivors not in ((), survivors):
             return SumRefused("it has signed another set of survivors")
         self.memory = replace(self.memory, pledge=replace(pledge, survivors=survivors))

@@ -1,11 +1,12 @@
 """What a site lets out in a job with secure sums, and what its aggregator takes; the simulator runs whole sums."""
 
 from dataclasses import replace
+from random import Random
 
 import pytest
 
-from agent.federation.job_state_machine import Restored
-from agent.federation.rounds.sum_contribution import terms_of
+from agent.federation.job_state_machine import JobMachine, Restored
+from agent.federation.rounds.sum_contribution import StoredSums, terms_of
 from agent.federation.rounds.update_collection import Cohort
 from agent.federation.state.blob_pins import BlobPins
 from agent.federation.state.effect_queue import JobEnv
@@ -23,10 +24,11 @@ from agent.federation.state.events import (
     WorkFailed,
 )
 from agent.federation.state.job_register_transitions import JobValue, blob_digest
-from agent.foundation.ids import SiteId
+from agent.foundation.ids import BOOT_EPOCH_JUMP, SiteId
 from agent.training.secure_sums.agreement import OwnVector, SumMember, SumMemory
 from agent.wire.catalog_documents import Privacy, Region
 from agent.wire.mesh_calls import Call, Declined, MetricCounts, Notice, NoticeReply, Offer
+from agent.wire.messagepack_codec import unpack
 from agent.wire.secure_sum_messages import MaskedVector, MaskWanted, SumKey, SumRefused
 from tests.unit.federation.federated_site import (
     ANNA,
@@ -113,6 +115,29 @@ def test_only_a_failure_with_a_cause_is_final() -> None:
     (second,) = of(call(bench, MASK), Mask)
     lost = WorkFailed(second.token, "no key", cause="site")
     assert answered(bench.step(lost)) == SumRefused("no key")
+
+
+def restarted(bench: Bench, boot_epoch: int) -> Bench:
+    """The next process of a site that is barred from voting."""
+    stored = unpack(StoredSums, bench.rows["meta"]["value"])
+    after = Bench(SECURE, ANNA, BERT)
+    after.around.held.add(BASE)
+    restored = Restored(value(), barred_because="it was restored", sums=stored)
+    after.machine = JobMachine(
+        SECURE, ME, boot_epoch, new_outbox(), after.around, Random(1), 0.0, restored
+    )
+    return after
+
+
+def test_a_site_leaves_its_sum_after_each_loss_but_not_after_later_restarts() -> None:
+    before, _ = trained()
+    call(before, MASK)
+    assert isinstance(answered(call(restarted(before, 2), MASK)), SumRefused)
+    barred = Bench(SECURE, ANNA, BERT, restored=Restored(value(), barred_because="it was restored"))
+    barred.start().step(Trained(1, BASE, digest("plain"), 7, METRICS, key=key_of(ME).key))
+    call(barred, MASK)
+    assert len(of(call(restarted(barred, 2), MASK), Mask)) == 1
+    assert isinstance(answered(call(restarted(barred, 1 + BOOT_EPOCH_JUMP), MASK)), SumRefused)
 
 
 def test_the_last_metrics_are_told_neither_directly_nor_by_the_check_of_the_export() -> None:

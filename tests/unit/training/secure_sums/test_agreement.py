@@ -85,6 +85,14 @@ def test_a_cohort_in_which_another_sites_key_or_weight_was_changed_is_not_joined
     assert members[0].memory.pledge is None
 
 
+def test_a_dropout_signs_without_checking_the_keys_but_never_masks_for_them() -> None:
+    members, cohort = sites(4)
+    forged = replace(cohort, keys=(*cohort.keys[:3], replace(cohort.keys[3], key=b"forged")))
+    assert isinstance(members[0].sign(forged, forged.sites[1:]), SurvivorsSigned)
+    assert isinstance(members[0].join(forged), Declined)
+    assert isinstance(members[0].join(cohort), SumRefused)
+
+
 def test_a_key_of_an_earlier_round_is_not_accepted() -> None:
     members, cohort = sites(4, round_=2)
     _, earlier = sites(4)
