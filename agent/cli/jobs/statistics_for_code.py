@@ -129,7 +129,9 @@ def _request(spec: JobSpec, bundle: CodeBundle) -> dict[str, Any]:
             f"the code has a file {FILE}, and the job asks for statistics, which get that name",
             mend="rename the file, or remove statistics from the job file to use it as it is",
         )
+    least = spec.region_sites_min if spec.regions else spec.sites_min
     return {
+        **({"sites_min": least} if spec.privacy.secure_sum else {}),
         "dataset": spec.dataset, "columns": [*spec.statistics], "classes": spec.classes, "types": spec.types,
         "is_for_job": True, "residency": [*spec.residency],
     }  # fmt: skip

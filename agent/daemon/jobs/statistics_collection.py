@@ -110,7 +110,8 @@ class AdminStatistics:
         counted = {one.key.site: one for cohort in cohorts for one in cohort}
         for one in offers:
             if one.key.site not in counted:
-                why = f"its data set allows only sums of {one.key.sites_min} sites or more"
+                who = "the job" if one.key.sites_min == request.sites_min else "its data set"
+                why = f"{who} allows only sums of {one.key.sites_min} sites or more"
                 left_out[one.key.site] = why
         reasons = sorted((names[site], why) for site, why in left_out.items())
         return {

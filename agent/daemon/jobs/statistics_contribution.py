@@ -168,7 +168,9 @@ class StatisticsContribution:
         sums = replace(await self._ledgers.pay_for_statistics(request, sums), label=bound.residency)
         floor = bound.privacy
         sites_min = max(
-            floor.sites_min, floor.secure_sum * max(SECURE_SITES_MIN, floor.colluders + 2)
+            request.sites_min,
+            floor.sites_min,
+            floor.secure_sum * max(SECURE_SITES_MIN, floor.colluders + 2),
         )
         own = OwnSums(
             self._site.me, self._site.signer, wanted.request, sums, sites_min, os.urandom(SECRET_BYTES)

@@ -14,7 +14,7 @@ from agent.bundles.column_kinds import TYPES, column_name
 from agent.foundation.errors import UsageError
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Matches, keys_of, read_table
 from agent.foundation.valid_name_patterns import JURISDICTION, NAME
-from agent.wire.catalog_documents import EPSILON_MAX
+from agent.wire.catalog_documents import EPSILON_MAX, SUM_SITES_MAX
 from agent.wire.statistics_messages import (
     COLUMN_CHARS_MAX,
     DESCRIBED_COLUMNS_MAX,
@@ -61,6 +61,8 @@ class StatisticsRequest:
     """Each site adds noise for it (``agent.training.budget.noisy_counts``); 0: the sums are exact."""
     ranges: Annotated[dict[str, Any], LengthLimit(NOISY_COLUMNS_MAX)] = field(default_factory=dict)
     """For noise: the lowest and the highest value that counts, by column; dates are days since 1970."""
+    sites_min: Annotated[int, Between(1, SUM_SITES_MAX)] = 1
+    """No site joins a smaller sum, whatever its floor allows; a job with secure sums sets it."""
 
     def listed_classes(self) -> dict[str, list[str]]:
         """The classes to count, by the name that the table has for their column."""

@@ -43,6 +43,16 @@ def test_the_code_stays_the_same_until_the_request_changes(tmp_path: Path, code:
     )
 
 
+@pytest.mark.parametrize(
+    ("keys", "least"),
+    [({}, None), ({"privacy": {"secure_sum": True}}, 3), ({"privacy": {"secure_sum": True}, "sites_min": 5}, 5)],
+)  # fmt: skip
+def test_a_job_with_secure_sums_asks_for_sums_as_large_as_its_own(tmp_path: Path, keys, least) -> None:  # fmt: skip
+    files(tmp_path, **keys)
+    kept = json.loads((tmp_path / "main.statistics.json").read_text())
+    assert kept["request"].get("sites_min") == least
+
+
 @pytest.mark.parametrize("text", ["", "[]", '{"columns": {"age": 1}}', '{"columns": {}}'])
 def test_a_damaged_copy_is_neither_used_nor_replaced(tmp_path: Path, text: str) -> None:
     (tmp_path / "main.statistics.json").write_text(text)

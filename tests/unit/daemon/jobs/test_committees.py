@@ -16,6 +16,7 @@ from agent.federation.state.events import RecoverRegister, ReplaceMember
 from agent.foundation.errors import Busy, NotFound, Refused
 from agent.foundation.ids import JobId, SiteId
 from agent.site.site_events_and_effects import JobEventReceived
+from agent.wire.catalog_documents import Privacy
 
 NAMES = ("berlin", "paris", "rome", "oslo")
 BERLIN, PARIS, ROME, OSLO = SITES = tuple(SiteId(name.encode().ljust(32, b".")) for name in NAMES)
@@ -32,7 +33,7 @@ def _up_to_date(monkeypatch: pytest.MonkeyPatch) -> None:
 class Machine:
     """Stands in for ``JobMachine``."""
 
-    job: Any = field(default_factory=lambda: SimpleNamespace(id=JobId(JOB)))
+    job: Any = field(default_factory=lambda: SimpleNamespace(id=JobId(JOB), privacy=Privacy()))
     committee: tuple[SiteId, ...] = (BERLIN, PARIS, ROME)
     value: Any = field(
         default_factory=lambda: SimpleNamespace(recoveries=0, round=4, epoch=2, parameters=None)
@@ -178,6 +179,13 @@ async def test_a_recovery_is_audited_before_it_happens() -> None:
     decision, event = site.order
     assert event == RecoverRegister((BERLIN,), (BERLIN,))
     assert "lost: paris, rome" in decision.detail  # type: ignore[attr-defined]
+
+
+async def test_a_recovery_of_a_job_with_secure_sums_warns_of_a_second_sum() -> None:
+    site = Site(recovered)
+    site.identities.gone, site.machine.job.privacy = {PARIS, ROME}, Privacy(secure_sum=True)
+    answer = await site.admin.recover(JOB, ("berlin",))
+    assert "sums the same parameters again" in answer["warning"]
 
 
 async def test_a_recovery_needs_a_lost_majority_all_of_it_revoked() -> None:

@@ -199,3 +199,11 @@ async def test_a_signature_opens_one_total_also_after_a_restart(site: PlayedSite
     assert "answered this signed request already" in (await site.answer(ME, signed)).reason
     assert "started after the request" in (await PlayedSite().answer(ME, signed)).reason
     assert site.reads == 1
+
+
+async def test_a_request_keeps_the_numbers_out_of_smaller_sums_also_without_a_floor(
+    site: PlayedSite,
+) -> None:
+    signed = wanted(sites_min=4)
+    call = CohortTotal(signed.request, [await site.answer(ME, signed)]).wanted
+    assert "only into a sum of 4 different sites" in (await site.answer(ME, call)).reason
