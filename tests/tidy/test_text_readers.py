@@ -56,6 +56,8 @@ MACHINES = {
     "cli/jobs/result.py": {"job_in"},
     "cli/jobs/start_parameters.py": {"_copy_with_label", "uploaded_start"},
     "drivers/training/processes.py": {"_check_start"},
+    "drivers/training/isolated_training.py": {"_append_end", "_value_bytes"},
+    "workers/training/private/shard_files.py": {"read_shard"},
     "workers/accuracy/held_out_rows.py": {"HeldOutRows.file"},
     "cli/shared/last_failure_file.py": {"read_failure"},
     "drivers/system/machine_file.py": {"read_last_machine"},

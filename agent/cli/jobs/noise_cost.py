@@ -7,10 +7,8 @@ from agent.cli.jobs.metrics_formatting import number
 from agent.training.budget.plan import plan_for
 from agent.wire.catalog_documents import Job
 
-SITES_LEAST = 100
-"""With 16 sites, a linear model for MNIST reaches 29 % at epsilon 3; with 100 sites 87 %."""
-FEW_SITES = (
-    f'unit = "site" needs about {SITES_LEAST} sites or more; with fewer, the noise drowns what they learn.'
+WHOLE_SITES = (
+    'unit = "site" needs about 100 sites or more that share the noise in secure sums; otherwise it drowns what they learn.'
     ' To protect single rows, use "record" or "shard".'
 )
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from agent.cli.bundles.wheel_locking import locked_wheels, wheels_folder
 from agent.cli.jobs.base_model_checks import check_base, prepared_base
 from agent.cli.jobs.code_bundling import make_bundle
+from agent.cli.jobs.noise_cost import WHOLE_SITES
 from agent.cli.jobs.start_parameters import uploaded_start
 from agent.cli.jobs.statistics_for_code import note_job, with_statistics_of_sites
 from agent.cli.jobs.status import follow
@@ -72,6 +73,8 @@ def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
     note_job(spec, Path(args.file), body.id)
     if warning := draft.get("warning"):  # older agents send none
         print(f"atoll: {clean(warning)}", file=sys.stderr)
+    if spec.privacy.unit == "site":
+        print(f"atoll: {WHOLE_SITES}", file=sys.stderr)
     approved = {"code": body.code.hex()} if body.code else {}
     if args.json:
         # With --watch each line is one object, this one too.

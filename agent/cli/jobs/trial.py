@@ -20,7 +20,7 @@ from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
 from agent.cli.jobs.metrics_formatting import note_on, number
 from agent.cli.jobs.model_use import model_use, names_in
-from agent.cli.jobs.noise_cost import FEW_SITES, SITES_LEAST, NoiseCost
+from agent.cli.jobs.noise_cost import WHOLE_SITES, NoiseCost
 from agent.cli.jobs.portability import (
     column_problems,
     read_columns,
@@ -170,8 +170,8 @@ async def _compare_without_noise(
     results.cost = NoiseCost(job, min(results.samples), measured(reached), measured(exact))
     if not as_json:
         print(*results.cost.lines(), sep="\n")
-    if job.privacy.unit == "site" and len(results.samples) < SITES_LEAST:
-        results.warnings.append(FEW_SITES)
+    if job.privacy.unit == "site":
+        results.warnings.append(WHOLE_SITES)
 
 
 def _sampling(sites_per_round: int, sites: int) -> str:

@@ -237,9 +237,7 @@ class Trainers:
             )
             if job.privacy.is_enforced:
                 return await self._train_isolated(job, trainer, request, base, advanced)
-            if job.privacy.is_dp_sgd and code is not None and not trainer.has_independent_rows:
-                await self._require_independent_rows(job, data, code)
-                trainer.has_independent_rows = True
+            await self._require_independent_rows(job, trainer)
             with contextlib.ExitStack() as files:
                 given = [files.enter_context(opened(one)) for one in (base, carried) if one]
                 async with _time_for_round(job):
@@ -272,11 +270,17 @@ class Trainers:
         )
         return TrainingResult(update, WEIGHT, ())
 
-    async def _require_independent_rows(self, job: Job, data: LocalData, code: JobFiles) -> None:
-        """DP-SGD bounds what one sample does, so a row may change no other sample than its own."""
-        if (verdict := (await self.check_load(job, data, code)).verdict) != "independent":
+    async def _require_independent_rows(self, job: Job, trainer: JobTrainer) -> None:
+        """The noise of DP-SGD and of its metrics hides one sample, so a row may change no other sample than its own."""
+        if trainer.has_independent_rows or not (
+            job.privacy.is_dp_sgd and trainer.code and trainer.data
+        ):
+            return
+        verdict = (await self.check_load(job, trainer.data, trainer.code.files)).verdict
+        if verdict != "independent":
             what = ROWS_UNCHECKED if verdict == "unknown" else ACROSS_ROWS
             raise AttemptFailed(what, summary=what, cause="code")
+        trainer.has_independent_rows = True
 
     async def evaluate(
         self, job: Job, data: LocalData, parameters: Path, code: JobFiles | None = None
@@ -289,6 +293,7 @@ class Trainers:
         if job.privacy.is_enforced:  # the code could put any row into a metric
             return EvaluateReply(())
         async with self._warm_trainer(job, data, code) as trainer:
+            await self._require_independent_rows(job, trainer)
             with opened(parameters) as descriptor:
                 reply = await trainer.ask(
                     EvaluateRequest(),

@@ -147,7 +147,7 @@ class JobTrainer:
                 one.idle_looks = WAITING_LOOKS
         self.samples = self.holdout = 0
         self.loaded = LoadReply()
-        self.has_independent_rows = code is None
+        self.has_independent_rows = False
         """It is known that ``load`` converts each row by itself."""
         self._columns: Sequence[ColumnInfo] = ()
         self._job: Job | None = None

@@ -500,6 +500,7 @@ class Trainer:
         # The steps of an interrupted attempt would come on top of those that the round pays for.
         checkpoints.remove(self._folder.glob(f"{checkpoint.name}*"))
         self._train_with(own, model, data, train, checkpoint)
+        check_model(model, self._share, job.privacy)  # it may have unfrozen a layer that stays here
 
     def _train_with(
         self, own: Callable[..., Any], model: nn.Module, data: object, train: TrainRequest, checkpoint: Path

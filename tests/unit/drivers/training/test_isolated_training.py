@@ -186,3 +186,6 @@ async def test_usual_mistakes_end_the_job_with_their_reason(
     with pytest.raises(AttemptFailed) as failed:
         await site.train()
     assert (failed.value.summary, failed.value.cause) == (summary, "code")
+    if summary == ACROSS_ROWS:  # one row would move all counts
+        with pytest.raises(AttemptFailed, match=ACROSS_ROWS):
+            await site.trainers.evaluate(site.job, site.data, site.base, site.code)
