@@ -8,7 +8,7 @@ from agent.training.budget.plan import plan_for
 from agent.wire.catalog_documents import Job
 
 WHOLE_SITES = (
-    'unit = "site" needs about 100 sites or more that share the noise in secure sums; otherwise it drowns what they learn.'
+    'unit = "site" costs much accuracy with fewer than 100 sites, and more if they do not share the noise in secure sums.'
     ' To protect single rows, use "record" or "shard".'
 )
 

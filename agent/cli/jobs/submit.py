@@ -71,10 +71,11 @@ def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
         body = replace(body, id=own_job_id(body.id, author))
     submit_bodies(client, signer, [body])
     note_job(spec, Path(args.file), body.id)
-    if warning := draft.get("warning"):  # older agents send none
+    # Older agents send no warning.
+    for warning in filter(
+        None, (draft.get("warning"), WHOLE_SITES * (spec.privacy.unit == "site"))
+    ):
         print(f"atoll: {clean(warning)}", file=sys.stderr)
-    if spec.privacy.unit == "site":
-        print(f"atoll: {WHOLE_SITES}", file=sys.stderr)
     approved = {"code": body.code.hex()} if body.code else {}
     if args.json:
         # With --watch each line is one object, this one too.
