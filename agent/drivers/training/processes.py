@@ -258,7 +258,7 @@ class Trainers:
     ) -> TrainingResult:  # fmt: skip
         if problem := range_problem(job):
             raise AttemptFailed(problem, summary=problem, cause="code")
-        code = reader.code and reader.code.files
+        code = None if reader.code is None else reader.code.files
         isolated = IsolatedRound(
             job, reader, self._path(job.id), lambda data, folder: self._single_use_trainer(job, data, code, folder=folder),
             partial(self._result, job), self._is_trial,

@@ -48,7 +48,7 @@ class ClippedGradients:
             except Exception as error:  # noqa: BLE001 - as above
                 self._give_up_opacus(error)
         totals = [torch.zeros_like(one) for one in self.trained]
-        for row in zip(inputs.split(1), targets.split(1), strict=True):
+        for row in zip(torch.split(inputs, 1), torch.split(targets, 1), strict=True):
             gradients = self._gradients(self._losses(*row).sum())
             factor = float(self._factor(_norms(gradients).norm()))
             for total, one in zip(totals, gradients, strict=True):
@@ -73,7 +73,7 @@ class ClippedGradients:
         try:
             for layer in random:
                 layer.eval()
-            rows = zip(trial[0].split(1), trial[1].split(1), strict=True)
+            rows = zip(torch.split(trial[0], 1), torch.split(trial[1], 1), strict=True)
             exact = torch.stack(
                 [_norms(self._gradients(self._losses(*one).sum())) for one in rows], 1
             )
@@ -104,14 +104,15 @@ class ClippedGradients:
                 )
         finally:
             self._hooks.disable_hooks()
-        nothing = losses.new_zeros(len(inputs))
-        norms = [
-            nothing if gradient is None else vars(one).get("_norm_sample")
-            for one, gradient in zip(self.trained, used, strict=True)
-        ]
-        if any(one is None or one.shape != nothing.shape for one in norms):
-            raise ValueError("a parameter has no norm for each row")
-        return losses, torch.stack(norms)  # type: ignore[arg-type]
+        norms = losses.new_zeros(len(self.trained), len(inputs))
+        for at, (one, gradient) in enumerate(zip(self.trained, used, strict=True)):
+            if gradient is not None:
+                if (found := vars(one).get("_norm_sample")) is None or found.shape != (
+                    len(inputs),
+                ):
+                    raise ValueError("a parameter has no norm for each row")
+                norms[at] = found
+        return losses, norms
 
     def _gradients(self, loss: Tensor) -> Sequence[Tensor]:
         with warnings.catch_warnings():

@@ -81,7 +81,7 @@ class PrivateData:
                 rows = torch.from_numpy(poisson_sample(self._count, plan.rate))
                 totals = [torch.zeros(one.shape) for one in trained]
                 with _unchanged(model):
-                    for some in rows.split(ROWS_AT_ONCE) if len(rows) else ():
+                    for some in torch.split(rows, ROWS_AT_ONCE) if len(rows) else ():
                         for total, one in zip(totals, clipped.of(*self._batch(some)), strict=True):
                             total.add_(one.cpu())
                 for parameter, total in zip(trained, totals, strict=True):
@@ -116,7 +116,7 @@ def _losses(model: nn.Module, loss: Loss | None, inputs: Tensor, targets: Tensor
     """Return the loss of each row. The job's own function sees one row at a time, so that it cannot mix them."""
     outputs = prediction(model(inputs))
     if loss is not None:
-        rows = zip(outputs.split(1), targets.split(1), strict=True)
+        rows = zip(torch.split(outputs, 1), torch.split(targets, 1), strict=True)
         return torch.stack([loss(*one).mean() for one in rows])
     if targets.is_floating_point():
         each = nn.functional.mse_loss(outputs.reshape(targets.shape), targets, reduction="none")
