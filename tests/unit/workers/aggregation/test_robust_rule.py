@@ -11,6 +11,7 @@ from agent.federation.job_spec import parse_job_spec
 from agent.foundation.errors import UsageError
 from agent.workers.aggregation.parameter_files import Parameters
 from agent.workers.aggregation.robust_rule import UPDATES_MAX, RobustRule
+from agent.workers.aggregation.rules import median
 from agent.workers.aggregation.rules.trimmed import Trimmed
 from agent.workers.aggregation.updates import InvalidUpdates, Updates
 from tests.unit.workers.stored_parameters import JOB, result_of, stored
@@ -40,7 +41,7 @@ def honest(count):
 @pytest.mark.parametrize("count", [1, 2, 3, 10])
 def test_the_median_is_that_of_numpy_whatever_the_samples(count) -> None:
     base, rows = honest(count)
-    made = result_of(rule_of(RobustRule, rows, base, samples=[10**9] + [1] * (count - 1))).values
+    made = result_of(rule_of(median.RULE, rows, base, samples=[10**9] + [1] * (count - 1))).values
     assert np.array_equal(made, np.median(rows.astype(np.float64), 0).astype(np.float32))
 
 
