@@ -16,6 +16,7 @@ from statistics import mode
 
 from agent.drivers.processes.files_passed_to_workers import created, opened
 from agent.drivers.training.aggregation_process import (
+    ROUND_SAMPLES_MAX,
     Aggregated,
     AggregationProcess,
     WeightedUpdate,
@@ -176,7 +177,8 @@ class SecureSums:
                 given = (opened(words), opened(wide), opened(base), created(mean))
                 request = UnmaskSum(job, terms.share(found.survivors), masks)
                 await self._aggregation.ask(request, [files.enter_context(one) for one in given])
-            update = WeightedUpdate(mean, terms.weight(found.survivors))
+            # Sites claim their weights, and it is too late to leave one out.
+            update = WeightedUpdate(mean, min(terms.weight(found.survivors), ROUND_SAMPLES_MAX - 1))
             # The mean of integers would round a single update again, to the scale of each block's largest value.
             as_it_is = replace(job, is_float_mean=True)
             made = await self._aggregation.aggregate(
