@@ -37,7 +37,7 @@ from agent.training.secure_sums.envelopes import (
 )
 from agent.training.secure_sums.figures import Figures, RoundKey
 from agent.training.secure_sums.masks import Stream, masked
-from agent.training.secure_sums.site_secret import SiteSecret
+from agent.training.secure_sums.site_secret import SiteSecret, usable_keys
 from agent.training.secure_sums.worker_messages import AddWords, Mask, MaskUpdate, UnmaskSum
 from agent.training.trainer_messages import AttemptFailed, Metrics, UpdatesRejected
 from agent.wire.catalog_documents import Job
@@ -216,14 +216,12 @@ class _Terms:
 
     def __init__(self, given: SumCohort) -> None:
         self.given = given
-        try:
-            keys = [unpack(RoundKey, one.key) for one in given.keys]
-        except Malformed as error:
-            what = "a key in the cohort of a secure sum cannot be read"
-            raise AttemptFailed(what, why=str(error), summary=what, cause="site") from None
-        publics = tuple(one.public for one in keys)
+        keys = [_round_key(one.key) for one in given.keys]
+        publics = usable_keys([None if one is None else one.public for one in keys])
         self.cohort = Cohort(sha256(pack(given)).digest(), publics, given.threshold)
-        self.figures = Figures(keys)
+        # So many that any survivors have two honest sites with a metric.
+        holders_min = len(keys) - given.survivors_min + given.colluders + 2
+        self.figures = Figures([one for one in keys if one is not None], holders_min)
 
     def place(self, site: SiteId) -> int:
         if site not in self.given.sites:
@@ -247,6 +245,13 @@ class _Terms:
         return found
 
 
+def _round_key(key: bytes) -> RoundKey | None:
+    try:
+        return unpack(RoundKey, key)
+    except Malformed:
+        return None
+
+
 @contextlib.contextmanager
 def _named(terms: _Terms) -> Iterator[None]:
     """Let other sites see what is wrong, and with whom; the texts of the library hold no data."""
@@ -256,7 +261,10 @@ def _named(terms: _Terms) -> Iterator[None]:
         places = error.places if isinstance(error, SitesAtFault) else ()
         sites = ", ".join(terms.given.sites[place].hex()[:8] for place in places[:8])
         what = error.what + (f" (from {sites})" if sites else "")
-        raise AttemptFailed(what, why=error.why, summary=what) from None
+        # What a site has sealed stays in the tally, so another attempt would end the same way.
+        raise AttemptFailed(
+            what, why=error.why, summary=what, cause="site" if places else ""
+        ) from None
 
 
 def _tally(terms: _Terms, envelopes: Sequence[tuple[SiteId, Path]]) -> bytes:

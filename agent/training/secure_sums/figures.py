@@ -41,7 +41,9 @@ class RoundKey:
 
 def round_key(public: bytes, metrics: Metrics, counts: MetricCounts | None) -> RoundKey:
     """Return what a site with these results offers."""
-    names = sorted({name for name, _ in metrics if name not in _BESIDE})
+    has_rows = dict(metrics).get("holdout", 0.0) > 0
+    finite = {name for name, value in metrics if has_rows and isfinite(value)}
+    names = sorted(finite.difference(_BESIDE))
     classes = len(counts.actual) if counts is not None and counts.rows else -1
     return RoundKey(public, tuple(names[:NAMES_MAX]), classes)
 
@@ -49,11 +51,14 @@ def round_key(public: bytes, metrics: Metrics, counts: MetricCounts | None) -> R
 class Figures:
     """The layout of one cohort's rows."""
 
-    def __init__(self, keys: Sequence[RoundKey]) -> None:
+    def __init__(self, keys: Sequence[RoundKey], holders_min: int) -> None:
+        """A metric that fewer than ``holders_min`` sites have is left out: its sum could be one site's own value."""
         named = Counter(name for key in keys for name in set(key.names))
-        self._names = sorted(named, key=lambda name: (-named[name], name))[:NAMES_MAX]
-        kinds = {key.classes for key in keys} - {-1}
-        self._classes = kinds.pop() if len(kinds) == 1 else None  # else of different models
+        common = (name for name in named if named[name] >= holders_min)
+        self._names = sorted(common, key=lambda name: (-named[name], name))[:NAMES_MAX]
+        kinds = [key.classes for key in keys if key.classes >= 0]
+        is_pooled = len(set(kinds)) == 1 and len(kinds) >= holders_min  # and of one model
+        self._classes = kinds[0] if is_pooled else None
         classes = self._classes or 0
         # Bins must be the same at all sites. These take 16 KiB for two classes, and else 4 KiB for each.
         self._shift = 4 if classes <= BINARY else 6

@@ -31,6 +31,19 @@ def public_key(secret: bytes) -> bytes:
     return _private_key(secret).public_key().public_bytes_raw()
 
 
+def usable_keys(offered: Sequence[bytes | None]) -> tuple[bytes, ...]:
+    """Return the keys of a cohort; None: the site's could not be read.
+
+    One that is missing, of small order or offered twice is replaced by one whose secret nobody knows. All sites do that
+    alike, so its site becomes a dropout and cannot stop the sum.
+    """
+    probe, keys = _private_key(bytes(SECRET_BYTES)), []
+    for place, key in enumerate(offered):
+        is_usable = key is not None and offered.count(key) == 1 and _exchanged(probe, key)
+        keys.append(key if key and is_usable else _derived(b"", b"", f"no key at {place}"))
+    return tuple(keys)
+
+
 class SiteSecret:
     """One site in one cohort. Equal arguments give equal bytes, so every step may be repeated after a restart.
 
@@ -53,9 +66,11 @@ class SiteSecret:
         self.cohort, self.place, self._digest = cohort, cohort.keys.index(mine), cohort.digest
         key = _private_key(secret)
         self._common = [
-            secret if place == self.place else _exchanged(key, cohort.keys[place], place)
+            secret if place == self.place else _exchanged(key, cohort.keys[place])
             for place in cohort.places
         ]
+        if faulty := [place for place, one in enumerate(self._common) if not one]:
+            raise SitesAtFault("a key of a secure sum is unusable", faulty)
 
     def masks(self) -> list[Mask]:
         """Return the site's own mask, and one that cancels with each other site's."""
@@ -119,11 +134,12 @@ def _private_key(secret: bytes) -> X25519PrivateKey:
     return X25519PrivateKey.from_private_bytes(_derived(secret, b"", "atoll secure sum key"))
 
 
-def _exchanged(key: X25519PrivateKey, other: bytes, place: int) -> bytes:
+def _exchanged(key: X25519PrivateKey, other: bytes) -> bytes:
+    """Empty for a point of small order, whose result everyone knows."""
     try:
         return key.exchange(X25519PublicKey.from_public_bytes(other))
-    except ValueError:  # a point of small order, whose result everyone knows
-        raise SitesAtFault("a key of a secure sum is unusable", (place,)) from None
+    except ValueError:
+        return b""
 
 
 def _derived(material: bytes, salt: bytes, purpose: str) -> bytes:

@@ -13,9 +13,12 @@ from agent.drivers.training.aggregation_process import WeightedUpdate
 from agent.drivers.training.processes import Trainers, TrainingResult
 from agent.drivers.training.sum_secrets import KEY_IS_GONE, UNUSED_MAX
 from agent.federation.state import events
+from agent.training.secure_sums.envelopes import Envelope
+from agent.training.secure_sums.figures import RoundKey
 from agent.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Privacy
 from agent.wire.mesh_calls import MetricCounts
+from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.secure_sum_messages import SumCohort, SumKey
 from agent.workers.aggregation.parameter_files import Parameters, parse
 from tests.unit.workers.stored_parameters import JOB, content
@@ -66,7 +69,7 @@ class Rig:
     async def do(self, kind, *arguments):
         return await self.sums.result(kind(7, self.job, *arguments))
 
-    async def masked(self, prefixes=("",)):
+    async def masked(self, prefixes=("",), dropouts_key=None):
         keys = []
         for site in range(len(SITES)):
             keys.append((await self.trained(site, prefixes)).key)
@@ -76,6 +79,7 @@ class Rig:
                 shutil.move(path, path.with_suffix(".aside"))
         for path in self.secure.glob("*.aside"):
             shutil.move(path, path.with_suffix(".secret"))
+        keys[2] = keys[2] if dropouts_key is None else dropouts_key
         cohort = self.cohort(keys)
         return cohort, [(await self.do(events.Mask, cohort, keys[at])).vector for at in SURVIVORS]
 
@@ -177,7 +181,9 @@ async def test_neither_the_machine_nor_the_blob_store_gets_an_update_or_its_metr
 async def test_metrics_are_summed_without_parameters(rig):
     rig.base, keys = bytes(32), []
     for site in range(3):
-        plain = events.Evaluated(rig.base, (("dice", site), ("holdout", 1.0 + site)))
+        plain = events.Evaluated(
+            rig.base, (("dice", site), ("holdout", 1.0 + site), (f"at_{site // 2}", 1.0))
+        )
         kept = await rig.sums.kept_metrics(events.Evaluate(rig.job, rig.base, round=1), plain)
         assert not kept.metrics
         keys.append(kept.key)
@@ -199,3 +205,20 @@ async def test_the_gate_refuses_a_change_beyond_the_job_s_range_before_there_is_
         await rig.trained(0)
     assert "tensor 'weight' has changed by more than 0.5" in error.value.summary
     assert not rig.secure.exists()
+
+
+@pytest.mark.parametrize("key", [b"junk", pack(RoundKey(bytes(32)))], ids=["junk", "small order"])
+async def test_a_site_with_an_unusable_key_is_only_a_dropout(rig, key):
+    found = await rig.unmasked(*await rig.masked(dropouts_key=key), SURVIVORS)
+    assert dict(found.metrics) == {"dice": 2.0, "holdout": 40.0}
+
+
+async def test_shares_that_do_not_open_are_a_final_failure_that_names_their_site(rig):
+    cohort, vectors = await rig.masked()
+    good = unpack(Envelope, rig.blobs.path(vectors[1].envelope).read_bytes())
+    bad = replace(good, shares=replace(good.shares, boxes=good.shares.boxes[::-1]))
+    vectors[1] = replace(vectors[1], envelope=await rig.blobs.put_bytes(pack(bad)))
+    tally, survivors = (await rig.tally(cohort, vectors)).digest, [SITES[at] for at in SURVIVORS]
+    failed = await rig.do(events.OpenShares, cohort, cohort.keys[0].key, survivors, tally)
+    assert failed.cause == "site"
+    assert "do not open (from 01010101)" in failed.reason

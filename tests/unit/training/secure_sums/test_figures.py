@@ -14,8 +14,8 @@ from agent.wire.mesh_calls import MetricCounts
 from agent.workers.training.metric_counting import count_classes
 
 
-def pooled(reports):
-    figures = Figures([round_key(bytes(32), *one) for one in reports])
+def pooled(reports, holders_min=1):
+    figures = Figures([round_key(bytes(32), *one) for one in reports], holders_min)
     return figures.pooled(reduce(added, [figures.row(*one) for one in reports]))
 
 
@@ -54,6 +54,15 @@ def test_a_regression_is_pooled_and_different_models_are_not():
 
 
 def test_a_sum_of_any_bytes_gives_no_counts_instead_of_an_error():
-    figures = Figures([round_key(bytes(32), *count_classes([(torch.eye(3), torch.arange(3))]))])
+    figures = Figures([round_key(bytes(32), *count_classes([(torch.eye(3), torch.arange(3))]))], 1)
     for seed in range(5):
         assert figures.pooled(Random(seed).randbytes(figures.bytes))[1] is None
+
+
+def test_a_metric_that_too_few_sites_have_is_left_out():
+    reports = [
+        ((("dice", 0.5), ("rare", 0.25), ("holdout", 10.0)), MetricCounts(10, 1.0)),
+        ((("dice", 1.0), ("rare", float("nan")), ("holdout", 10.0)), MetricCounts(0, 0.0)),
+        ((("dice", 0.0), ("rare", 0.0), ("holdout", 0.0)), None),
+    ]
+    assert pooled(reports, holders_min=2) == ((("dice", 0.75), ("holdout", 20.0)), None)
