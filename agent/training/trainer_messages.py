@@ -143,6 +143,8 @@ class TrainRequest:
     """The number that the job's code gets, if not ``round``: a region counts its own rounds."""
     is_noiseless: bool = False
     """Clip, but add no noise: ``atoll job try`` shows what the noise costs."""
+    is_trial: bool = False
+    """The data are the author's own, so a row that fails is reported also with ``epsilon``."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -79,6 +79,12 @@ class JobTrial:
             code_limits=replace(LIMITS, processes=PROCESSES_MAX),
             is_trial=True,
         )
+        # With epsilon each site has a second trainer (``_evaluating``), which must not push out the first.
+        self._evaluators = (
+            Trainers(jobs_dir=folder / "metrics", threads=max(1, cores // sites))
+            if job.privacy.epsilon
+            else self._trainers
+        )
         self._at_once = asyncio.Semaphore(cores)
         self.best: Evaluation | None = None
         self.means: dict[str, None] = {}
@@ -95,7 +101,8 @@ class JobTrial:
 
     async def close(self) -> None:
         """End all processes."""
-        await self._trainers.close()
+        for one in {self._trainers, self._evaluators}:
+            await one.close()
 
     async def samples(self) -> Sequence[int]:
         """Read the data and run the code at each site; how many samples each trains on.
@@ -193,7 +200,7 @@ class JobTrial:
 
     async def _evaluate(self, parameters: Path) -> Metrics:
         found = await self._everywhere(
-            lambda job, data: self._trainers.evaluate(
+            lambda job, data: self._evaluators.evaluate(
                 _evaluating(job), data, parameters, self._code
             )
         )
@@ -218,7 +225,9 @@ class JobTrial:
         )
         model = made.path.rename(self._folder / "model.onnx")
         found = await self._everywhere(
-            lambda job, data: self._trainers.check(_evaluating(job), data, final, model, self._code)
+            lambda job, data: self._evaluators.check(
+                _evaluating(job), data, final, model, self._code
+            )
         )
         for site, difference in enumerate(found):
             if difference:
@@ -256,10 +265,11 @@ class JobTrial:
 
     def printed(self, site: int) -> str:
         """What the code has printed at a site, warnings and tracebacks included."""
-        work = self._folder / "jobs" / self._jobs[site].id / "work"
-        log = work.with_suffix(".log")
-        text = log.read_text(errors="replace") if log.exists() else ""
-        return re.sub(rf"{re.escape(str(work.parent))}/[^/]+/code[^/]*/| {{9,}}(?=\n)", "", text)
+        logs = sorted(self._folder.glob(f"*/{self._jobs[site].id}/work.log"))
+        text = "".join(one.read_text(errors="replace") for one in logs)
+        return re.sub(
+            rf"{re.escape(str(self._folder))}/[^/]+/[^/]+/[^/]+/code[^/]*/| {{9,}}(?=\n)", "", text
+        )
 
     async def _everywhere(
         self, work: Callable[[Job, LocalData], Awaitable[T]], sites: Sequence[int] = ()
@@ -278,6 +288,5 @@ class JobTrial:
 
 
 def _evaluating(job: Job) -> Job:
-    """Real sites give no metrics for a job whose code is not trusted; the author may see those of their own data."""
-    is_hidden = job.privacy.is_enforced
-    return replace(job, id=JobId(f"{job.id}-metrics"), privacy=NO_PRIVACY) if is_hidden else job
+    """With epsilon, real sites give few metrics and hide errors; the author may see all of their own data."""
+    return replace(job, privacy=NO_PRIVACY) if job.privacy.epsilon else job

@@ -6,12 +6,12 @@ says is used. In particular its failure counts as no change, because code could 
 """
 
 import asyncio
+import itertools
 import secrets
 import shutil
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
 
 from agent.drivers.processes.files_passed_to_workers import opened
@@ -39,6 +39,7 @@ JOINED_BYTES_MAX = 2 << 30
 """The noise ruins models of this size long before."""
 LOG_BYTES = 4000
 """Each round adds exactly so much to the job's log. The sandbox does not hide a file's size, by which one shard could tell all later ones."""
+HALF_DONE_S = 60
 WEIGHT = 1
 """Of each site's update: the noise is made for equal weights."""
 
@@ -66,6 +67,13 @@ class IsolatedRound:
         Raises:
             AttemptFailed: the reader failed, or the model is too large for so many shards.
         """
+        ticking = asyncio.create_task(_tick(advanced))
+        try:
+            return await self._train(request, base)
+        finally:
+            ticking.cancel()
+
+    async def _train(self, request: TrainRequest, base: Path) -> Path:
         parts, joined, key = self.job.privacy.parts, self.folder / JOINED, secrets.token_bytes(32)
         size = await asyncio.to_thread(_value_bytes, base)
         if parts > 1 and parts * size > JOINED_BYTES_MAX:
@@ -77,14 +85,10 @@ class IsolatedRound:
         printed = b""
         for number in range(parts):
             name, update = f"part-{secrets.token_hex(8)}", base
-            report = partial(advanced, TrainProgress(number / parts, WEIGHT, is_guess=parts == 1))
-            report()
             data = self.reader.data if parts == 1 else await self._shard(number, key)
             try:
                 try:
-                    update = (
-                        await self._attempt(data, name, request, base, report) if data else base
-                    )
+                    update = await self._attempt(data, name, request, base) if data else base
                 except AttemptFailed as error:
                     failures.append(error)
                 await asyncio.to_thread(_append_end, update, size, joined)
@@ -112,7 +116,6 @@ class IsolatedRound:
 
     async def _attempt(
         self, data: LocalData, name: str, request: TrainRequest, base: Path,
-        report: Callable[[], object],
     ) -> Path:  # fmt: skip
         """Return the trained parameters, which no process can change any more."""
         silence_s = max(self.job.round_timeout_s, SILENCE_S_MIN)
@@ -124,7 +127,6 @@ class IsolatedRound:
                     [descriptor],
                     expect=TrainReply,
                     timeout_s=silence_s,
-                    advanced=lambda _: report(),
                 )
         update = self.result(request.file, name)
         await trainer.check_update(update, base, has_controls=False)
@@ -145,6 +147,13 @@ class IsolatedRound:
                 text.encode("ascii", "backslashreplace")[-LOG_BYTES:].ljust(LOG_BYTES) + b"\n"
             )
         shorten(log)
+
+
+async def _tick(advanced: Callable[[TrainProgress], object]) -> None:
+    """Report a progress that follows only the clock. The real one would let others time each shard."""
+    for seconds in itertools.count(1):
+        advanced(TrainProgress(seconds / (seconds + HALF_DONE_S), WEIGHT, is_guess=True))
+        await asyncio.sleep(1)
 
 
 def _value_bytes(parameters: Path) -> int:

@@ -234,6 +234,7 @@ class Trainers:
                 room_bytes,
                 whole_round,
                 is_noiseless,
+                self._is_trial,
             )
             if job.privacy.is_enforced:
                 return await self._train_isolated(job, trainer, request, base, advanced)

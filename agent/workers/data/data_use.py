@@ -1,16 +1,18 @@
 """Reads the data for a job, and keeps track of the columns that its code reads and of whether it uses its GPU."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from hashlib import sha256
 
 import torch
 
+from agent.bundles.cell_values import OTHERS
 from agent.bundles.code_bundle import CodeBundle, words
-from agent.bundles.column_kinds import GpuState, caveat_warnings, gpu_warning
+from agent.bundles.column_kinds import GpuState, caveat_warnings, column_name, gpu_warning
 from agent.training.trainer_messages import COLUMNS_KNOWN_MAX, LocalData, UseReply
 from agent.wire.data_report import NAME_CHARS_MAX, ColumnInfo
-from agent.workers.data.column_table import ColumnTable
+from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 from agent.workers.data.local_data import read_local_data
 
 DIGEST_CHARS = 8
@@ -20,20 +22,48 @@ SKIPPED_SHOWN = 20
 
 def read_for_job(
     data: LocalData, bundle: CodeBundle, *, is_recipe: bool, advanced: Callable[[float], object] = lambda _: None,
+    takes_any_class: bool = False,
 ) -> tuple[ColumnTable, ColumnTable]:  # fmt: skip
-    """As ``read_local_data``, with what the job says about the data."""
+    """As ``read_local_data``, with what the job says about the data.
+
+    ``takes_any_class``: a cell that is none of the job's classes counts as the first. An error would tell a job with
+    ``epsilon`` exactly whether a row has a value that it has left out.
+    """
+    classes = {one.column: one.names for one in bundle.classes}
+    closed = {
+        name: len(some)
+        for name, some in classes.items()
+        if takes_any_class and some and OTHERS not in some
+    }
+    classes |= {name: (*classes[name], OTHERS) for name in closed}
     source = words(bundle).casefold()
     # Code that opens the files of a mixed folder itself gets all of them.
     names_paths = source.has_string("path")
     wants_paths = names_paths and not any(map(source.has_string, ("image", "text")))
     tables = read_local_data(
-        data, {one.column: one.names for one in bundle.classes}, bundle.time_column,
+        data, classes, bundle.time_column,
         types=dict(bundle.types), group_column=bundle.group_column, wants_paths=wants_paths, may_want_paths=names_paths,
         is_for_recipe=is_recipe, advanced=advanced,
     )  # fmt: skip
+    for table in tables:
+        _merge_others(table, closed)
     for line in skipped_files(tables[0]):
         print(f"warning: {line}")  # noqa: T201 - into the job's log
     return tables
+
+
+def _merge_others(table: ColumnTable, others: Mapping[str, int]) -> None:
+    """Give the first class to the cells that have the number in ``others``, by column."""
+    for name, number in others.items():
+        with suppress(KeyError, ColumnUnclear):
+            column = table[column_name(name)]
+            for cells in [column] if isinstance(column, torch.Tensor) else column:
+                if isinstance(cells, torch.Tensor) and (found := cells == number).any():
+                    cells[found] = 0
+                    print(  # noqa: T201 - into the job's log
+                        f"warning: cells of {name!r} that are none of the job's classes count as the first"
+                    )
+    table.reads.clear()
 
 
 def skipped_files(table: ColumnTable) -> list[str]:

@@ -50,7 +50,7 @@ def results(found: object) -> tuple[Metrics, MetricCounts | None]:
     else:
         is_column = targets.shape[1:] == (1,) and outputs.dim() <= targets.dim()
         metrics, counts = count_classes(
-            [(_logits(outputs, kind), targets[:, 0] if is_column else targets)]
+            [(as_logits(outputs, kind), targets[:, 0] if is_column else targets)]
         )
     return (*metrics, *numbers(own)), counts
 
@@ -79,7 +79,7 @@ def _has_rows(value: object) -> bool:
     return isinstance(value, list | tuple) or getattr(value, "ndim", 0) > 0
 
 
-def _logits(scores: Tensor, kind: str) -> Tensor:
+def as_logits(scores: Tensor, kind: str) -> Tensor:
     """Return a logit for each class; a single score is that of the second of two classes."""
     is_single = scores.shape[1:] in ((), (1,))
     if kind == "logits":

@@ -107,8 +107,9 @@ from agent.workers.training.load_check import check_load
 from agent.workers.training.metrics_validation import compared, differing, results
 from agent.workers.training.naming.name_search import find_names
 from agent.workers.training.naming.row_tables import Sample, kept_rows, made_up_sample, real_sample
-from agent.workers.training.private.dp_sgd import PrivateData, train_privately
+from agent.workers.training.private.dp_sgd import PrivateData, train_privately, unchanged
 from agent.workers.training.private.model_check import check_model
+from agent.workers.training.private.row_counts import count_rows
 from agent.workers.training.private.shard_files import read_shard, rows_of_shard, write_shard
 from agent.workers.training.recipes import shipped as recipes
 from agent.workers.training.recipes.trees.columns import bundle_of as bundle_of_trees
@@ -266,6 +267,7 @@ class Trainer:
                     prepare.data,
                     self._bundle,
                     is_recipe=not prepare.job.code,
+                    takes_any_class=bool(privacy.epsilon),
                     advanced=self._report_progress,
                 )
             self._data, self._use = prepare.data, DataUse(self._tables)
@@ -421,7 +423,8 @@ class Trainer:
             raise UsageError("this trainer was given no data")
         parameters = read(base)
         model = self._model(parameters, train.round)
-        found = EvaluateReply(()) if job.privacy.is_enforced else self._evaluate(model, train.round)
+        is_evaluated = not (job.privacy.is_enforced or (job.privacy.epsilon and train.is_trial))
+        found = self._evaluate(model, train.round) if is_evaluated else EvaluateReply(())
         if job.evaluate_only:  # an update with the round's own digest travels nowhere
             self._write(parameters, train.file)
             return TrainReply(found.metrics, 0.0, found.counts)
@@ -472,7 +475,7 @@ class Trainer:
             check_finite(update)
             check_finite(personal)
         except Malformed as error:
-            check_complete(self._loaded[0])
+            check_complete(self._loaded[0] if train.is_trial or not job.privacy.epsilon else None)
             raise AttemptFailed(
                 "training diverged", why=error.what, mend="lower learning_rate", summary=DIVERGED
             ) from None
@@ -493,7 +496,9 @@ class Trainer:
         rows = self._tables[0].count
         plan = plan_for(job, rows)
         plan = replace(plan, deviation=0.0) if train.is_noiseless else plan
-        data = PrivateData(model, self._loaded[0], rows, job, plan, self._report_progress)
+        data = PrivateData(
+            model, self._loaded[0], rows, job, plan, self._report_progress, is_strict=train.is_trial
+        )
         if (own := code.function("train")) is None:
             train_privately(model, data, job.learning_rate)
             return
@@ -519,6 +524,9 @@ class Trainer:
         model.eval().to(self._device(own))
         self._seed("evaluate", round_)
         with code.reported(), torch.no_grad():
+            if self._prepared_job().privacy.is_dp_sgd:
+                with unchanged(model):  # it is trained next, and leaves
+                    return EvaluateReply((), count_rows(model, held_out, own))
             return EvaluateReply(
                 *(results(own(model, held_out)) if own else evaluate(model, held_out, batch))
             )

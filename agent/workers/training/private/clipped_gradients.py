@@ -28,14 +28,19 @@ class ClippedGradients:
     """For one model; ``close`` removes what Opacus has attached to it."""
 
     def __init__(
-        self, model: nn.Module, clip: float, trial: tuple[Tensor, Tensor], losses: Losses
-    ) -> None:
-        """``trial``: inputs and targets of a few rows, on which Opacus is checked; their gradients are not used."""
-        self._model, self._clip, self._losses = model, clip, losses
+        self, model: nn.Module, clip: float, trial: tuple[Tensor, Tensor], losses: Losses, *, is_strict: bool = False
+    ) -> None:  # fmt: skip
+        """``trial``: inputs and targets of a few rows, on which Opacus is checked; their gradients are not used.
+
+        ``is_strict``: a row that fails, or has no finite gradient, spoils the sum. Otherwise it counts as zero: the aggregator
+        could hand out parameters that overflow for one person's row, and learn from the failure that it is here.
+        """
+        self._model, self._clip, self._losses, self._trial = model, clip, losses, trial
+        self._is_strict, self._is_checked, self._has_told = is_strict, False, False
         self.trained = [one for one in model.parameters() if one.requires_grad]
         self._hooks: Any = None
         try:
-            self._attach_opacus(trial)
+            self._attach_opacus()
         except Exception as error:  # noqa: BLE001 - an error of the model itself comes again without Opacus
             self._give_up_opacus(error)
 
@@ -43,17 +48,37 @@ class ClippedGradients:
         """Return the sum of these rows' clipped gradients, in the order of ``trained``."""
         if self._hooks is not None:
             try:
+                self._check_opacus()
                 losses, norms = self._norms_by_opacus(inputs, targets)
-                return self._gradients((losses * self._factor(norms.norm(dim=0))).sum())
+                found = self._gradients((losses * self._factor(norms.norm(dim=0))).sum())
+                if norms.isfinite().all() and _norms(found).isfinite().all():
+                    return found
             except Exception as error:  # noqa: BLE001 - as above
                 self._give_up_opacus(error)
         totals = [torch.zeros_like(one) for one in self.trained]
         for row in zip(torch.split(inputs, 1), torch.split(targets, 1), strict=True):
-            gradients = self._gradients(self._losses(*row).sum())
-            factor = float(self._factor(_norms(gradients).norm()))
-            for total, one in zip(totals, gradients, strict=True):
-                total.add_(one, alpha=factor)
+            if gradients := self._of_row(*row):
+                factor = float(self._factor(_norms(gradients).norm()))
+                for total, one in zip(totals, gradients, strict=True):
+                    total.add_(one, alpha=factor)
         return totals
+
+    def _of_row(self, inputs: Tensor, targets: Tensor) -> Sequence[Tensor]:
+        """Return one row's gradients; none if it counts as zero."""
+        try:
+            found = self._gradients(self._losses(inputs, targets).sum())
+        except Exception as error:
+            if self._is_strict:
+                raise
+            why = repr(error)[:200]
+        else:
+            if self._is_strict or _norms(found).norm().isfinite():
+                return found
+            why = "its gradient is not finite"
+        if not self._has_told:
+            print(f"a row counts as blank, and perhaps more: {why}")  # noqa: T201 - into the job's log
+        self._has_told = True
+        return ()
 
     def close(self) -> None:
         """Leave the model as it was."""
@@ -61,29 +86,37 @@ class ClippedGradients:
             self._hooks.cleanup()
         self._hooks = None
 
-    def _attach_opacus(self, trial: tuple[Tensor, Tensor]) -> None:
+    def _attach_opacus(self) -> None:
         from opacus.grad_sample import GradSampleHooksFastGradientClipping  # noqa: PLC0415 - a second, and optional
 
         for layer in self._model.modules():
             if getattr(layer, "inplace", False) is True:
                 layer.inplace = False  # type: ignore[assignment]  # hooks forbid changing a layer's output
+        self._hooks = GradSampleHooksFastGradientClipping(self._model, loss_reduction="sum")
+        self._hooks.disable_hooks()
+        self._check_opacus()
+
+    def _check_opacus(self) -> None:
+        if self._is_checked:
+            return
         random = [
             one for one in self._model.modules() if isinstance(one, _DropoutNd) and one.training
         ]
         try:
             for layer in random:
                 layer.eval()
-            rows = zip(torch.split(trial[0], 1), torch.split(trial[1], 1), strict=True)
+            rows = zip(*(torch.split(one, 1) for one in self._trial), strict=True)
             exact = torch.stack(
                 [_norms(self._gradients(self._losses(*one).sum())) for one in rows], 1
             )
-            self._hooks = GradSampleHooksFastGradientClipping(self._model, loss_reduction="sum")
-            found = self._norms_by_opacus(*trial)[1]
+            found = self._norms_by_opacus(*self._trial)[1]
         finally:
             for layer in random:
                 layer.train()
         if not torch.allclose(found, exact, rtol=TOLERANCE, atol=NORM_MIN * float(exact.max())):
             raise ValueError("its norms are not those of single rows")
+        # Behind a layer that starts at zero, as in LoRA, there is nothing to compare yet.
+        self._is_checked = bool(exact.any(1).all())
 
     def _give_up_opacus(self, error: Exception) -> None:
         self.close()

@@ -39,9 +39,11 @@ class PrivateData:
 
     def __init__(
         self, model: nn.Module, data: object, rows: int, job: Job, plan: Plan,
-        advanced: Callable[[float], object] = lambda _: None,
+        advanced: Callable[[float], object] = lambda _: None, *, is_strict: bool = False,
     ) -> None:  # fmt: skip
         """``data``: what ``load`` has made of ``rows`` rows. ``advanced``: gets the completed share of the steps.
+
+        ``is_strict``: as for ``ClippedGradients``.
 
         Raises:
             AttemptFailed: the data are not ``(inputs, targets)``, or none, or more than the rows.
@@ -50,7 +52,7 @@ class PrivateData:
         if not 0 < self._count <= rows:
             raise AttemptFailed(MORE_SAMPLES, summary=MORE_SAMPLES)
         self._model, self._data, self._job, self._plan = model, data, job, plan
-        self._advanced, self._is_used = advanced, False
+        self._advanced, self._is_used, self._is_strict = advanced, False, is_strict
         # Neither the size of a batch nor the number of rows that ``load`` has kept may show in a gradient.
         self._expected_rows = plan.rate * rows
         self.steps = plan.steps
@@ -72,15 +74,17 @@ class PrivateData:
     def _steps(self, losses: Callable[[Tensor, Tensor], Tensor]) -> Iterator[int]:
         model, job, plan = self._model, self._job, self._plan
         trial = self._batch(torch.arange(min(TRIAL_ROWS, self._count)))
-        with _unchanged(model):
-            clipped = ClippedGradients(model, job.privacy.clip, trial, losses)
+        with unchanged(model):
+            clipped = ClippedGradients(
+                model, job.privacy.clip, trial, losses, is_strict=self._is_strict
+            )
         trained = clipped.trained
         starts = [one.detach().clone() for one in trained] if job.proximal else []
         with closing(clipped):
             for step in range(plan.steps):
                 rows = torch.from_numpy(poisson_sample(self._count, plan.rate))
                 totals = [torch.zeros(one.shape) for one in trained]
-                with _unchanged(model):
+                with unchanged(model):
                     for some in torch.split(rows, ROWS_AT_ONCE) if len(rows) else ():
                         for total, one in zip(totals, clipped.of(*self._batch(some)), strict=True):
                             total.add_(one.cpu())
@@ -126,15 +130,19 @@ def _losses(model: nn.Module, loss: Loss | None, inputs: Tensor, targets: Tensor
 
 
 @contextmanager
-def _unchanged(model: nn.Module) -> Iterator[None]:
-    """Refuse a model that changes in this block, where it sees rows: the change would leave without noise."""
+def unchanged(model: nn.Module) -> Iterator[None]:
+    """Refuse a model that changes in this block, where it sees rows: the change would have no noise."""
 
-    def versions() -> list[tuple[int, int]]:
-        return [(one.data_ptr(), one._version) for one in model.parameters()]  # noqa: SLF001 - counts changes in place
+    def tensors() -> list[Tensor]:
+        return [one.detach() for one in (*model.parameters(), *model.buffers())]
 
-    before, buffers = versions(), [one.clone() for one in model.buffers()]
+    before = [one.clone() for one in tensors()]
     yield
-    after = list(model.buffers())
-    is_same = len(after) == len(buffers) and all(map(torch.equal, buffers, after))
-    if not is_same or versions() != before:
+    after = tensors()
+    if len(after) != len(before) or not all(map(_is_same, before, after)):
         raise AttemptFailed(CHANGES_BUFFERS, summary=CHANGES_BUFFERS)
+
+
+def _is_same(one: Tensor, other: Tensor) -> bool:
+    other = other.to(one.device)
+    return torch.equal(one, other) or torch.equal(one.nan_to_num(), other.nan_to_num())

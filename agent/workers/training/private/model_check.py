@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from torch import nn
-from torch.nn.modules.batchnorm import _NormBase
+from torch.nn.modules.batchnorm import _BatchNorm, _NormBase
 
 from agent.training.code_report_filter import (
     KEEPS_STATISTICS,
@@ -26,7 +26,7 @@ def check_model(model: nn.Module, share: Sequence[str], privacy: Privacy) -> Non
     frozen = frozen_statistics(model, share)
     counting = [
         name for name, one in model.named_modules()
-        if isinstance(one, _NormBase) and one.running_mean is not None and one not in frozen
+        if isinstance(one, _NormBase) and (one.running_mean is not None or (privacy.is_dp_sgd and isinstance(one, _BatchNorm))) and one not in frozen
     ]  # fmt: skip
     _refuse(counting, KEEPS_STATISTICS)
     trained = {

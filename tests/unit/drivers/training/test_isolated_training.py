@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 import pytest_asyncio
 
-from agent.bundles.code_bundle import RECIPE, CodeBundle, SourceFile
+from agent.bundles.code_bundle import RECIPE, Classes, CodeBundle, SourceFile
 from agent.drivers.training.processes import Trainers, TrainingResult
 from agent.drivers.training.trainer_client import JobFiles
 from agent.foundation.ids import JobId
@@ -48,8 +48,12 @@ class Site:
         (folder / "rows.csv").write_text("row,other\n" + "".join(f"{n},1\n" for n in range(ROWS)))
         self.data = LocalData(str(folder / "rows.csv"))
 
-    async def begin(self, source: str, privacy: Privacy, **keys: object) -> None:
-        packed = CodeBundle("main.py", (SourceFile("main.py", (MODEL + source).encode()),)).packed()
+    async def begin(
+        self, source: str, privacy: Privacy, classes: tuple = (), **keys: object
+    ) -> None:
+        packed = CodeBundle(
+            "main.py", (SourceFile("main.py", (MODEL + source).encode()),), classes=classes
+        ).packed()
         digest = sha256(packed).digest()
         self.code = JobFiles(self.folder / digest.hex())
         self.code.code.write_bytes(packed)
@@ -189,3 +193,24 @@ async def test_usual_mistakes_end_the_job_with_their_reason(
     if summary == ACROSS_ROWS:  # one row would move all counts
         with pytest.raises(AttemptFailed, match=ACROSS_ROWS):
             await site.trainers.evaluate(site.job, site.data, site.base, site.code)
+
+
+async def test_no_row_decides_whether_a_round_fails(site: Site) -> None:
+    source = """
+model = lambda: torch.nn.Linear(1, 2)
+def load(table):
+    return 1 / (table["other"][:, None] - 1), table["row"]
+"""
+    await site.begin(source, RECORD, classes=(Classes("row", ("0", "1")),))
+    made, values = await site.train()
+    assert values.tolist() == parse(site.base.read_bytes()).values.tolist()
+    assert (made.counts.rows, made.counts.actual) == (0, (0, 0))
+    assert "counts as blank" in site.log()
+    assert "none of the job's classes count as the first" in site.log()
+
+
+async def test_held_out_rows_do_not_reach_the_update(site: Site) -> None:
+    source = "def evaluate(model, data):\n    model.weight.data += data[0].mean(0)\n    return {'logits': model(data[0]), 'targets': data[1]}\n"
+    await site.begin(source, RECORD)
+    with pytest.raises(AttemptFailed, match="may change no buffer"):
+        await site.train()

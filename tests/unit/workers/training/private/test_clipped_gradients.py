@@ -99,3 +99,29 @@ def test_dropout_stays_on_and_does_not_slow_it_down(capsys: pytest.CaptureFixtur
     ClippedGradients(model, CLIP, (rows, rows), lambda inputs, _: model(inputs).sum(1))
     assert model[1].training
     assert capsys.readouterr().out == ""
+
+
+def test_a_row_without_a_finite_gradient_counts_as_zero_unless_that_is_to_be_reported() -> None:
+    model, rows = linear(), torch.randn(6, 16)
+    spoiled = torch.cat([rows, torch.full((1, 16), torch.inf)])
+
+    def total(inputs: Tensor, **keys: bool) -> Tensor:
+        clipped = ClippedGradients(model, CLIP, (rows, rows), lambda x, _: model(x).sum(1), **keys)
+        found = clipped.of(inputs, inputs)[0]
+        clipped.close()
+        return found
+
+    assert torch.allclose(total(spoiled), total(rows), atol=1e-6)
+    assert total(spoiled, is_strict=True).isnan().any()
+
+
+def test_opacus_is_checked_again_while_a_layer_of_zeros_hides_others(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    model = Wrapped(lambda x, one, last: last(one(x) @ one.weight), linear(), linear())
+    rows, last = torch.randn(4, 16), model.layers[1].weight.data.zero_()
+    clipped = ClippedGradients(model, CLIP, (rows, rows), lambda x, _: model(x).sum(1))
+    assert capsys.readouterr().out == ""
+    last += 1
+    clipped.of(rows, rows)
+    assert capsys.readouterr().out.startswith(ONE_BY_ONE)
