@@ -54,9 +54,12 @@ def rows(*, quick: bool) -> list[Row]:
 
 
 def _flower(values: int) -> dict[str, float]:
-    script = Path(__file__).with_name("secure_sum_flower.py")
+    here = Path(__file__).parent
+    script, variables = here / "training_peers/flower_secure_sum.py", {"PYTHONPATH": str(here)}
     words = [environment("flower", [PACKAGE]) / "python", script, str(values)]
-    done = subprocess.run(words, env=os.environ | OFFLINE, capture_output=True, check=False)
+    done = subprocess.run(
+        words, env=os.environ | OFFLINE | variables, capture_output=True, check=False
+    )
     assert done.returncode == 0, done.stderr.decode()
     return json.loads(done.stdout)
 
