@@ -129,6 +129,7 @@ class Session:
             "DIGEST": self.digest, "python examples/": f"{ATOLL} {ROOT}/examples/", " examples/": f" {ROOT}/examples/",
             "/mnt/backups": f"{self.folder}",
             "/srv/digits": f"{self.folder}/digits", "/srv/clinic.sqlite": f"{self.folder}/clinic.sqlite", " .venv/": f" {ROOT}/.venv/",
+            "/srv/patients.csv": f"{self.folder}/patients.csv", " .cache/mnist": f" {self.folder}/digits",
             "(ls .venv/": f"(ls {ROOT}/.venv/",
         }.items():  # fmt: skip
             text = text.replace(theirs, ours)
@@ -164,8 +165,8 @@ class Session:
             elif "policy" in tables:
                 files["policies.toml"] += one.text
             elif set(tables) <= {"datasets", "serving"}:
-                settings[str([*tables.get("datasets", ())] or tables)] = one.text
-            elif "recipe" in tables:
+                settings.setdefault(str([*tables.get("datasets", ())] or tables), one.text)
+            elif "recipe" in tables and one.page == "docs/train.md":
                 files["job.toml"] = one.text
         files["catalog.toml"] = files["policies.toml"]
         files["settings.toml"] = "".join(settings.values())
@@ -176,6 +177,7 @@ class Session:
         with contextlib.closing(sqlite3.connect(self.folder / "clinic.sqlite")) as clinic, clinic:
             clinic.execute("create table visits (age, bmi, target)")
             clinic.executemany("insert into visits values (?, 25, 1)", [[age] for age in range(50)])
+        (self.folder / "patients.csv").write_text("age,ill\n" + "50,0\n60,1\n" * 10)
         (self.folder / "passphrase").write_text("correct horse battery staple\n")
         shutil.copy(ROOT / "examples/double.onnx", self.work / "m.onnx")
         (self.work / "notes.txt").write_text("A parcel came.\n")
