@@ -71,10 +71,7 @@ def cuts(number: int, chance: Random, *, is_loose: bool = False) -> tuple[int, i
             file.truncate(64 << 20)
         subprocess.run(["mkfs.ext4", "-q", "-F", str(image)], check=True)
         for turn in range(number):
-            # Under a name of its own: another namespace's copy of the mount keeps the dead one alive.
-            left = folder / f"image-{turn % 2}"
-            shutil.copy(image, left)
-            image = left
+            image = _copied(image, folder / f"image-{turn % 2}")
             subprocess.run(["mount", "-t", "ext4", "-o", "loop", str(image), str(disk)], check=True)
             try:
                 said = _serve_and_cut(disk, first, chance.uniform(0.05, 1.0), is_loose=is_loose)
@@ -87,6 +84,12 @@ def cuts(number: int, chance: Random, *, is_loose: bool = False) -> tuple[int, i
                 lost += ballot > (promised if word == "promised" else accepted)
             first = max([first, *(ballot for _, _, ballot in said)]) + 1
     return acknowledged, lost
+
+
+def _copied(image: Path, copy: Path) -> Path:
+    """As a new file: another namespace may keep the old one mounted, and ``mount`` would then show that again."""
+    copy.unlink(missing_ok=True)
+    return shutil.copy(image, copy)
 
 
 def _serve_and_cut(
@@ -128,7 +131,7 @@ def _kept(image: Path, folder: Path) -> dict[str, tuple[int, int]]:
     """Promised and accepted ballot of each register, as the disk has them after the cut."""
     seen, copy = folder / "seen", folder / "copy"
     seen.mkdir(exist_ok=True)
-    shutil.copy(image, copy)  # reading repairs the log: what the next start finds is left alone
+    _copied(image, copy)  # reading repairs the log: what the next start finds is left alone
     subprocess.run(["mount", "-t", "ext4", "-o", "loop", str(copy), str(seen)], check=True)
     try:
         if not (seen / "atoll.db").exists():
