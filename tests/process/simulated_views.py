@@ -202,6 +202,7 @@ class SimulatedViews:
                 ],
                 "rounds_done": done, "final": {"metrics": brief["metrics"], "held_out": 2000},
                 "best": None, "published": f"digits:{brief['id']}", "final_sites": [],
+                "privacy": {"secure_sum": False, "epsilon": 0.0, "protection": "none", "sites": []},
                 "warnings": [{"name": name, "text": f"reads column {MARKUP}"} for name in ("a", "b")] * (not number),
             }
         )  # fmt: skip

@@ -287,7 +287,9 @@ async def test_one_deployment_runs_at_a_time_and_takes_only_its_files(browser) -
         """(async () => {
           const ask = (method, path, body) => fetch(`/data/deploy${path}`, { method, body }).then((one) => one.json());
           const begin = (size) => ask("POST", "", JSON.stringify({ name: "m", files: { "m.onnx": size } }));
-          const full = await begin(2 ** 50);
+          let full;
+          do full = await begin(2 ** 50);
+          while (full.error.what === "this site is deploying types"); // it still removes its files
           const { id } = await begin(3);
           const failures = [full, await begin(3)];
           for (const [path, body] of [["other", "abc"], ["m.onnx", "abcd"], ["m.onnx", "ab"]]) failures.push(await ask("PUT", `/file?id=${id}&path=${path}`, body));

@@ -38,7 +38,12 @@ def test_five_sites_learn_their_round_trips(cluster: Cluster) -> None:
     daemons = list(cluster[1].values())
     wait_for(lambda: error_median(daemons) <= 0.4, 150.0, "estimates are good", daemons)
     # Estimates may be good before this pair has exchanged a probe.
-    wait_for(lambda: not row(daemons[0], "lisbon")["rtt_is_estimated"], 60.0, "measured", daemons)
+    wait_for(
+        lambda: (one := row(daemons[0], "lisbon"))["rtt_ms"] and not one["rtt_is_estimated"],
+        60.0,
+        "measured",
+        daemons,
+    )
     (lisbon,) = [one for one in daemons[0].json("members")["members"] if one["name"] == "lisbon"]
     assert lisbon["rtt_ms"] >= 39.0
     assert not lisbon["rtt_is_estimated"]
