@@ -28,7 +28,7 @@ Jobs are not part of it: each is submitted once with its own id (``atoll job sub
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import asdict, dataclass, field, fields
+from dataclasses import asdict, dataclass, field, fields, is_dataclass
 from types import MappingProxyType
 from typing import Annotated, Any, Literal
 
@@ -63,7 +63,6 @@ from agent.wire.catalog_documents import (
     ModelVersion,
     Policy,
     Privacy,
-    Region,
     Rollout,
     Scope,
     Submitter,
@@ -264,6 +263,7 @@ _JOB_KEYS_ADDED = (
     "is_paused", "begin_by_s", "end_by_s", "code", "best", "proximal", "round_s_max", "base",
     "precision", "wheels", "has_seed_zero", "sites_per_round", "publish_as",
     "patience", "evaluate_only", "start", "start_job", "privacy", "robust_rule", "bad_sites_max", "update_bits",
+    "trees",
 )  # fmt: skip
 """Omitted if they have their default, because programs compare the output of `atoll get` with earlier ones."""
 Policies = Annotated[Mapping[str, PolicyTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_NAME)]
@@ -443,15 +443,15 @@ def _job_table(body: Job) -> dict[str, object]:
 
 
 def _text_and_numbers(value: object) -> object:
-    """A field of a job as TOML and JSON can hold it: digests and sites in hex, a region as a table."""
+    """A field of a job as TOML and JSON can hold it: digests and sites in hex, a region or the trees as a table."""
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, tuple):
         return tuple(_text_and_numbers(one) for one in value)
-    if isinstance(value, Region):
-        return {"name": value.name, "committee": _text_and_numbers(value.committee)}
     if isinstance(value, Privacy):
         return {key: one for key, one in asdict(value).items() if key != "rounds"}
+    if is_dataclass(value):
+        return {one.name: _text_and_numbers(getattr(value, one.name)) for one in fields(value)}
     return value
 
 

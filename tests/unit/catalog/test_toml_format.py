@@ -1,11 +1,13 @@
 """The catalog as a TOML file: strict reading, and writing that reads back the same."""
 
 import json
+import tomllib
 from dataclasses import replace
 
 import pytest
 
 from agent.catalog.toml_format import changes, read, table_of, write
+from agent.federation.job_spec import parse_job_spec
 from agent.foundation.errors import ConfigError
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.wire.catalog_documents import (
@@ -150,3 +152,14 @@ def test_a_job_with_code_and_regions_can_be_shown_and_told_as_json() -> None:
 def test_a_job_is_told_as_it_always_was() -> None:
     assert list(table_of(JOB))[-1] == "correction"
     assert table_of(replace(JOB, is_paused=True))["is_paused"] is True
+
+
+def test_a_job_with_trees_and_privacy_is_written_as_toml_and_json() -> None:
+    raw = {
+        "name": "a", "dataset": "d", "recipe": "trees", "classes": {"ill": ["no", "yes"]},
+        "trees": {"target": "ill", "features": ["age"]}, "privacy": {"secure_sum": True},
+    }  # fmt: skip
+    job = parse_job_spec(raw).job(identifier=JobId("a-00000001"), committee=())
+    told = tomllib.loads(write(job))["job"]["a-00000001"]
+    assert (told["trees"]["features"], told["privacy"]["secure_sum"]) == (["age"], True)
+    assert json.loads(json.dumps(table_of(job)))["trees"] == told["trees"]
