@@ -5,7 +5,6 @@ Run: make bench-restart       (or: python benchmarks/bench_restart.py [--restart
 Three real sites run on loopback, without systemd. Two serve a small ONNX model and are restarted in turn, by commands
 at the third; one of the two accepts no calls, like a site behind NAT. Meanwhile clients ask every site, so the third
 one forwards. Each client sends its next request 5 ms after an answer, and never repeats one.
-The published run shared its two cores with other busy programs, which lengthens its times.
 """
 
 import http.client

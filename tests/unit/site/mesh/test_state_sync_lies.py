@@ -4,6 +4,7 @@ The messages are made from their own types, so a new call or field is lied about
 """
 
 import types
+from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from enum import Enum
 from random import Random
@@ -95,7 +96,10 @@ class Liar:
                 histogram=histogram,
             )
         hints = get_type_hints(kind, include_extras=True)
-        return kind(*(self._make(hints[column.name]) for column in fields(kind)))
+        for _ in range(100):
+            with suppress(ValueError):  # it would not decode
+                return kind(*(self._make(hints[column.name]) for column in fields(kind)))
+        raise AssertionError(f"no valid {kind.__name__} was drawn")
 
     def _signed(self) -> Signed:
         statement = self._make(self.random.choice((SiteRecord, Accusation)))
