@@ -9,22 +9,37 @@ from agent.wire.membership_records import Feature
 from agent.wire.residency_matching import covers
 
 
-def check_start_residency(site: Site, spec: JobSpec, earlier_id: str) -> None:
-    """Check that a job keeps the result of the job that it starts from where that one has kept it.
+def check_earlier_residency(site: Site, spec: JobSpec, start_job: str) -> None:
+    """Check that a job keeps the results that are its ``start`` or ``base`` where their jobs have kept them.
 
     Raises:
         Refused: its residency is wider.
     """
-    entry = site.catalog.get(Key("job", earlier_id))
-    if entry is None or not isinstance(earlier := entry.body, Job) or not earlier.residency:
-        return
+    entry = site.catalog.get(Key("job", start_job))
+    if entry is not None and isinstance(entry.body, Job):
+        _check_within(site, spec, [entry.body])
+    # A base is uploaded as it is, so its digest tells whose parameters it holds.
+    makers = [
+        one.job
+        for one in site.site_jobs.machines.values()
+        if one.value is not None and spec.base in {blob.hex() for blob in one.value.named}
+    ]
+    if makers:
+        _check_within(site, spec, makers)
+
+
+def _check_within(site: Site, spec: JobSpec, makers: list[Job]) -> None:
+    """Jobs with one seed may make the same bytes, which may then be wherever one of them allows."""
     groups = site.identities.groups
-    if spec.residency and all(covers(earlier.residency, one, groups) for one in spec.residency):
-        return
+    for earlier in makers:
+        is_covered = all(covers(earlier.residency, one, groups) for one in spec.residency)
+        if not earlier.residency or (spec.residency and is_covered):
+            return
+    earlier = makers[0]
     wanted = ", ".join(f'"{one}"' for one in earlier.residency)
     raise Refused(
         f"the result of {earlier.id} may be in {', '.join(earlier.residency)} only",
-        why=f"this job starts from it, and its residency is {', '.join(spec.residency) or 'anywhere'}",
+        why=f"this job builds on it, and its residency is {', '.join(spec.residency) or 'anywhere'}",
         mend=f"write residency = [{wanted}] in the job file, or a part of that",
     )
 

@@ -18,7 +18,7 @@ from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.core.store_queries import read_rows
-from agent.daemon.jobs.draft_checks import check_recipe_is_understood, check_start_residency
+from agent.daemon.jobs.draft_checks import check_earlier_residency, check_recipe_is_understood
 from agent.daemon.jobs.election import election
 from agent.daemon.jobs.job_warnings import job_warnings
 from agent.daemon.jobs.metrics import (
@@ -336,7 +336,7 @@ class AdminJobs:
             Busy: no committee can be formed now.
             Refused: see ``agent.daemon.jobs.draft_checks``.
         """
-        check_start_residency(self._site, spec, start_job)
+        check_earlier_residency(self._site, spec, start_job)
         check_recipe_is_understood(self._site, spec)
         nonce = os.urandom(8)
         mark = hashlib.sha256(nonce + repr(spec).encode()).hexdigest()[:8]

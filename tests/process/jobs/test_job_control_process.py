@@ -6,6 +6,7 @@ tells what every round must give.
 
 import json
 import re
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -169,7 +170,7 @@ def test_a_job_only_evaluates(sites: list[Daemon], stopped: dict) -> None:
     assert not [name for name in found["files"] if name.endswith((".onnx", ".safetensors"))]
 
 
-def test_a_start_that_does_not_fit_or_would_travel_too_far_is_refused(
+def test_a_start_or_base_that_does_not_fit_or_would_travel_too_far_is_refused(
     sites: list[Daemon], stopped: dict
 ) -> None:
     hub, job = sites[0], stopped["id"]
@@ -185,6 +186,11 @@ def test_a_start_that_does_not_fit_or_would_travel_too_far_is_refused(
     assert "may be in DE only" in refusal(start=job, residency=["DE", "FR"], **recipe)
     hub.cli("job", "result", job, "--out", str(hub.folder / "stopped"))
     assert "may be in DE only" in refusal(start="stopped/best.safetensors", residency=[], **recipe)
+    # Under another name and without its job.json, the file is still the job's blob.
+    shutil.copy(hub.folder / "stopped/best.safetensors", hub.folder / "body.safetensors")
+    built_on = {"base": "body.safetensors", "share": ["bias"]}
+    assert "may be in DE only" in refusal(residency=["DE", "FR"], **built_on)
+    hub.cli("job", "cancel", hub.json("job", "submit", job_file(hub, **built_on))["id"])
     assert "old runs an older Atoll" in refusal(patience=1, **recipe)
     assert "no job 'ill-0'" in refusal(start="ill-0")
 
