@@ -30,6 +30,7 @@ from agent.federation.job_spec_privacy_keys import (
     fewest_sites,
     is_update_bits,
     problems_of_privacy,
+    without_regions,
 )
 from agent.federation.job_spec_trees_keys import (
     TreesTable,
@@ -334,7 +335,7 @@ def parse_job_spec(raw: Mapping[str, Any], text: str = "") -> JobSpec:
         UsageError: with all problems, one a line.
     """
     raw = {**{key: least for key, (least, _) in fewest_sites(raw).items()}, **raw}
-    raw = {**defaults_of_trees(raw), **raw}
+    raw = {**defaults_of_trees(raw), **raw, **without_regions(raw)}
     spec, problems = read_table(_KEYS, JobSpec, raw)
     problems += _problems_together(raw)
     if spec is not None and not problems and (trees := spec.trees_document):

@@ -59,6 +59,19 @@ def fewest_sites(raw: Mapping[str, Any]) -> dict[str, tuple[int, str]]:
     return found
 
 
+def without_regions(raw: Mapping[str, Any]) -> dict[str, int]:
+    """The ``sites_min`` of a job with secure sums whose ``regions`` are ignored, because it only evaluates.
+
+    Its file counts regions with that key, and the sites of a sum with ``region_sites_min``.
+    """
+    if not raw.get("regions") or _has_regions(raw) or _privacy(raw).get("secure_sum") is not True:
+        return {}
+    least, given = fewest_sites(raw)["sites_min"][0], raw.get("sites_min", 0)
+    if not isinstance(given, int):
+        return {}
+    return {"sites_min": max(least, given, _number(raw, "region_sites_min", 0))}
+
+
 def problems_of_privacy(raw: Mapping[str, Any]) -> Iterator[Problem]:
     """Problems of these keys with each other, and with the job's other keys."""
     yield from _idle_keys(raw)
@@ -86,7 +99,7 @@ def _conflicts(raw: Mapping[str, Any]) -> Iterator[tuple[str, dict[str, str]]]:
             "is_float_mean": "masks cancel only in integers",
             "update_bits": "a masked value needs all 32 bits",
         }  # fmt: skip
-        if not _has_regions(raw):  # the job sees each region's mean
+        if not raw.get("regions"):  # the job sees each region's mean, or only evaluates
             yield "secure_sum", {
                 "staleness_max": "a late update would be alone in its sum",
                 "rule": "it compares single updates, which the sum hides",

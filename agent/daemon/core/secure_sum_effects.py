@@ -39,9 +39,11 @@ class SecureSumEffects:
         self, effect: job.Train, trained: TrainingResult, report: DataReport | None
     ) -> job.Trained:
         """Keep the update and its metrics from the blob store and the machine, which gets a key instead."""
+        # A job that only evaluates sums no parameters, and its aggregator refuses any.
+        update = None if effect.job.evaluate_only else trained.update
         key = await asyncio.to_thread(
             self._trainers.sums.secrets.keep, effect.job.id, effect.round, effect.base,
-            trained.metrics, trained.counts, trained.update,
+            trained.metrics, trained.counts, update,
         )  # fmt: skip
         timing = tuple(one for one in trained.metrics if one[0] == "train_s")
         return job.Trained(

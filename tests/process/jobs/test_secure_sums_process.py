@@ -105,3 +105,11 @@ def test_a_restored_site_leaves_the_open_sum_and_takes_part_in_the_next(sites):
 
     found = run(sites, ["MaskWanted", ""], before_start=restore)
     assert [len(one["counted"]) for one in found.job["rounds_done"]] == [0, 5]
+
+
+def test_a_job_that_only_evaluates_sums_the_metrics_of_the_job_that_it_starts_from(
+    sites, undisturbed
+):
+    found = run(sites, [""], start=undisturbed.job["id"], evaluate_only=True).job
+    assert found["final"]["metrics"] == pytest.approx(undisturbed.job["final"]["metrics"], 1e-5)
+    assert not found["final_sites"]

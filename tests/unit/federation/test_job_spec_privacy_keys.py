@@ -51,6 +51,30 @@ def test_the_fewest_sites_default_to_what_the_protection_needs() -> None:
 
 
 @pytest.mark.parametrize(
+    ("keys", "sites_min"),
+    [
+        ({"sites_min": 2, "staleness_max": 2}, 3),
+        ({"region_sites_min": 5, "rule": "median"}, 5),
+        ({"sites_min": 7}, 7),
+    ],
+)
+def test_the_file_of_a_job_with_regions_evaluates_in_a_sum_that_is_no_smaller(
+    keys: dict[str, Any], sites_min: int
+) -> None:
+    trained = {
+        "name": "j",
+        "dataset": "d",
+        "recipe": "mnist-2nn",
+        "regions": ["*"],
+        **SECURE,
+        **keys,
+    }
+    parse_job_spec(trained)
+    spec = parse_job_spec({**trained, "evaluate_only": True, "start": "j-00000001"})
+    assert (spec.sites_min, spec.regions, spec.staleness_max) == (sites_min, (), 0)
+
+
+@pytest.mark.parametrize(
     ("keys", "said"),
     [
         ({**SECURE, "sites_min": 2}, "sites_min is 2, but a secure sum must hold two sites besides"),
