@@ -23,7 +23,7 @@ from agent.training.budget.accountant import (
     noise_for,
     times,
 )
-from agent.training.budget.plan import Plan, metrics_cost, rounds_of
+from agent.training.budget.plan import Plan, evaluations_of, metrics_cost, rounds_of
 from agent.training.privacy_floor import PrivacyFloor
 from agent.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job, Privacy
@@ -129,11 +129,12 @@ class Ledger:
         account, rounds = self._of_job(job), rounds_of(job)
         if account.updates >= rounds:
             raise OverBudget(
-                f"the job's epsilon covers {rounds} updates, and this site has made them: it had to repeat a round"
+                f"the job's epsilon covers {rounds} updates, and this site has made them:"
+                " it had to repeat a round, or its region has made rounds alone"
             )
         owed = add(
             times(plan.cost, rounds - account.updates),
-            times(metrics_cost(job), rounds + 1 - account.evaluations),
+            times(metrics_cost(job), evaluations_of(job) - account.evaluations),
         )
         # A round costs what the plan of its time says, and the number of rows may have changed since.
         privacy, after = job.privacy, add(account.spent, plan.cost)
@@ -151,7 +152,7 @@ class Ledger:
         """Pay for the counts of one evaluation. Raises as ``reserve``."""
         account, cost, privacy = self._of_job(job), metrics_cost(job), job.privacy
         after = epsilon_of(add(account.spent, cost), privacy.delta)
-        if account.evaluations > rounds_of(job) or after > privacy.epsilon * TOLERANCE:
+        if account.evaluations >= evaluations_of(job) or after > privacy.epsilon * TOLERANCE:
             raise OverBudget("the job's epsilon covers no further evaluation")
         self._check(account, cost)
         return replace(self._paid(account, cost), evaluations=account.evaluations + 1)
@@ -197,7 +198,7 @@ class Ledger:
     def may_lack(self, job: Job) -> bool:
         """Whether a job with epsilon can have had more than its account says."""
         account, rounds = self._of_job(job), rounds_of(job)
-        is_unfinished = account.updates < rounds or 0 < account.evaluations <= rounds
+        is_unfinished = account.updates < rounds or 0 < account.evaluations < evaluations_of(job)
         return is_unfinished and not account.is_closed
 
     def merged(self) -> tuple[str, Account] | None:

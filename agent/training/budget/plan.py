@@ -15,7 +15,7 @@ from agent.training.budget.accountant import (
 from agent.wire.catalog_documents import Job
 
 METRICS_SHARE: Final = 0.1
-"""Of a job's cost. It raises the noise of training by some 5 %."""
+"""Of the cost of a job that trains. It raises the noise of training by some 5 %."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,8 +35,13 @@ class Plan:
 
 
 def rounds_of(job: Job) -> int:
-    """How many updates of a site the job's epsilon covers. It covers one evaluation more, that of the result."""
+    """How many updates of a site the job's epsilon covers."""
     return job.privacy.rounds or job.rounds
+
+
+def evaluations_of(job: Job) -> int:
+    """How many evaluations it covers: one in each round, and that of the result if there is any training."""
+    return rounds_of(job) + (not job.evaluate_only)
 
 
 def metrics_noise(job: Job) -> float:
@@ -47,8 +52,8 @@ def metrics_noise(job: Job) -> float:
     privacy = job.privacy
     if privacy.unit != "record":
         return 0.0
-    alone = noise_for(privacy.epsilon, privacy.delta, 1.0, rounds_of(job) + 1)
-    return float(alone / METRICS_SHARE**0.5)
+    alone = noise_for(privacy.epsilon, privacy.delta, 1.0, evaluations_of(job))
+    return alone if job.evaluate_only else float(alone / METRICS_SHARE**0.5)
 
 
 def metrics_cost(job: Job) -> Curve:
@@ -63,10 +68,12 @@ def plan_for(job: Job, rows: int) -> Plan:
         UsageError: no noise is enough for its epsilon.
     """
     privacy, rounds = job.privacy, rounds_of(job)
+    if privacy.unit == "record" and job.evaluate_only:  # its update is the round's parameters
+        return Plan(0.0, 0.0, 0, 0.0, NOTHING)
     rate, steps = 1.0, 1
     if privacy.unit == "record" and rows:
         rate, steps = min(1.0, job.batch / rows), job.epochs * ceil(rows / job.batch)
-    beside = times(metrics_cost(job), rounds + 1)
+    beside = times(metrics_cost(job), evaluations_of(job))
     noise = noise_for(privacy.epsilon, privacy.delta, rate, rounds * steps, beside)
     # One record can turn a whole shard's or site's clipped change around. A site's own unit is only its absence.
     deviation = noise * privacy.clip * (2 if privacy.unit == "shard" else 1)

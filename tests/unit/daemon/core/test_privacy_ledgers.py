@@ -75,6 +75,16 @@ async def test_a_whole_job_spends_its_epsilon_and_a_restart_forgets_nothing(stor
     assert 2.99 < spent(ledgers) <= 3.0
 
 
+async def test_a_job_that_only_evaluates_gets_one_evaluation_for_its_epsilon(store: Store) -> None:
+    one = replace(job("a"), rounds=1, evaluate_only=True)
+    ledgers = await started(store, one)
+    await ledgers.reserve(one, rows)
+    assert (await ledgers.pay_for_update(one, TRAINED)).counts is not None
+    assert spent(ledgers) == pytest.approx(3.0, abs=0.01)
+    assert await ledgers.pay_for_metrics(one, EvaluateReply(METRICS, COUNTS)) == EvaluateReply(())
+    assert not ledgers.ledger("d").may_lack(one)
+
+
 async def test_only_noisy_counts_leave_with_an_update() -> None:
     ledgers = played_ledgers(DATASETS)
     one, other = [await ledgers.pay_for_update(job("a"), TRAINED) for _ in range(2)]

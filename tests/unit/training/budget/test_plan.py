@@ -34,6 +34,15 @@ def test_all_steps_and_evaluations_of_a_job_stay_within_its_epsilon(
     assert 0.8 * epsilon < theirs.get_epsilon(1e-5) <= epsilon
 
 
+def test_a_job_that_only_evaluates_spends_everything_on_its_metrics() -> None:
+    job = private(1, rounds=1, evaluate_only=True)
+    theirs = accountant().compose(GaussianDpEvent(metrics_noise(job)))
+    assert 0.8 < theirs.get_epsilon(1e-5) <= 1
+    assert plan_for(job, 1000).steps == 0
+    hostile = private(1, "shard", rounds=1, evaluate_only=True)  # its code may train all the same
+    assert epsilon_of(plan_for(hostile, 1000).cost, 1e-5) > 0.9
+
+
 @pytest.mark.parametrize(("unit", "sensitivity"), [("shard", 1.0), ("site", 0.5)])
 def test_the_enforced_units_spend_everything_on_updates(unit: str, sensitivity: float) -> None:
     job = private(3, unit)
