@@ -251,6 +251,8 @@ class _Reader:
 
     def __init__(self) -> None:
         self.problems: list[Problem] = []
+        self._known: dict[KeyPath, Mapping[str, DeclaredKey]] = {}
+        """The keys of each table that was entered."""
 
     def table(
         self,
@@ -261,6 +263,7 @@ class _Reader:
     ) -> object:
         """One ``kind`` with the keys ``known``, or None if anything in it is wrong."""
         before = len(self.problems)
+        self._known[path] = known
         values: dict[str, object] = {}
         for name, value in given.items():
             if name in known:
@@ -316,8 +319,21 @@ class _Reader:
     def _unknown(self, path: KeyPath, known: Mapping[str, DeclaredKey], *, is_table: bool) -> None:
         near = get_close_matches(path[-1], known, n=1)
         meant = f"did you mean {near[0]!r}?" if near else f"known: {', '.join(known)}"
-        what = "section" if is_table else "key"
+        what, meant = ("section", meant) if is_table else ("key", self._place_of(path) or meant)
         self.problems.append(Problem(path, f"unknown {what} {_dotted(path)!r}; {meant}"))
+
+    def _place_of(self, path: KeyPath) -> str:
+        """Where a key belongs that stands on the wrong side of a section's line; empty if that is not the mistake."""
+        table, name = path[:-1], path[-1]
+        outer = self._known.get(table[:-1], {}).get(name) if table else None
+        if outer is not None and not is_dataclass(outer.kind):
+            return f"it belongs above the line [{_dotted(table)}]"
+        inner = [
+            f"[{_dotted((*table, section))}]"
+            for section, key in self._known[table].items()
+            if isinstance(key.kind, type) and is_dataclass(key.kind) and name in keys_of(key.kind)
+        ]
+        return f"it belongs under {' or '.join(inner)}" if inner else ""
 
 
 def _first_problem(rules: Iterable[Rule], value: object) -> str | None:

@@ -104,3 +104,18 @@ def test_a_file_nested_too_deep_is_refused() -> None:
 def test_a_table_that_was_pasted_a_second_time_is_told_where_to_go() -> None:
     told = refusal("[named.a]\n[inner]\n[named.a]\ncount = 1\n")
     assert "below line 3 under the first [named.a]" in told
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        ("count = 1", "unknown key 'count'; it belongs under [inner]"),
+        ("words = []", "unknown key 'words'; it belongs under [inner]"),  # not: "word"
+        ("[inner]\ncount = 1\nratio = 0.1", "'inner.ratio'; it belongs above the line [inner]"),
+        ("[inner]\ncount = 1\ninner = 1", "'inner.inner'; known: count, words"),
+    ],
+)
+def test_a_key_on_the_wrong_side_of_a_section_s_line_is_told_its_place(
+    text: str, said: str
+) -> None:
+    assert said in refusal(text)
