@@ -42,4 +42,8 @@ class NoiseCost:
                 yield f"{name:<12}{number(self.with_noise[name]):>12}{number(value):>12}"
         if "accuracy" in self.with_noise and "accuracy" in self.without_noise:
             lost = 100 * (self.without_noise["accuracy"] - self.with_noise["accuracy"])
-            yield f"the noise costs {lost:.1f} points of accuracy here; more rows and more sites lower that"
+            yield (
+                f"the noise costs {lost:.1f} points of accuracy here; more rows and more sites lower that"
+                if round(lost, 1) > 0
+                else "the noise costs no accuracy in this trial; the next one draws other noise"
+            )

@@ -100,6 +100,10 @@ def try_job(args: argparse.Namespace) -> int:
         bundle = packed and replace(packed, wheels=wheels.lock)
         if bundle is not None:
             spec = spec.with_code(blob_digest(bundle.packed()))
+        if spec.regions and spec.privacy.secure_sum:  # the sites of a region share their noise
+            spec = replace(spec, sites_min=spec.region_sites_min)
+        if spec.regions and not args.json:
+            print("regions are not simulated: all sites are averaged together")
         job = replace(spec, start="").job(identifier=JobId(spec.name), committee=())
         return asyncio.run(
             _try(job, bundle, base, wheels, sample, args, start.path if start else None)
@@ -155,6 +159,8 @@ async def _train(trial: JobTrial, results: _Results, job: Job, *, as_json: bool)
         )
         if sampled := _sampling(job.sites_per_round, len(results.samples)):
             print(sampled)
+        if too_few := _too_few_sites(job, len(results.samples)):
+            print(too_few)
     async for one in trial.rounds():
         results.rounds.append(one)
         if not as_json:
@@ -185,6 +191,15 @@ def _sampling(sites_per_round: int, sites: int) -> str:
         if sites_per_round
         else ""
     )
+
+
+def _too_few_sites(job: Job, sites: int) -> str:
+    """Why the result of so few sites is not that of a cluster; empty if their number does not matter."""
+    shares_noise = job.privacy.secure_sum and job.privacy.is_enforced
+    if sites >= job.sites_min or not (job.robust_rule or shares_noise):
+        return ""
+    what = "the rule" if job.robust_rule else "each site's share of the noise"
+    return f"{what} is made for at least {job.sites_min} sites; add --sites {job.sites_min}"
 
 
 def _show_round(one: TriedRound, *, is_first: bool) -> None:
