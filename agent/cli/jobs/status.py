@@ -23,6 +23,7 @@ from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json, print_table
 from agent.cli.shared.privacy_tables import print_accounts_of_job
 from agent.foundation.errors import Unreachable
+from agent.wire.catalog_documents import UPDATE_BITS
 
 RECONNECT_S = 60.0
 """The agent may be restarting (an upgrade, a crash); the job goes on without it."""
@@ -127,6 +128,11 @@ def _settings(answer: dict[str, Any]) -> Iterator[str]:
         yield f"code: {clean(code[:12])}"
     if privacy := answer.get("privacy"):
         yield f"protection: {clean(privacy['protection'])}"
+    if (rule := answer.get("rule", "mean")) != "mean":
+        most = answer["bad_sites_max"]
+        yield f"rule: {clean(rule)}" + (f", bad_sites_max = {most}" if most else "")
+    if (bits := answer.get("update_bits", UPDATE_BITS[0])) != UPDATE_BITS[0]:
+        yield f"updates: {bits} bits for each value"
     if start := answer.get("start"):
         yield f"{'only evaluates' if answer['evaluate_only'] else 'starts from'}: {clean(start)}"
     if sampled := answer.get("sites_per_round"):
@@ -207,10 +213,7 @@ def _outcome(answer: dict[str, Any]) -> list[str]:
             )
     if answer.get("best_unknown"):
         lines.append(f"NO BEST ROUND: {clean(answer['best_unknown'])}")
-    if answer["state"] == "finished" and answer.get("final", ...) is None:
-        lines.append(
-            "the result was not evaluated: no site with data was available, or the code reports no metrics"
-        )
+    lines += _about_metrics(answer)
     final = answer.get("final") or {}
     if final.get("is_personal"):
         lines.append(
@@ -220,13 +223,35 @@ def _outcome(answer: dict[str, Any]) -> list[str]:
         best = answer.get("best") if answer.get("patience") else None
         which = f" (round {best['round']})" if best else ""
         lines.append(f"published as {clean(answer['published'])}{which}")
-        sites = final.get("checked_by")
-        lines.append(
-            f"the published file reaches these metrics at {sites} site{'s' * (sites != 1)}"
-            if sites
-            else "NOT CHECKED: no site has evaluated the published file"
-        )
+        lines.append(_export_check(answer, final.get("checked_by", 0)))
     return lines
+
+
+def _about_metrics(answer: dict[str, Any]) -> Iterator[str]:
+    """That they have noise, or why the result has none."""
+    noise = answer.get("metrics_noise")
+    if noise and (answer.get("final") or answer.get("best")):
+        yield (
+            f"NOISE: the metrics and their samples are estimates; with epsilon, each count of each site"
+            f" is off by about {max(1, round(noise))} of its held-out rows"
+        )
+    if answer["state"] != "finished" or answer.get("final", ...) is not None:
+        return
+    if noise is None:
+        why = "no site with data was available, or the code reports no metrics"
+    elif noise:
+        why = "with epsilon, only the built-in metrics of a classifier leave a site, and none has sent any"
+    else:
+        why = 'no metrics leave a site with unit = "shard" or "site"'
+    yield f"the result was not evaluated: {why}"
+
+
+def _export_check(answer: dict[str, Any], sites: int) -> str:
+    if sites:
+        return f"the published file reaches these metrics at {sites} site{'s' * (sites != 1)}"
+    if answer.get("metrics_noise") is None:
+        return "NOT CHECKED: no site has evaluated the published file"
+    return "NOT CHECKED: with epsilon, no site evaluates the published file; atoll job try does, on your own data"
 
 
 def _early_stop(answer: dict[str, Any]) -> Iterator[str]:

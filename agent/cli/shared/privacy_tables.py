@@ -52,8 +52,12 @@ def print_accounts_of_job(privacy: Json | None) -> None:
          *_budget(one))
         for one in privacy["sites"]
     ]  # fmt: skip
-    columns = ("left site", "updates", "evaluations", "epsilon", "data set's budget", "room for")
+    columns = ("sent by", "updates", "evaluations", "epsilon", "data set's budget", "room for")
     print_table(columns, rows, nothing="No site with the data set has told of its ledger.")
+    if rows and privacy["epsilon"] and privacy["unit"] == "site":
+        print(
+            "These epsilons are for one row, which costs more than the job's epsilon for a whole site."
+        )
 
 
 def _budget(site: Json) -> tuple[str, str]:

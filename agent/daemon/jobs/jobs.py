@@ -278,7 +278,8 @@ class AdminJobs:
         metrics need tensors that stay at the sites) and checked_by (sites at which the exported file reaches them)),
         mean_over_sites, best_unknown (why
         no round can be the best; empty if one can), and published (name:version, or None). Also trained and left_s, and of the
-        job's file: patience (or None), evaluate_only, and start (a job's id, ``a file``, or None).
+        job's file: patience (or None), evaluate_only, start (a job's id, ``a file``, or None), rule, bad_sites_max (or None),
+        update_bits, and metrics_noise (rows by which each count of a site is typically off; 0: no metrics leave; None: no epsilon).
 
         Raises:
             NotFound: no such job; raised by the first step.

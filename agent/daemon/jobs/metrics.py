@@ -8,10 +8,12 @@ from agent.federation.rounds.evaluation import SiteEvaluation
 from agent.federation.state.history import CommittedRound, stored_metrics
 from agent.federation.state.job_register_transitions import Evaluation, Metrics
 from agent.federation.state.metric_averaging import combine_metrics, measured
+from agent.foundation.errors import UsageError
 from agent.foundation.ids import SiteId
 from agent.site.jobs import SiteJobs
 from agent.site.models.trained_versions import version_name
 from agent.training import built_in_metrics
+from agent.training.budget.plan import metrics_noise
 from agent.wire.catalog_documents import Job
 
 SITES_SHOWN_MAX = 20
@@ -25,6 +27,8 @@ def outcome(machine: JobMachine) -> Json:
         "patience": job.patience or None, "evaluate_only": job.evaluate_only,
         "start": (job.start_job or "a file") if job.start else None,
         "has_base": bool(job.base), "publish_as": job.publish_as,
+        "rule": job.robust_rule or "mean", "bad_sites_max": job.bad_sites_max or None,
+        "update_bits": job.update_bits, "metrics_noise": _noise(job),
     }  # fmt: skip
     if value is None:
         return {
@@ -44,6 +48,16 @@ def outcome(machine: JobMachine) -> Json:
         "published": f"{job.publish}:{version_name(job.id)}" if is_published else None,
         "mean_over_sites": mean_over_sites(machine),
     }
+
+
+def _noise(job: Job) -> float | None:
+    """The deviation of the noise on each count of a site; 0 if no metrics leave, and None without ``epsilon``."""
+    if not job.privacy.epsilon:
+        return None
+    try:
+        return round(metrics_noise(job), 2)
+    except UsageError:  # it has no plan, so nothing leaves for it
+        return 0.0
 
 
 def mean_over_sites(machine: JobMachine, shown: Iterable[str] = ()) -> list[str]:

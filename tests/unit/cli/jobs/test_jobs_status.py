@@ -240,6 +240,34 @@ def test_the_last_line_of_a_watch_tells_what_the_job_has_made(
     assert "published as digits:a" in shown
 
 
+@pytest.mark.parametrize(
+    ("noise", "final", "said", "unsaid"),
+    [
+        (None, RESULT, "no site has evaluated the published file", "NOISE"),
+        (None, None, "no site with data was available", "epsilon"),
+        (9.4, RESULT, "each count of each site is off by about 9 of", "no site has evaluated"),
+        (9.4, None, "only the built-in metrics of a classifier", "NOISE"),
+        (0.0, None, "no metrics leave a site with unit", "no site with data"),
+    ],
+)
+def test_a_job_with_epsilon_says_that_its_metrics_have_noise_or_why_it_has_none(
+    canned: "CannedSite", atoll: "Atoll", noise: float | None, final: Any, said: str, unsaid: str
+) -> None:
+    canned.changes = [change("finished", 3, final=final, published="digits:a", metrics_noise=noise)]
+    shown = atoll("job", "watch", ID).out
+    assert said in shown
+    assert unsaid not in shown
+
+
+def test_a_job_s_rule_and_bits_are_shown_unless_they_are_the_usual_ones() -> None:
+    told = {"rule": "trimmed", "bad_sites_max": 2, "update_bits": 4}
+    assert [*status._settings(told)] == [
+        "rule: trimmed, bad_sites_max = 2",
+        "updates: 4 bits for each value",
+    ]
+    assert not [*status._settings({"rule": "mean", "bad_sites_max": None, "update_bits": 32})]
+
+
 def test_submitting_and_watching_as_json_is_one_object_a_line(
     canned: "CannedSite",
     atoll: "Atoll",

@@ -15,7 +15,7 @@ from agent.federation.state.job_register_transitions import (
     evaluation,
 )
 from agent.foundation.ids import Digest, JobId, SiteId
-from agent.wire.catalog_documents import Job
+from agent.wire.catalog_documents import Job, Privacy
 
 ROME, BONN, OSLO = (SiteId(name * 32) for name in (b"r", b"b", b"o"))
 PARAMETERS = Digest(b"p" * 32)
@@ -63,6 +63,21 @@ def test_a_best_metric_that_no_site_reports_is_told_after_the_first_round(
 ) -> None:
     assert outcome(machine(best))["best_unknown"] == ""
     assert outcome(machine(best, counted(ROME, 7, auc=0.5, f1=0.5)))["best_unknown"] == why
+
+
+@pytest.mark.parametrize(
+    ("privacy", "noise"),
+    [
+        (Privacy(secure_sum=True), None),
+        (Privacy(epsilon=3.0, rounds=10), pytest.approx(16, abs=0.5)),  # as in the manual
+        (Privacy(epsilon=3.0, unit="shard"), 0),
+        (Privacy(epsilon=1e-9, delta=1e-12), 0),
+    ],
+)
+def test_the_noise_of_the_metrics_is_told(privacy: Privacy, noise: object) -> None:
+    told = machine("")
+    told.job = replace(told.job, privacy=privacy)
+    assert outcome(told)["metrics_noise"] == noise
 
 
 def test_a_late_site_is_left_out_where_metrics_of_one_round_are_compared() -> None:
