@@ -171,7 +171,8 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
         grpc = GrpcServer(state, authorizer, inference, server_metadata, repository)
         kept = _inherited(settings.grpc_fd)
         await grpc.open(settings.http_host, settings.grpc_port, certificate, kept)
-        state.shutdown.leave_connections.append(grpc.leave_connections)
+        if kept is not None:
+            state.shutdown.leave_connections.append(grpc.leave_connections)
     await control.say_ready(
         http.port, data.port, *(0 if one is None else one.port for one in (grpc, metrics))
     )

@@ -44,7 +44,7 @@ class GatewaySettings:
     """The inherited socket at ``http_port``, which is open already."""
     grpc_port: int | None = None
     grpc_fd: int | None = None
-    """An inherited socket that shares ``grpc_port``."""
+    """The inherited socket at ``grpc_port``."""
     waits_for_models: bool = True
     """Whether clients of the inherited sockets wait until the models are loaded, as they may since a restart."""
     metrics_port: int | None = None

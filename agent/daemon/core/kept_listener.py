@@ -3,8 +3,8 @@
 Clients that connect meanwhile wait for some seconds instead of being refused. systemd keeps them for the next process,
 and an agent that restarts itself passes them on (``restart``).
 
-The gRPC library always opens its own. So both sockets share the port (SO_REUSEPORT, socket(7)), and the kernel gives
-connections to the kept one only while there is no other. ``agent.gateway.grpc.backlog_proxy`` passes these on.
+In the previous release, to which a site may go back with these sockets, the gRPC library opens its own. So the one for gRPC can
+share its port (SO_REUSEPORT, socket(7)), and the kernel gives connections to it only while there is no other.
 """
 
 import ctypes
@@ -51,7 +51,7 @@ def opened(listen: ListenPart, notifier: Notifier, name: str) -> socket.socket |
     try:
         listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:
-            # Accept IPv4 too where the gateway or the gRPC library would.
+            # Accept IPv4 too where the gateway, or the previous release's gRPC library, would.
             is_one_family = listen.http_certificate is None or listen.http_host != "::"
             is_one_family = is_one_family and name == HTTP
             listening.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, is_one_family)

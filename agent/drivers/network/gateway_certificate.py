@@ -36,7 +36,9 @@ class ServedCertificate:
         """
         self._chain, self._key = chain, key
         self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        self.context.minimum_version = ssl.TLSVersion.TLSv1_2
+        self.grpc_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        self.context.minimum_version = self.grpc_context.minimum_version = ssl.TLSVersion.TLSv1_2
+        self.grpc_context.set_alpn_protocols(["h2"])
         self.pair = (b"", b"")
         """The current key and chain; replaced together."""
         self.read()
@@ -53,8 +55,8 @@ class ServedCertificate:
                 return False
             trial = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             with _as_files(*pair) as (key, chain):
-                # The trial comes first, so that the live context never gets a mismatched pair.
-                for context in (trial, self.context):
+                # The trial comes first, so that the live contexts never get a mismatched pair.
+                for context in (trial, self.context, self.grpc_context):
                     context.load_cert_chain(chain, key, _no_passphrase)
         except (OSError, ValueError) as error:  # SSLError is an OSError
             raise ConfigError(

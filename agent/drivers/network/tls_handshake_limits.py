@@ -109,13 +109,14 @@ class HandshakeGate:
         *,
         is_for_all: bool = False,
         is_rated: bool = False,
+        waiting_max: int = 0,
     ) -> None:
         """``member_addresses`` lists the addresses of known members.
 
         ``is_for_all``: no certificates are required, and all connections count as members'. ``is_rated``: all count as
-        strangers' instead, so the rate of their handshakes is limited.
+        strangers' instead, so the rate of their handshakes is limited. ``waiting_max``: replaces ``WAITING_MAX``.
         """
-        self._is_for_all, self._is_rated = is_for_all, is_rated
+        self._is_for_all, self._is_rated, self._waiting_max = is_for_all, is_rated, waiting_max
         self._factory, self._context, self._member_addresses = factory, context, member_addresses
         self._known: frozenset[str] = frozenset()
         self._known_until = float("-inf")
@@ -192,8 +193,7 @@ class HandshakeGate:
         return listening
 
     def leave_connections(self) -> None:
-        """Accept no more connections."""
-        self._is_closed = True
+        """Accept no more connections; those that are accepted still get their handshake."""
         if self._listening is not None:
             asyncio.get_running_loop().remove_reader(self._listening.fileno())
             self._listening.close()
@@ -201,6 +201,7 @@ class HandshakeGate:
 
     async def close(self) -> None:
         """Stop listening, and close connections without a finished handshake."""
+        self._is_closed = True
         self.leave_connections()
         if self._retry is not None:
             self._retry.cancel()
@@ -254,7 +255,7 @@ class HandshakeGate:
         timeout_s = HANDSHAKE_TIMEOUT_S * self._slowdown.factor()
         pending.timer = loop.call_later(timeout_s, self._drop, group, pending)
         loop.add_reader(pending.connection.fileno(), self._ready, group, pending)
-        if len(group.waiting) > WAITING_MAX:
+        if len(group.waiting) > (self._waiting_max or WAITING_MAX):
             self._drop(group, _oldest_of_busiest(group))
 
     def _known_addresses(self) -> frozenset[str]:

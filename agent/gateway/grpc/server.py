@@ -11,6 +11,7 @@ Connections, message sizes and concurrent requests are limited, and silent conne
 
 import asyncio
 import logging
+import secrets
 import socket
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, aclosing, contextmanager, nullcontext
@@ -29,8 +30,7 @@ from agent.gateway.core.peer_calls import ID_HEADER, PRIORITY_HEADER, SERVED_BY_
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.request_spans import trace_of
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.grpc.backlog_proxy import BacklogProxy
-from agent.gateway.grpc.connection_limits import CONNECTIONS_MAX, GrpcConnectionLimits, read_peer
+from agent.gateway.grpc.client_proxy import CONNECTIONS_MAX, SCHEME, ClientProxy
 from agent.gateway.grpc.message_classes import METHODS, SERVICE, message
 from agent.gateway.grpc.rest_conversion import FIELDS_MAX, body_of, has_too_many_fields, response_of
 from agent.gateway.grpc.stream_pipelining import received
@@ -48,6 +48,7 @@ from agent.gateway.requests.headers import (
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_repository import FilesInLoad, Repository
+from agent.gateway.rest.http_listeners import Port, listen
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import (
     CLIENT_ERROR,
@@ -74,8 +75,6 @@ IDLE_MS = 300_000
 """A connection without a call is closed after five minutes."""
 HANDSHAKE_MS = 10_000
 """A connection that does not begin HTTP/2 in this time is closed; the library would wait two minutes."""
-LEAVE_S_MAX = 3600.0
-"""Far longer than ``shutdown`` waits for calls in progress."""
 CLOSE_S = 0.5
 """Time for calls that still run when the port closes; ``shutdown`` has waited for them before."""
 FINAL = "triton_final_response"
@@ -182,11 +181,10 @@ class GrpcServer:
         self._inference, self._metadata = inference, server_metadata
         self._repository = repository
         self._largest = state.limits.request_bytes_max + FRAME_BYTES
-        self._connections = GrpcConnectionLimits()
+        self._name = f"atoll-grpc-{secrets.token_hex(16)}"
+        self._connections = ClientProxy(self._name, state.shutdown)
         self._server: grpc.aio.Server | None = None
-        self._kept: socket.socket | None = None
-        self._backlog = BacklogProxy(self._connections)
-        self._leaving: asyncio.Task[None] | None = None
+        self._listening: Port | None = None
         self.port = 0
 
     async def open(
@@ -194,12 +192,12 @@ class GrpcServer:
     ) -> None:  # fmt: skip
         """Listen; over TLS if there is a ``certificate``.
 
-        ``kept``: a socket that shares the port (``agent.gateway.grpc.backlog_proxy``); then calls are answered after ``start``.
+        ``kept``: the socket, if it is open already; then calls are answered after ``start``.
 
         Raises:
             ConfigError: the address cannot be bound.
         """
-        largest, self._kept = self._largest, kept
+        largest = self._largest
         self._server = grpc.aio.server(
             maximum_concurrent_rpcs=CALLS_MAX,
             interceptors=(
@@ -212,46 +210,44 @@ class GrpcServer:
                 ("grpc.max_send_message_length", largest),
                 ("grpc.max_connection_idle_ms", IDLE_MS),
                 ("grpc.server_handshake_timeout_ms", HANDSHAKE_MS),
-                ("grpc.so_reuseport", int(kept is not None)),
             ),
         )
         self._server.add_generic_rpc_handlers((self._service(),))
-        where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        self._server.add_insecure_port(SCHEME + self._name)
+        await self._server.start()
+        context = None if certificate is None else certificate.grpc_context
         try:
-            if certificate is None:
-                self.port = self._server.add_insecure_port(where)
-            else:
-                self.port = self._server.add_secure_port(where, _credentials(certificate))
-        except RuntimeError:
+            self._listening = Port(
+                await listen(self._connections.accept, host, port, context, kept, CONNECTIONS_MAX)
+            )
+        except OSError:
+            await self.close()
+            where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
             raise ConfigError(
                 f"cannot listen for gRPC at {where}",
                 why="the port is taken, or the address is not this machine's",
                 mend="choose another [listen] grpc_port, or 0 for no gRPC",
             ) from None
-        if kept is None:
-            await self.start()
+        self.port = self._listening.port
 
     async def start(self) -> None:
-        """Answer calls."""
-        assert self._server is not None, "opened before"
-        await self._server.start()
-        self._connections.start(self.port)
-        if self._kept is not None:
-            await self._backlog.start(self._kept)
+        """Accept the clients that wait at the kept socket."""
+        assert self._listening is not None, "opened before"
+        await self._listening.start()
 
     def leave_connections(self) -> None:
-        """Accept no more connections if another process has the socket, too; calls in progress go on."""
-        if self._kept is not None and self._server is not None:
-            self._backlog.stop_accepting()
-            self._leaving = asyncio.create_task(self._server.stop(LEAVE_S_MAX))
+        """Send the clients to the next gateway; their calls in progress, and those on their way, are answered here."""
+        assert self._listening is not None, "opened before"
+        self._listening.leave_connections()
+        self._connections.leave_connections()
 
     async def close(self) -> None:
         """Stop accepting calls, and end those that still run after ``CLOSE_S``."""
-        self._connections.stop()
-        self._backlog.stop_accepting()
+        if self._listening is not None:
+            await self._listening.close()
         if self._server is not None:
             await self._server.stop(CLOSE_S)
-        await self._backlog.close()
+        await self._connections.close()
 
     # --- the service -----------------------------------------------------------------------------
     def _service(self) -> grpc.GenericRpcHandler:
@@ -346,8 +342,11 @@ class GrpcServer:
         return message("RepositoryModelUnloadResponse")()
 
     def _describe_caller(self, context: Context) -> str:
-        application = self._authorizer.authenticate(_tokens(context), context.peer())
-        return describe_caller(application.name, read_peer(context.peer())[0])
+        host = self._host(context)
+        return describe_caller(self._authorizer.authenticate(_tokens(context), host).name, host)
+
+    def _host(self, context: Context) -> str:
+        return self._connections.client(context.peer()).host
 
     def _routing(
         self, name: str, version: str, headers: CIMultiDict[str], application: str = ""
@@ -420,7 +419,7 @@ class GrpcServer:
     ) -> Iterator[tuple[InferenceRequest, RequestOutcome]]:
         """Convert a request, and record the outcome of the block that answers it."""
         application = self._authorizer.admit(
-            _tokens(context), needs("infer", request.model_name), context.peer()
+            _tokens(context), needs("infer", request.model_name), self._host(context)
         )
         begun = monotonic_s()
         with self._inference.recorder.request(request_id, application) as outcome:
@@ -453,7 +452,7 @@ class GrpcServer:
             _check_size(request)
             if scope and scope != "infer":
                 model = getattr(request, "name", "") or getattr(request, "model_name", "")
-                self._authorizer.admit(_tokens(context), needs(scope, model), context.peer())
+                self._authorizer.admit(_tokens(context), needs(scope, model), self._host(context))
             with self._connections.asking(context.peer()), self._delaying_shutdown(scope):
                 return await method(request, context)
         except AtollError as error:
@@ -472,22 +471,6 @@ class GrpcServer:
         allowed = read_deadline(self._state, headers)
         left_s = context.time_remaining()
         return allowed if left_s is None else min(allowed, monotonic_s() + left_s)
-
-
-def _credentials(certificate: ServedCertificate) -> grpc.ServerCredentials:
-    """Return credentials that use the current certificate for each handshake."""
-    used = certificate.pair
-
-    def fetch() -> Any:  # called by the library's threads; None means no change
-        nonlocal used
-        if used == certificate.pair:
-            return None
-        used = certificate.pair
-        return grpc.ssl_server_certificate_configuration([used])
-
-    return grpc.dynamic_ssl_server_credentials(
-        grpc.ssl_server_certificate_configuration([used]), fetch
-    )
 
 
 class _EarlyRefusal(grpc.aio.ServerInterceptor):

@@ -41,18 +41,11 @@ FLUSH_S = 1.0
 OnResponse = Callable[[web.Request, web.StreamResponse], Awaitable[None]]
 
 
-class Listener:
-    """A listening port and the web application behind it."""
+class Port:
+    """A listening port, plain or over TLS."""
 
-    def __init__(
-        self,
-        runner: web.AppRunner,
-        listening: asyncio.Server | HandshakeGate,
-        connections: ConnectionLimits,
-    ) -> None:
-        """Use ``open_listener`` or ``open_members_listener``."""
-        self._runner = runner
-        self._connections = connections
+    def __init__(self, listening: asyncio.Server | HandshakeGate) -> None:
+        """Take the result of ``listen``."""
         self._listening = listening
 
     @property
@@ -62,19 +55,8 @@ class Listener:
             return self._listening.port
         return int(self._listening.sockets[0].getsockname()[1])
 
-    def close_refused(self, verify: Verify) -> int:
-        """Close connections of sites that ``verify`` refuses now; return how many."""
-        handlers = self._runner.server
-        assert handlers is not None, "set up when the port was opened"
-        return close_refused((one.transport for one in handlers.connections), verify)
-
-    def adopt(self, connection: socket.socket, message: Adopt) -> None:
-        """Serve another site's connection that has not come to this port."""
-        assert isinstance(self._listening, HandshakeGate), "the listener for members"
-        self._listening.adopt(connection, message.relay, is_member=message.is_member)
-
     async def start(self) -> None:
-        """Accept connections, if ``open_listener`` has left that for later."""
+        """Accept connections, if ``listen`` has left that for later."""
         if isinstance(self._listening, HandshakeGate):
             self._listening.start()
         else:
@@ -88,15 +70,68 @@ class Listener:
             self._listening.close()
 
     async def close(self) -> None:
-        """Stop accepting connections, and give clients time to read their responses."""
+        """Stop accepting connections, and end unfinished handshakes."""
         if isinstance(self._listening, HandshakeGate):
             await self._listening.close()
         else:
             self._listening.close()
+
+
+class Listener(Port):
+    """A listening port and the web application behind it."""
+
+    def __init__(
+        self,
+        runner: web.AppRunner,
+        listening: asyncio.Server | HandshakeGate,
+        connections: ConnectionLimits,
+    ) -> None:
+        """Use ``open_listener`` or ``open_members_listener``."""
+        super().__init__(listening)
+        self._runner = runner
+        self._connections = connections
+
+    def close_refused(self, verify: Verify) -> int:
+        """Close connections of sites that ``verify`` refuses now; return how many."""
+        handlers = self._runner.server
+        assert handlers is not None, "set up when the port was opened"
+        return close_refused((one.transport for one in handlers.connections), verify)
+
+    def adopt(self, connection: socket.socket, message: Adopt) -> None:
+        """Serve another site's connection that has not come to this port."""
+        assert isinstance(self._listening, HandshakeGate), "the listener for members"
+        self._listening.adopt(connection, message.relay, is_member=message.is_member)
+
+    async def close(self) -> None:
+        """Stop accepting connections, and give clients time to read their responses."""
+        await super().close()
         await self._connections.flush(FLUSH_S)
         await self._runner.cleanup()
         if not isinstance(self._listening, HandshakeGate):
             await self._listening.wait_closed()
+
+
+async def listen(
+    accept: Callable[[], asyncio.Protocol],
+    host: str,
+    port: int,
+    context: ssl.SSLContext | None,
+    listening: socket.socket | None,
+    waiting_max: int = 0,
+) -> asyncio.Server | HandshakeGate:
+    """Open a port for applications; ``accept`` makes each connection's protocol.
+
+    ``waiting_max`` is as for ``HandshakeGate``, the rest as for ``open_listener``.
+    """
+    loop = asyncio.get_running_loop()
+    if context is not None:
+        address = (await loop.getaddrinfo(host, port))[0][4]
+        gate = HandshakeGate(accept, context, is_for_all=True, waiting_max=waiting_max)
+        gate.open(str(address[0]), port, listening)
+        return gate
+    if listening is None:
+        return await loop.create_server(accept, host, port, backlog=BACKLOG)
+    return await loop.create_server(accept, sock=listening, backlog=BACKLOG, start_serving=False)
 
 
 async def open_listener(
@@ -127,18 +162,7 @@ async def open_listener(
         routes, local_names_only(names), shutdown or Shutdown()
     )
     try:
-        if context is not None:
-            address = (await asyncio.get_running_loop().getaddrinfo(host, port))[0][4]
-            gate = HandshakeGate(accept, context, is_for_all=True)
-            gate.open(str(address[0]), port, listening)
-            return Listener(runner, gate, connections)
-        loop = asyncio.get_running_loop()
-        if listening is None:
-            server = await loop.create_server(accept, host, port, backlog=BACKLOG)
-        else:
-            server = await loop.create_server(
-                accept, sock=listening, backlog=BACKLOG, start_serving=False
-            )
+        server = await listen(accept, host, port, context, listening)
     except BaseException:
         await runner.cleanup()
         raise

@@ -276,7 +276,7 @@ def test_two_thousand_silent_connections_keep_nobody_out(site: ServingSite, clie
                 with contextlib.suppress(OSError):
                     held.sendall(opening)
         gateway = psutil.Process(site.gateway.process.pid)
-        site.wait(lambda: gateway.num_fds() < 1000)
+        site.wait(lambda: gateway.num_fds() < 3 * 1000)  # three for each connection
         with triton.InferenceServerClient(f"127.0.0.1:{site.grpc_port}") as another:
             assert another.is_server_live()
         assert over.wait(120)

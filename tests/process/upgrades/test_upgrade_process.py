@@ -57,9 +57,7 @@ class Load:
                 try:
                     client.infer("m", [given], client_timeout=60)
                 except grpc.InferenceServerException as error:
-                    # The library cancels calls that it has received, but not read, when it stops.
-                    if error.status() == "StatusCode.UNAVAILABLE":
-                        self.lost.append(f"{site.name} by gRPC: {error}")
+                    self.lost.append(f"{site.name} by gRPC: {error}")
                 self.answers[f"{site.name} by gRPC"] += 1
 
 
