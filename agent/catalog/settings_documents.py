@@ -4,6 +4,7 @@ import hashlib
 import json
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
+from difflib import get_close_matches
 from typing import Any
 
 from agent.catalog.deployment_site_matching import SiteProperties, as_set
@@ -15,6 +16,8 @@ from agent.wire.residency_matching import Group, is_within
 
 SETTINGS = "settings"
 """The kind of these documents."""
+UNMATCHED_SHOWN_MAX = 5
+"""Entries of one list that a warning names; a document may name thousands of sites that will join later."""
 
 
 def packed_values(sections: Mapping[str, Any]) -> str:
@@ -65,6 +68,41 @@ def selects_place(body: FleetSettings, place: SiteProperties, groups: Sequence[G
 def selects_labels(body: FleetSettings, labels: Collection[str]) -> bool:
     """Whether the document is for a site with these labels, if that is in the right place."""
     return not body.labels or any(one in labels for one in body.labels)
+
+
+def unmatched_places(
+    body: FleetSettings, places: Sequence[SiteProperties], groups: Sequence[Group]
+) -> list[str]:
+    """Return a warning for each list with entries that none of these sites has, or one if only their combination is wrong."""
+    countries = {one.jurisdiction for one in places}
+    used = {
+        name
+        for name in body.jurisdictions
+        if any(is_within(one, (name,), groups) for one in countries)
+    }
+    lists = (
+        ("no site is named", body.sites, {one.name for one in places}),
+        ("no site is in the region", body.regions, {one.region for one in places}),
+        ("no site has the tier", body.tiers, {one.tier for one in places}),
+        ("no site is in the jurisdiction", body.jurisdictions, used),
+    )
+    found = [
+        f"{words} {names}" for words, given, known in lists if (names := unmatched(given, known))
+    ]
+    if not found and not any(selects_place(body, one, groups) for one in places):
+        return ["no site matches all of its lists together"]
+    return found
+
+
+def unmatched(given: Sequence[str], known: Collection[str]) -> str:
+    """Return the names that are not known, each with a similar one that is not given; empty if all are known."""
+    missing, others = [one for one in given if one not in known], set(known).difference(given)
+    shown = [
+        f"{name!r} (did you mean {near[0]!r}?)" if (near := get_close_matches(name, others, 1)) else repr(name)
+        for name in missing[:UNMATCHED_SHOWN_MAX]
+    ]  # fmt: skip
+    more = len(missing) - len(shown)
+    return ", ".join(shown) + (f" and {more} more" if more else "")
 
 
 def precedence(body: FleetSettings) -> tuple[int, bool, str]:

@@ -17,7 +17,9 @@ ROLLOUTS = "/1/settings/rollouts"
 
 def status(args: argparse.Namespace) -> int:
     """Print each document's waves, and what each site reports."""
-    rows = admin_client(args).get(ROLLOUTS, name=args.name or "", reasons="1")["documents"]
+    rows = admin_client(args).get(ROLLOUTS, name=args.name or "", reasons="1", warnings="1")[
+        "documents"
+    ]
     if args.name and not rows:
         raise _unknown(args.name)
     if args.json:
@@ -36,6 +38,8 @@ def status(args: argparse.Namespace) -> int:
                 [f"settings.{row['name']}", *(text for text, is_so in states.items() if is_so)]
             )
         )
+        for warning in row["warnings"]:
+            print(f"  WARNING: {clean(warning)}")
         print_progress(row, ("stage", "why"), lambda site: (site["stage"], clean(site["reason"])))
     return 0
 

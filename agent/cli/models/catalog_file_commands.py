@@ -3,6 +3,7 @@
 import argparse
 import base64
 import secrets
+import sys
 from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
@@ -66,6 +67,7 @@ def apply(args: argparse.Namespace) -> int:
         signer = load_signer(args)
         confirm_losses(client, args, list(differing.values()))
         submit_bodies(client, signer, sorted(differing.values(), key=_submit_order))
+    _warn_of_unmatched_sites(client, wanted.values())
     if args.json:
         _print_changed_as_json(differing)
         return 0
@@ -387,6 +389,14 @@ def _of_stamp(
 
 
 # --- printing -------------------------------------------------------------------------------------------
+def _warn_of_unmatched_sites(client: AdminClient, bodies: Iterable[Body]) -> None:
+    """Name the sites, regions and labels of published settings that no site has."""
+    if names := {one.name for one in bodies if isinstance(one, FleetSettings)}:
+        for row in client.get("/1/settings/rollouts", warnings="1")["documents"]:
+            for warning in row["warnings"] if row["name"] in names else ():
+                print(f"atoll: WARNING: settings.{row['name']}: {clean(warning)}", file=sys.stderr)
+
+
 def _print_changed_as_json(keys: Iterable[Key]) -> None:
     print_json({"changed": [{"kind": key.kind, "name": key.name} for key in keys]})
 

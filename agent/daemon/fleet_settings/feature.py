@@ -3,7 +3,7 @@
 from agent.config.stored_documents import StoredDocuments
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.fleet_settings.health import SiteHealth
-from agent.daemon.fleet_settings.status import AdminSettings
+from agent.daemon.fleet_settings.status import LABELS_QUESTION, AdminSettings
 from agent.daemon.fleet_settings.trials import SettingsTrials
 from agent.daemon.models.serving_supervisor import GatewayProcess
 
@@ -19,7 +19,7 @@ def wire_fleet_settings(core: Core, stored: StoredDocuments, inference: GatewayP
     return Feature(
         routes=admin.routes(),
         questions={"settings-origins": admin.origins},
-        member_questions={"settings-reasons": admin.own_reasons},
+        member_questions={"settings-reasons": admin.own_reasons, LABELS_QUESTION: admin.own_labels},
         tasks=[trials.run],
         reconfigure=[lambda _: trials.wake()],
     )

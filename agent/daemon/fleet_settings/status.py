@@ -1,13 +1,21 @@
 """Shows the operator where each setting comes from, and how far each document has come."""
 
+import asyncio
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 from aiohttp import web
 
 from agent.catalog.deployment_site_matching import place_of
 from agent.catalog.rollout import RolloutPeer, late_sites, waves
-from agent.catalog.settings_documents import attempt_id, selects_labels, selects_place
+from agent.catalog.settings_documents import (
+    attempt_id,
+    selects_labels,
+    selects_place,
+    unmatched,
+    unmatched_places,
+)
 from agent.config.origins import with_origins
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_sites
@@ -24,6 +32,9 @@ from agent.wire.membership_records import Feature, Gate, Stage
 
 ASKED_MAX = 16
 """Sites that are asked for their reasons, all at once; more mostly have the same."""
+LABELS_QUESTION = "settings-labels"
+LABELS_ASKED_MAX, LABELS_ASK_S = 64, 3.0
+"""Sites that are asked for their labels, all at once, and for how long: a person is waiting."""
 _TROUBLED = ("failed", "alone", "refuses")
 _TOLD = ("failed", "alone", "trying", "refuses")
 """Stages whose reasons only the site knows, the most urgent first."""
@@ -59,6 +70,10 @@ class AdminSettings:
             found[one.name] = redacted(one.reason or waiting or trying)
         return {"reasons": found}
 
+    async def own_labels(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
+        """-> ``labels``: those of this site's file."""
+        return {"labels": list(self._trials.view().labels)}
+
     async def origins(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
         """As ``shown``, for an admin at another site."""
         return self.shown(is_for_operator=False)
@@ -71,19 +86,23 @@ class AdminSettings:
             "reasons": self.reasons(),
         }
 
-    async def rollouts(self, name: str, *, has_reasons: bool) -> list[Json]:
+    async def rollouts(self, name: str, *, has_reasons: bool, has_warnings: bool) -> list[Json]:
         """The rollout of each document, or of the one with this name.
 
         Keys: name, is_active, is_signed (its author is still an admin), is_paused, is_stopped, observe_s, healthy_s,
         waves [[{name, presence, stage, gate, reason}]], late, here {stage, reason, waiting, patience_left_s}. Sites
-        that take no part are at the end of the last wave.
+        that take no part are at the end of the last wave. If asked for, also warnings [str]: what it selects and no site has.
         """
         view = self._trials.view()
+        wanted = [(document, body) for document, body in view.documents if name in ("", body.name)]
         found = [
             self._rollout(body, view) | {"is_signed": document.author in view.admins}
-            for document, body in view.documents
-            if name in ("", body.name)
+            for document, body in wanted
         ]
+        if has_warnings:
+            told: dict[str, list[str] | None] = {}
+            for row, (_, body) in zip(found, wanted, strict=True):
+                row["warnings"] = await self._warnings(body, view, told) if body.is_active else []
         if has_reasons:
             await self._add_reasons(found)
         return found
@@ -113,6 +132,55 @@ class AdminSettings:
             "observe_s": body.rollout.observe_s, "healthy_s": body.healthy_s, "waves": rows, "here": here,
             "late": [one.name for one in late_sites(planned)],
         }  # fmt: skip
+
+    async def _warnings(
+        self, body: FleetSettings, view: SiteView, told: dict[str, list[str] | None]
+    ) -> list[str]:
+        """What may be mistyped in the document's lists. That is no error, because such sites may join later.
+
+        ``told``: the labels of the sites that were asked for earlier documents; None without an answer.
+        """
+        others = [
+            (identity.claims, member)
+            for site, member in view.members.items()
+            if (identity := view.identity_of(site)) is not None
+        ]
+        every = [view.claims, *(claims for claims, _ in others)]
+        found = unmatched_places(body, [place_of(one) for one in every], view.groups)
+        chosen = {one.name: one for one in every if selects_place(body, place_of(one), view.groups)}
+        labels = {role for one in chosen.values() for role in one.roles}
+        if not chosen or labels.issuperset(body.labels):
+            return found
+        # Only a site knows the labels of its file. In a large fleet, those that take part are asked first.
+        id_ = attempt_id(body)
+        others.sort(key=lambda one: reported(one[1].record.settings, id_) is None)
+        alive = [view.claims, *(claims for claims, member in others if member.state == "alive")]
+        asked = [one.name for one in alive if one.name in chosen][:LABELS_ASKED_MAX]
+        told |= await self._labels_of([name for name in asked if name not in told])
+        answers = [one for name in chosen if (one := told.get(name)) is not None]
+        if names := unmatched(body.labels, labels.union(*answers)):
+            silent = len(chosen) - len(answers)
+            doubt = f"; the labels of {silent} of {len(chosen)} sites are not known here"
+            found.append(
+                f"no site that it could be for has the label {names}{doubt if silent else ''}"
+            )
+        return found
+
+    async def _labels_of(self, names: list[str]) -> dict[str, list[str] | None]:
+        """The labels of each site; None if it does not answer in time."""
+        found: dict[str, list[str] | None] = dict.fromkeys(names)
+
+        async def ask(name: str) -> Json:
+            return await self._core.questions.ask(name, LABELS_QUESTION)
+
+        async def heard(name: str, told: Json | AtollError) -> None:
+            if isinstance(told, dict) and isinstance(labels := told.get("labels"), list):
+                found[name] = [one for one in labels if isinstance(one, str)]
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LABELS_ASK_S):
+                await ask_sites(names, ask, heard, LABELS_ASKED_MAX)
+        return found
 
     async def _add_reasons(self, rollouts: list[Json]) -> None:
         """Ask the sites that have failed or refuse, and those whose turn is next."""
@@ -146,8 +214,13 @@ class AdminSettings:
             return answer(self.shown(is_for_operator=True))
 
         async def rollouts(request: web.Request) -> web.Response:
-            name, has_reasons = request.query.get("name", ""), "reasons" in request.query
-            return answer({"documents": await self.rollouts(name, has_reasons=has_reasons)})
+            query = request.query
+            found = await self.rollouts(
+                query.get("name", ""),
+                has_reasons="reasons" in query,
+                has_warnings="warnings" in query,
+            )
+            return answer({"documents": found})
 
         return [web.get("/1/settings", show), web.get("/1/settings/rollouts", rollouts)]
 

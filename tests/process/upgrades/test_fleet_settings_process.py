@@ -94,6 +94,25 @@ def test_shops_get_a_data_set_and_a_site_that_delegates_nothing_says_that_it_ref
         )
 
 
+def test_a_mistyped_site_or_label_is_named_when_it_is_applied_and_listed(sites):
+    hub, file = sites["hub"], sites["hub"].folder / "typos.toml"
+    text = '[settings.typos]\nsites = ["a", "old", "hubb"]\nlabels = ["shop", "kiosk"]\nserving.queue_max_s = 4.0\n'
+    file.write_text(text)
+    wanted = [
+        "no site is named 'hubb' (did you mean 'hub'?)",
+        "no site that it could be for has the label 'kiosk'; the labels of 1 of 2 sites are not known here",
+    ]
+    told = hub.cli("apply", str(file))
+    assert "settings typos is new" in told.stdout
+    assert f"settings.typos: {wanted[0]}" in told.stderr
+    wait_for(
+        lambda: hub.json("settings", "status", "typos")["documents"][0]["warnings"] == wanted, 60
+    )
+    assert f"  WARNING: {wanted[0]}" in hub.cli("settings", "status").stdout
+    file.write_text(text + "is_active = false\n")
+    assert "WARNING" not in hub.cli("apply", str(file)).stderr
+
+
 def test_the_agent_takes_no_secret_into_the_catalog_whoever_signs_it(sites):
     hub = sites["hub"]
     body = settings('alerts.webhook = "http://127.0.0.1:9/hook"', "leak")

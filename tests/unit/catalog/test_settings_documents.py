@@ -3,7 +3,14 @@
 import pytest
 
 from agent.catalog.deployment_site_matching import SiteProperties
-from agent.catalog.settings_documents import attempt_id, continued, selects_place, with_attempt
+from agent.catalog.settings_documents import (
+    attempt_id,
+    continued,
+    selects_place,
+    unmatched,
+    unmatched_places,
+    with_attempt,
+)
 from agent.catalog.toml_format import changes, read, write
 from agent.foundation.errors import ConfigError
 from agent.wire.residency_matching import Group
@@ -40,6 +47,26 @@ def test_only_a_change_for_sites_is_a_new_attempt() -> None:
 def test_a_site_must_match_every_list(text: str, is_selected) -> None:
     place = SiteProperties("a", "north", "edge", "DE")
     assert selects_place(settings(text), place, [Group("EU", ("DE",))]) == is_selected
+
+
+@pytest.mark.parametrize(
+    ("text", "warnings"),
+    [("", []), ('sites = ["shop-1", "hub"]\njurisdictions = ["EU", "CH"]', []),
+     ('sites = ["shop-1", "shop-2"]', ["no site is named 'shop-2'"]),
+     ('regions = ["suoth"]', ["no site is in the region 'suoth' (did you mean 'south'?)"]),
+     ('tiers = ["regional"]\njurisdictions = ["FR"]', ["no site has the tier 'regional'", "no site is in the jurisdiction 'FR'"]),
+     ('sites = ["hub"]\nregions = ["south"]', ["no site matches all of its lists together"])],
+)  # fmt: skip
+def test_what_no_site_has_is_named(text: str, warnings: list[str]) -> None:
+    places = [
+        SiteProperties("shop-1", "south", "edge", "DE"),
+        SiteProperties("hub", "cloud", "core", "CH"),
+    ]
+    assert unmatched_places(settings(text), places, [Group("EU", ("DE", "FR"))]) == warnings
+
+
+def test_a_long_list_of_future_sites_is_abridged() -> None:
+    assert unmatched("abcdefgh", {"a"}) == "'b', 'c', 'd', 'e', 'f' and 2 more"
 
 
 @pytest.mark.parametrize(
