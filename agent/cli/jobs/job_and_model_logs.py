@@ -49,10 +49,9 @@ def _why_nothing(model: str, known: list[dict[str, Any]]) -> str:
 
 def _show(args: argparse.Namespace, answer: dict[str, Any], nothing: str) -> int:
     """Print the log. A stranger's code wrote it, so no control character reaches the terminal."""
-    lines = [
-        clean(line.expandtabs()) if line else ""
-        for line in COLOUR.sub("", answer["log"]).splitlines()
-    ]
+    # The log of shards is padded with blanks, so that its size tells nothing.
+    unpadded = (line.rstrip(" ") for line in COLOUR.sub("", answer["log"]).splitlines())
+    lines = [clean(line.expandtabs()) if line else "" for line in unpadded]
     if args.json:
         print_json({**answer, "log": "\n".join(lines)})
     elif lines:

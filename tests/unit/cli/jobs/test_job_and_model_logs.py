@@ -36,6 +36,11 @@ def test_no_control_character_of_a_strangers_code_reaches_the_terminal(printed, 
     assert found == {"id": ID, "log": "\n".join(lines)}
 
 
+def test_the_padding_of_a_shards_log_does_not_fill_the_screen(printed, atoll):
+    printed("round 1: 0 of 4 parts failed".ljust(4096) + "\n")
+    assert atoll("job", "logs", ID).out == "round 1: 0 of 4 parts failed\n"
+
+
 def test_silence_is_told(printed, atoll):
     printed("")
     assert atoll("job", "logs", ID).out == "The job's code has printed nothing at this site.\n"
