@@ -4,6 +4,7 @@ A document counts as a whole or not at all. Documents are checked against the fi
 back a delegation is rid of what they have set.
 """
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -101,6 +102,15 @@ def layered(own: OwnFile, documents: Iterable[FleetSettings]) -> Layers:
     return found
 
 
+def overridden(layers: Layers, name: str) -> str:
+    """Say which keys and tables of a document have no effect, because another source wins; empty if none."""
+    source, lost = f"settings.{name}", defaultdict(list)
+    for unit, (winner, *others) in layers.sources.items():
+        if source in others:
+            lost["its own file" if winner == FILE else winner].append(unit)
+    return "; ".join(f"{winner} overrides {_named(units)}" for winner, units in lost.items())
+
+
 def _judged(own: OwnFile, body: FleetSettings) -> tuple[list[Setting], str]:
     """The document's keys, or why this site refuses it."""
     try:
@@ -113,17 +123,20 @@ def _judged(own: OwnFile, body: FleetSettings) -> tuple[list[Setting], str]:
     taken = {one.unit for one in own.given}
     counting = [one for one in given if one.unit not in taken and needs_delegation(one)]
     if closed := [one for one in counting if not is_delegated(one, fleet)]:
-        return [], f"its file does not delegate {_named(closed)} ([fleet] delegate)"
+        return (
+            [],
+            f"its file does not delegate {_named(one.unit for one in closed)} ([fleet] delegate)",
+        )
     if outside := [one for one in counting if not is_in_paths(one, fleet, own.given)]:
         return (
             [],
-            f"the path in {_named(outside)} is not within its [fleet] paths, or its own file uses it",
+            f"the path in {_named(one.unit for one in outside)} is not within its [fleet] paths, or its own file uses it",
         )
     return given, ""
 
 
-def _named(settings: Iterable[Setting]) -> str:
-    names = list(dict.fromkeys(".".join(one.unit) for one in settings))
+def _named(units: Iterable[KeyPath]) -> str:
+    names = list(dict.fromkeys(".".join(unit) for unit in units))
     more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
     return ", ".join(names[:NAMED_MAX]) + more
 

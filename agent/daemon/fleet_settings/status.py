@@ -16,6 +16,7 @@ from agent.catalog.settings_documents import (
     unmatched,
     unmatched_places,
 )
+from agent.config.layers import overridden
 from agent.config.origins import with_origins
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_sites
@@ -36,7 +37,7 @@ LABELS_QUESTION = "settings-labels"
 LABELS_ASKED_MAX, LABELS_ASK_S = 64, 3.0
 """Sites that are asked for their labels, all at once, and for how long: a person is waiting."""
 _TROUBLED = ("failed", "alone", "refuses")
-_TOLD = ("failed", "alone", "trying", "refuses")
+_TOLD = ("failed", "alone", "trying", "refuses", "unchanged", "passed", "ended")
 """Stages whose reasons only the site knows, the most urgent first."""
 
 
@@ -63,11 +64,13 @@ class AdminSettings:
 
     async def own_reasons(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
         """-> ``reasons``: why this site is where it is, by the document's name."""
-        machine, found = self._trials.machine, {}
+        machine, layers, found = self._trials.machine, self._trials.layers(), {}
         for one in machine.state.outcomes:
             waiting = machine.why_waiting(one.id) if one.stage is Stage.WAITING else ""
             trying = machine.why_unhealthy if one.stage is Stage.TRYING else ""
-            found[one.name] = redacted(one.reason or waiting or trying)
+            found[one.name] = redacted(
+                one.reason or waiting or trying or overridden(layers, one.name)
+            )
         return {"reasons": found}
 
     async def own_labels(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
@@ -183,7 +186,7 @@ class AdminSettings:
         return found
 
     async def _add_reasons(self, rollouts: list[Json]) -> None:
-        """Ask the sites that have failed or refuse, and those whose turn is next."""
+        """Ask the sites that have failed or refuse, those whose turn is next, and then those that may override a key."""
         wanted: list[tuple[int, str, Json]] = []
         for one in rollouts:
             rows = [row for wave in one["waves"] for row in wave if row["presence"] == "alive"]

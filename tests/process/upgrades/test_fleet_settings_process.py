@@ -79,6 +79,7 @@ def test_shops_get_a_data_set_and_a_site_that_delegates_nothing_says_that_it_ref
     assert a["datasets.digits.path"] == b["datasets.digits.path"] == (str(data), "settings.shops")
     assert [one["serving.queue_max_s"] for one in (a, b, own)] == [(3.0, "file"), (2.0, "settings.shops"), (1.0, "default")]  # fmt: skip
     assert starts(sites["b"]) == before
+    assert reasons(sites, "shops")["a"] == "its own file overrides serving.queue_max_s"
     assert "does not delegate datasets.digits" in hub.cli("settings", "status").stdout
     assert "does not delegate datasets.digits" in hub.cli("status").stdout
     wait_for(

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from agent.catalog.toml_format import read
-from agent.config.layers import layered, parse_own, problems_of_document
+from agent.config.layers import layered, overridden, parse_own, problems_of_document
 from agent.config.origins import with_origins
 from agent.foundation.errors import ConfigError
 from tests.settings_documents import settings
@@ -22,6 +22,18 @@ def layers(file: str, *texts: str):
 def test_the_file_wins_over_documents_and_they_over_defaults() -> None:
     found = layers("serving.slots = 16", "serving.slots = 2\nserving.threads = 3").settings
     assert (found.serving.slots, found.serving.threads, found.serving.workers) == (16, 3, 0)
+
+
+def test_what_a_document_sets_in_vain_is_named_with_the_winner() -> None:
+    floor = (
+        f"{SALES}\ndatasets.sales.privacy.secure_sum = true\nserving.slots = 2\nserving.threads = 3"
+    )
+    found = layers('datasets.sales.path = "/own.csv"', floor, "serving.slots = 4")
+    assert set(overridden(found, "d0").split("; ")) == {
+        "its own file overrides datasets.sales",
+        "settings.d1 overrides serving.slots",
+    }
+    assert overridden(found, "d1") == ""
 
 
 def test_priority_wins_then_a_named_site_then_the_name() -> None:
