@@ -7,14 +7,23 @@ from agent.foundation.toml_reading import Between
 from agent.wire.catalog_documents import SUM_SITES_MAX, Job
 
 
+def _not_zero(total: float) -> str | None:
+    """Its author may mean "nothing leaves" or "no budget", and a wrong guess would drop all protection."""
+    return (
+        None
+        if total
+        else "is 0; leave it out to demand no noise, or allow no job with jobs = [] beside the path"
+    )
+
+
 @dataclass(frozen=True, slots=True)
 class PrivacyFloor:
     """``[datasets.<name>.privacy]``; the defaults demand nothing."""
 
     secure_sum: bool = False
     sites_min: Annotated[int, Between(1, 10_000)] = 1
-    epsilon_total: Annotated[float, Between(0.0, 10_000.0)] = 0.0
-    """The budget of all jobs and statistics together; 0: there is none, and no noise is demanded."""
+    epsilon_total: Annotated[float | None, _not_zero, Between(0.01, 10_000.0)] = None
+    """The budget of all jobs and statistics together; None: there is none, and no noise is demanded."""
     delta: Annotated[float, Between(1e-12, 0.01)] = 1e-5
     against_code: bool = False
     """The gate must add the noise, and not the process that runs the job's code."""
@@ -54,7 +63,9 @@ def _sharing_refusal(job: Job, floor: PrivacyFloor) -> str:
     is_shared = job.privacy.is_enforced and job.privacy.secure_sum
     if not is_shared or floor.colluders or not (floor.epsilon_total or floor.against_code):
         return ""
+    # A floor that demands secure sums leaves the job no way around it.
     return (
         f"the job's sites share their noise, which data set '{job.dataset}' allows only if its operator sets"
-        " privacy.colluders; without secure_sum each site adds all of it"
+        " privacy.colluders"
+        + ("" if floor.secure_sum else "; without secure_sum each site adds all of it")
     )

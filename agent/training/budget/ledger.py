@@ -113,7 +113,7 @@ class Ledger:
 
     def room(self) -> float:
         """About the largest epsilon that one more job can have: more than the difference, as costs add up like variances."""
-        total, delta = self.floor.epsilon_total, self.floor.delta
+        total, delta = self.floor.epsilon_total or 0.0, self.floor.delta
         slope = max(
             (total - cost - log1p(-1 / order) + log(delta * order) / (order - 1)) / order
             for order, cost in zip(ORDERS, self.committed(), strict=True)
