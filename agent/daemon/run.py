@@ -116,6 +116,7 @@ async def _start(
     # These features show all others to the operator.
     parts = AdminContext.of(core, trust, audit, mesh, jobs, models, hardware)
     health = core.add(wire_health(core, parts))
+    health.doctor.more_checks.append(jobs.privacy.check)
     core.add(await wire_alerts(core, parts, health.doctor))
     core.add(wire_history(core, parts, health.doctor))
     page = core.add(wire_page(core, parts, health.commands))

@@ -106,8 +106,9 @@ async def open_core(
     lifecycle.close_later(close_gossip)
     datasets = dict(settings.datasets)
     ledgers = PrivacyLedgers(
-        store, site.site_jobs, datasets, SystemRandom(), partial(signed_s, site.catalog)
-    )
+        store, site.site_jobs, datasets, SystemRandom(), partial(signed_s, site.catalog),
+        has_joined_again=bool(site.identity.claims.replaces),
+    )  # fmt: skip
     await ledgers.load()
     effect_runner = EffectRunner(
         me=keys.site, gossip=gossip, mesh=network.client, blobs=blobs, trainers=trainers,

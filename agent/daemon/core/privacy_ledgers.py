@@ -57,14 +57,15 @@ class PrivacyLedgers:
 
     def __init__(
         self, store: Store, jobs: SiteJobs, datasets: Mapping[str, DatasetPart], rng: Random,
-        signed_s: Callable[[JobId], float],
+        signed_s: Callable[[JobId], float], *, has_joined_again: bool = False,
     ) -> None:  # fmt: skip
         """``datasets`` is kept up to date by its owner. ``rng`` draws noise, so it must be the system's.
 
-        ``signed_s``: the Unix time of a job's document.
+        ``signed_s``: the Unix time of a job's document. ``has_joined_again``: the site replaces one of its name, whose
+        ledgers it does not have.
         """
         self._store, self._jobs, self._datasets, self._rng = store, jobs, datasets, rng
-        self._signed_s = signed_s
+        self._signed_s, self._has_joined_again = signed_s, has_joined_again
         self._closed_s: dict[str, float] = {}
         self._accounts: defaultdict[str, dict[str, Account]] = defaultdict(dict)
         self._stored_loss, self._barred_because = "", jobs.barred_because
@@ -86,9 +87,8 @@ class PrivacyLedgers:
         self._stored_loss = " ".join(str(one) for one in marks if one)
         self._confirmed = dict(await self._rows(CONFIRMED_KEY))
         self._closed_s = {name: float(at) for name, at in await self._rows(CLOSED_KEY)}
-        for name, bound in self._datasets.items():
-            if bound.privacy.epsilon_total and self.ledger(name).is_in_doubt:
-                _log.warning("the ledger of %s may be out of date; see atoll audit report", name)
+        for name in self.unconfirmed():
+            _log.warning("the ledger of %s may be out of date; see atoll audit report", name)
 
     @property
     def _loss(self) -> str:
@@ -108,10 +108,20 @@ class PrivacyLedgers:
     def ledger(self, dataset: str) -> Ledger:
         """The ledger as it is now."""
         bound = self._datasets.get(dataset)
+        floor = PrivacyFloor() if bound is None else bound.privacy
+        # Only with a budget, so that a reinstalled site without an operator still takes part in other jobs.
+        is_renewed = (
+            self._has_joined_again and floor.epsilon_total and dataset not in self._confirmed
+        )
+        is_in_doubt = bool(is_renewed) or self._confirmed.get(dataset, "") != self._loss
         return Ledger(
-            dataset, self._accounts.get(dataset, {}), PrivacyFloor() if bound is None else bound.privacy,
-            self._is_open, wall_s(), self._confirmed.get(dataset, "") != self._loss,
-        )  # fmt: skip
+            dataset, self._accounts.get(dataset, {}), floor, self._is_open, wall_s(), is_in_doubt
+        )
+
+    def unconfirmed(self) -> list[str]:
+        """The data sets with a budget that give nothing until the operator confirms their ledgers."""
+        budgeted = (name for name, one in self._datasets.items() if one.privacy.epsilon_total)
+        return [name for name in budgeted if self.ledger(name).is_in_doubt]
 
     def _is_open(self, job: str) -> bool:
         machine = self._jobs.machines.get(JobId(job))

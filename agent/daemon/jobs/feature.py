@@ -26,6 +26,7 @@ class JobsFeature(Feature):
 
     jobs: AdminJobs
     results: AdminJobResults
+    privacy: AdminPrivacy
 
 
 async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
@@ -70,4 +71,5 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
         reconfigure=[reconfigure, sums.reconfigure],
         jobs=jobs,
         results=results,
+        privacy=privacy,
     )

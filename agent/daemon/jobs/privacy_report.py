@@ -22,6 +22,7 @@ from aiohttp import web
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.many_sites import ask_sites
 from agent.daemon.core.privacy_ledgers import PrivacyLedgers
+from agent.daemon.core.reachability import Check
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.drivers.system.clock import monotonic_s
@@ -80,6 +81,14 @@ class AdminPrivacy:
             "accounts": [_account(one, ledger) for one in accounts],
         }
 
+    def check(self) -> Check:
+        """For ``atoll doctor``, and thus for alerts."""
+        if names := self._ledgers.unconfirmed():
+            evidence = f"releases of {', '.join(names)} may be missing, so nothing leaves until you confirm what was spent"
+            mend = "read atoll audit report, then run atoll dataset confirm NAME --spent EPSILON"
+            return "privacy ledgers", False, evidence, mend
+        return "privacy ledgers", True, "no budget waits for a confirmation", ""
+
     async def answer(self, arguments: Mapping[str, Any], _: str) -> Json:
         """The budget of ``dataset`` and the account of ``job``; empty if the data set is not known here."""
         dataset = str(arguments.get("dataset"))
@@ -108,21 +117,24 @@ class AdminPrivacy:
         return {**keys, "protection": protection_of(job.privacy), "sites": sites}
 
     async def warning(self, job: Job) -> str:
-        """For the author of a new job: the sites whose budget it would exceed; empty if none is known."""
+        """For the author of a new job: the sites whose budget it may exceed; empty if none is known.
+
+        The room is an estimate: the exact cost depends on a site's rows and on the kind of noise.
+        """
         if not (wanted := job.privacy.epsilon):
             return ""
         if job.privacy.unit == "site":  # budgets are those of a record
             wanted = epsilon_max(job, job.privacy.delta)
         short = [
             one["name"]
-            + (" (not confirmed)" if one["is_in_doubt"] else f" (room for {one['room']:.2f})")
+            + (" (not confirmed)" if one["is_in_doubt"] else f" (room for about {one['room']:.2f})")
             for one in await self._sites(job)
             if one["is_in_doubt"] or (one["room"] is not None and one["room"] < round(wanted, 2))
         ]
         more = f" and {len(short) - NAMED_MAX} more" if len(short) > NAMED_MAX else ""
         where = f"{', '.join(short[:NAMED_MAX])}{more}"
-        what = f"the job costs a record epsilon {wanted:.2f}, and data set '{job.dataset}' lacks the budget"
-        return f"{what} at {where}; such a site takes no part" if short else ""
+        what = f"the job costs a record epsilon {wanted:.2f}, and data set '{job.dataset}' may lack the budget"
+        return f"{what} at {where}; a site takes part only if the exact cost fits" if short else ""
 
     async def _sites(self, job: Job, first: Container[SiteId] = ()) -> list[Json]:
         """The answers of the living sites that have the job's data set; in a large fleet, ``first`` are preferred."""

@@ -118,7 +118,7 @@ def _problems_of_noise(request: StatisticsRequest) -> Iterator[str]:
     if request.ranges and not request.epsilon:
         yield "ranges do nothing without epsilon"
     if request.epsilon and (ALL in request.columns or len(request.columns) > NOISY_COLUMNS_MAX):
-        yield f"with epsilon it must name 1 to {NOISY_COLUMNS_MAX} columns, because each adds to the noise of all"
+        yield f"with epsilon it must name 1 to {NOISY_COLUMNS_MAX} columns, because each adds to the noise of all; use --range, --classes or --columns"
     for column, ends in request.ranges.items():
         is_pair = isinstance(ends, list) and len(ends) == len(("low", "high"))
         are_numbers = is_pair and all(type(one) in (int, float) for one in ends)

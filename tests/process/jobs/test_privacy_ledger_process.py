@@ -1,7 +1,8 @@
-"""Real sites keep a budget through statistics, a job with a kill, a job that asks too much, and a restoration."""
+"""Real sites keep a budget through statistics, a job with a kill, a job that asks too much, a restoration and a new join."""
 
 import json
 import runpy
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -9,7 +10,7 @@ import aiohttp
 import numpy as np
 import pytest
 from chromium import FRAMES, Chromium
-from daemon_cluster import ROOT, Daemon, that_met, wait_for
+from daemon_cluster import ROOT, Daemon, join, that_met, wait_for
 
 from tests.table_files import write_csv
 
@@ -116,7 +117,7 @@ def test_a_job_pays_for_all_that_leaves_also_at_a_site_that_is_killed(sites: lis
 def test_a_job_beyond_the_budget_is_told_before_its_first_round(sites: list[Daemon]) -> None:
     before = [ledger(one)["spent"] for one in sites]
     job, told = submitted(sites[0], 9.99)
-    assert "lacks the budget at berlin (room for " in told
+    assert "may lack the budget at berlin (room for about " in told
     shown = ended(sites, job)
     assert (shown["state"], shown["round"]) == ("failed", 0)
     assert "and its budget is 4; it has room for about" in shown["reason"]
@@ -160,10 +161,29 @@ def test_a_restored_site_waits_for_its_operator(sites: list[Daemon]) -> None:
     wait_for(lambda: lost in rome.cli("audit", "report").stdout, 120, "it knows the job", sites)
     wait_for(lambda: "rome (not confirmed)" in _warning(berlin), 120, "authors are told", sites)
     assert ledger(rome)["spent_max"] >= true["spent"]
+    assert "releases of patients may be missing" in _checked(rome)["evidence"]
     words = ("dataset", "confirm", "patients", "--spent")
     assert "at least epsilon 1.00" in rome.cli(*words, "0.5", ok=False).stderr
     confirmed = rome.json(*words, str(true["spent"]))
     assert (confirmed["spent"], confirmed["is_in_doubt"]) == (true["spent"], False)
+    assert _checked(rome)["ok"]
+
+
+def test_a_site_that_joins_again_to_regain_its_vote_gets_no_new_budget(sites: list[Daemon]) -> None:
+    berlin, _, rome = sites
+    spent = ledger(rome)["spent"]
+    rome.stop()
+    shutil.rmtree(rome.state_dir)
+    join(berlin, rome)
+    assert ledger(rome.start().wait_ready(120))["is_in_doubt"]
+    assert not _checked(rome)["ok"]
+    confirmed = rome.json("dataset", "confirm", "patients", "--spent", str(spent))
+    assert (confirmed["spent"], confirmed["is_in_doubt"]) == (spent, False)
+
+
+def _checked(site: Daemon) -> dict:
+    (found,) = (one for one in site.get("/1/doctor")["checks"] if one["check"] == "privacy ledgers")
+    return found
 
 
 def _warning(site: Daemon) -> str:

@@ -26,6 +26,7 @@ def played_ledgers(
     store: Any = None,
     open_jobs: Sequence[Job] = (),
     signed_s: Mapping[str, float] | None = None,
+    **more: bool,
 ) -> PrivacyLedgers:
     """A job without an entry in ``signed_s`` was signed a moment ago."""
     signed = signed_s or {}
@@ -34,5 +35,10 @@ def played_ledgers(
         whole_of=lambda job: job, is_whole=lambda _: True, barred_because="",
     )  # fmt: skip
     return PrivacyLedgers(
-        store or PlayedStore(), jobs, datasets, Random(1), lambda job: signed.get(job, wall_s())
+        store or PlayedStore(),
+        jobs,
+        datasets,
+        Random(1),
+        lambda job: signed.get(job, wall_s()),
+        **more,
     )

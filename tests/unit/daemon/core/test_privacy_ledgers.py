@@ -191,3 +191,19 @@ async def test_a_plain_job_is_counted_and_never_passes_a_budget() -> None:
     assert await ledgers.pay_for_update(plain, TRAINED) == TRAINED
     with pytest.raises(OverBudget, match="without noise"):
         await played_ledgers(DATASETS).pay_for_update(plain, TRAINED)
+
+
+async def test_joining_again_does_not_renew_a_budget(store: Store) -> None:
+    async def joined() -> PrivacyLedgers:
+        datasets = {**DATASETS, "free": DatasetPart(Path("/free"))}
+        ledgers = played_ledgers(datasets, store, has_joined_again=True)
+        await ledgers.load()
+        return ledgers
+
+    ledgers = await joined()
+    assert ledgers.unconfirmed() == ["d"]
+    with pytest.raises(OverBudget, match="atoll dataset confirm"):
+        await ledgers.reserve(job("a"), rows)
+    await ledgers.reserve(replace(job("b"), dataset="free"), rows)
+    await ledgers.confirm("d", 0.0)
+    await run(await joined(), job("c"))
