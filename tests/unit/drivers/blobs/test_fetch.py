@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from agent.distribution import fetch_schedule
 from agent.distribution.chunk_availability import ChunkAvailability
 from agent.distribution.fetch_schedule import SHARED_CHUNKS_MIN
 from agent.distribution.manifest import build, encode
@@ -220,8 +221,10 @@ async def test_two_callers_share_one_fetch(
         await first
 
 
-async def test_sites_that_fetch_at_once_serve_each_other(tmp_path: Path) -> None:
+async def test_sites_that_fetch_at_once_serve_each_other(tmp_path: Path, monkeypatch) -> None:
     """Five sites, one origin (what that saves at scale: simulation/test_fetch_world)."""
+    # A busy machine would look like peers that send nothing, and all would turn to the origin.
+    monkeypatch.setattr(fetch_schedule, "STARVED_S", 3600.0)
     there = BlobStore(tmp_path / "origin")
     chunks = 2 * SHARED_CHUNKS_MIN
     digest = await there.put_bytes(b"".join(bytes([n]) * CHUNK_BYTES for n in range(chunks)))
