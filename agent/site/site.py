@@ -646,7 +646,8 @@ class Site:
         for machine in machines:
             why = self.site_jobs.refusal(machine.job)
             is_asked = machine.job.dataset in self.settings.datasets
-            if why and is_asked and self.site_jobs.is_whole(machine.job.id):
+            is_open = not (machine.is_over or machine.job.is_cancelled)
+            if why and is_asked and is_open and self.site_jobs.is_whole(machine.job.id):
                 self._outbox.append(Noted(f"job {machine.job.id} does not run here: {why}"))
 
     def _throttled(self, event: Throttled, now: float) -> None:

@@ -118,6 +118,8 @@ def show(args: argparse.Namespace) -> int:
             + (f"; cut off for {region['alone']} rounds" if region["alone"] > 1 else "")
             + (f"; waiting for {clean(region['waiting_for'])}" if region["waiting_for"] else "")
         )
+        for line in _left_out(region):
+            print(line)
         _print_election(region.get("election"))
         _print_participants(region["participants"])
     return 0

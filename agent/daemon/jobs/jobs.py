@@ -161,7 +161,8 @@ class AdminJobs:
         rounds_done [{round, epoch, aggregator, parameters, committed_at,
         counted [{site, name, samples, update, and of a late one round, of a region's region and
         until, and its metrics by name}], outliers [name], accuracy and loss (or None), metrics}], region (None, or what this site's region does: id, name, aggregator,
-        committee, epoch, round, started_from, alone, activity, waiting_for, participants, election), changes_took_s (the
+        committee, epoch, round, started_from, alone, activity, waiting_for, participants, election,
+        rounds_done [{round, left_out, outliers}]), changes_took_s (the
         last changes of the register from this site, seconds each), final_sites [{name, metrics}] (what each site has
         found of the last parameters), privacy (see ``AdminPrivacy.of_job``); and what ``watch_job`` says of the result.
 
@@ -172,8 +173,8 @@ class AdminJobs:
         results = self._results
         await observe(self._driver, [machine], Observed(wants_rounds=True))
         (participants, waiting_for), vacancy, region, privacy = await asyncio.gather(
-            self._cohorts.participants(machine), self._election(machine), self._region(machine),
-            self._privacy.of_job(machine),
+            self._cohorts.participants(machine), self._election(machine),
+            self._region(machine, rounds_max), self._privacy.of_job(machine),
         )  # fmt: skip
         rows = (await read_rows(self._store, _LAST_ROUNDS, job, rounds_max))[::-1]
         value = machine.value
@@ -210,13 +211,14 @@ class AdminJobs:
     async def _election(self, machine: JobMachine) -> Json | None:
         return await election(self._site, self._mesh, machine)
 
-    async def _region(self, machine: JobMachine) -> Json | None:
+    async def _region(self, machine: JobMachine, rounds_max: int) -> Json | None:
         """What this site's region does for the job; None if the site takes part on its own."""
         region = self._site.site_jobs.region(machine.job.id)
         if region is None:
             return None
         value, work = region.value, region.aggregation
         above = None if value is None else value.above
+        rows = (await read_rows(self._store, _LAST_ROUNDS, region.job.id, rounds_max))[::-1]
         return {
             "id": region.job.id, "name": self._site.identity.claims.region,
             "aggregator": self._name(value.aggregator) if value else None,
@@ -227,6 +229,10 @@ class AdminJobs:
             "waiting_for": work.waiting_for if work is not None else "",
             "participants": (await self._cohorts.participants(region))[0],
             "election": await self._election(region),
+            "rounds_done": [
+                {key: one[key] for key in ("round", "left_out", "outliers")}
+                for one in self._rounds(region.job, rows, value)
+            ],
         }  # fmt: skip
 
     def _party(self, one: Json) -> str:

@@ -631,7 +631,7 @@ class Cohort:
             case "withdrawn":
                 return f"gave up: {entry.reason}"
             case "offered":
-                return f"{after}: its update could not be fetched"
+                return f"{after}: its update was offered, but had not arrived"
             case "training" if not entry.region and entry.site not in self._context.alive():
                 return "it went offline"
             case "training":

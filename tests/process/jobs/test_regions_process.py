@@ -77,6 +77,7 @@ def test_regions_train_as_one_and_outlive_those_who_speak_for_them(
         lambda: "is not here yet" not in str(sites["n2"].get(f"/1/jobs/{job}/audit")["findings"]),
         30, "has the region's history", [sites["n2"]],
     )  # fmt: skip
+    assert view(sites["n2"], job)["region"]["rounds_done"][-1]["outliers"] == []
     audit = json.loads(sites["n2"].cli("job", "audit", job, "--json").stdout)
     assert audit["findings"] == []
     standings = {row["standing"] for row in audit["rows"]}

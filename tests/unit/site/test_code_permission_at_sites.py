@@ -56,6 +56,14 @@ def test_a_job_begins_when_its_code_is_approved_and_not_before(world):
     assert of(site, job.Initialise)
 
 
+def test_a_cancelled_job_is_not_logged_as_refused_whenever_its_code_is_read(world):
+    (site,) = world.nodes
+    over = replace(a_job("j-2", site.site.me), recipe="code", code=CODE, is_cancelled=True)
+    world.submit(site, over)
+    world.feed(site, BlobLoaded(CODE, BUNDLE))
+    assert not any(one.startswith("job j-2 does not run here") for one in site.noted)
+
+
 def test_revoked_code_is_stopped_and_not_run_again(world):
     (site,) = world.nodes
     world.feed(site, CodeDecided(1, CODE, is_approved=True))

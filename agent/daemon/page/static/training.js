@@ -158,7 +158,7 @@ function showJob(place, site, id) {
     few.hidden = rows.length <= LINES;
     drawCurve();
     sites.update(rows);
-    drawWarnings(warnings, [...(job.warnings ?? []), ...outliers(job)]);
+    drawWarnings(warnings, [...(job.warnings ?? []), ...outliers(job), ...(job.region?.rounds_done ? outliers(job.region) : [])]);
     drawResult(result, job);
   });
 }
