@@ -108,6 +108,7 @@ def _conflicts(raw: Mapping[str, Any]) -> Iterator[tuple[str, dict[str, str]]]:
         yield "epsilon", {
             "correction": "control variates would leave without noise",
             "processes": "clipping and noise happen in one process",
+            "local_rounds_max": "a region's rounds alone would use up the budget before the job ends",
         }  # fmt: skip
         if (unit := privacy.get("unit", "record")) != "site":
             yield f'epsilon with unit = "{unit}"', {
@@ -132,7 +133,7 @@ def _conflicts(raw: Mapping[str, Any]) -> Iterator[tuple[str, dict[str, str]]]:
 
 _WITHOUT_EFFECT: Mapping[str, object] = {
     "is_float_mean": False, "update_bits": 32, "staleness_max": 0, "rule": "mean", "correction": "none", "processes": 1,
-    "ranges": 1, "group_column": "", "time_column": "", "precision": "float32",
+    "ranges": 1, "local_rounds_max": 0, "group_column": "", "time_column": "", "precision": "float32",
 }  # fmt: skip
 
 

@@ -189,8 +189,9 @@ class JobMachine:
         self.participant: Participant | RegionDelegate
         if region is not None:
             self.participant = RegionDelegate(
-                job, region, me, outbox, listener, self._sources, self.history.content
-            )
+                job, region, me, outbox, listener, self._sources, self.history.content,
+                self._on_withdrawn,
+            )  # fmt: skip
         else:
             self.participant = Participant(
                 env, self._sources, listener, self._on_withdrawn, self.history.content, sums
@@ -351,7 +352,8 @@ class JobMachine:
             self._tidy()
         if self.whole is not None:
             speaks = self.aggregation is not None and not self.is_over
-            self.whole.tell(self.value, self.history.rounds, self._context, speaks=speaks)
+            why = "" if self.aggregation is None else self.aggregation.gave_up_because
+            self.whole.tell(self.value, self.history.rounds, self._context, why, speaks=speaks)
         return [
             effect
             for effect in self._outbox.take()

@@ -426,6 +426,8 @@ class Withdraw:
     """Other attempts of this site would fail, too: because of the job's code, or because its data were never readable."""
     data: DataReport | None = omitted(None)
     """The columns that the code had read when it failed."""
+    is_of_region: bool = omitted(False)
+    """The sender aggregates a region, and that will have no update. Older sites ignore the call, and wait."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,11 +1,12 @@
 """Simulated jobs with their own code, which one site has at first and each operator approves later."""
 
 from dataclasses import replace
+from random import Random
 
 import pytest
 
-from agent.simulation.job_fleet import JobScenario
-from agent.simulation.job_world import simulate
+from agent.simulation.job_fleet import JobScenario, JobsUnderTest
+from agent.simulation.job_world import JobWorld, simulate
 from tests.effort import portion
 
 OWN = JobScenario(has_code=True, gone=0, sites=8, rounds=4, seconds=40.0)
@@ -50,3 +51,14 @@ def test_a_job_whose_code_fails_at_most_sites_is_trained_by_the_others(seed):
     report = simulate(seed, replace(CALM, sites=6, has_code=False, faulty_code=4))
     assert report.violations == []
     assert report.rounds == 4
+
+
+@pytest.mark.parametrize("seed", range(portion(3, 3)))
+def test_a_job_fails_and_says_why_when_its_regions_have_given_up(seed):
+    stuck = replace(CALM, sites=6, regions=2, has_loners=False, has_code=False, faulty_code=5)
+    world = JobWorld(Random(seed), replace(stuck, seconds=90.0, secure_sum=True), JobsUnderTest())
+    world.run()
+    values = [site.site_jobs.machines[world.job.id].value for site in world.sites]
+    assert {one.state for one in values} == {"failed"}
+    assert "in region" in values[0].reason
+    assert "3 sites gave up (it failed)" in values[0].reason

@@ -219,6 +219,8 @@ class Aggregator:
         self._is_worth_sharing = True
         """Whether the parameters may be so large that sites should fetch them from each other."""
         self._stalled_round, self._drawn = StalledRound(), 0
+        self.gave_up_because = ""
+        """Why a region's round cannot succeed. A region never fails: the whole job may do without it."""
         self._successor_search = SuccessorSearch(env, self._no_successor)
 
     @property
@@ -234,7 +236,7 @@ class Aggregator:
     # --- start of a phase ------------------------------------------------------------------------
     def begin(self, value: JobValue, now: float) -> None:
         """Go on from ``value``: initialise, collect the next round, or export."""
-        self._value = value
+        self._value, self.gave_up_because = value, ""
         self.close()
         self._result, self._exported, self._not_exported_because = None, None, ""
         self._is_alone = False
@@ -485,11 +487,15 @@ class Aggregator:
     def withdrawn(self, sender: SiteId, message: mesh_calls.Withdraw, now: float) -> None:
         """Note that the site will have no update for this round."""
         is_counted = any(one.site == sender for one in self._counted)
-        if message.round == self._value.round + 1 and not is_counted:
+        if message.round != self._value.round + 1 or is_counted:
+            return
+        if message.is_of_region:
+            self._cohort.region_withdrawn(sender, message.reason)
+        else:
             self._cohort.withdrawn(
                 sender, message.reason, is_final=message.is_final, data=message.data
             )
-            self._soon("consider", now)
+        self._soon("consider", now)
 
     def blob_arrived(self, digest: Digest, now: float) -> None:
         """Handle the arrival of an update or of the parameters."""
@@ -561,6 +567,7 @@ class Aggregator:
             self._timers["invite"] = now + INVITE_TIMEOUT_S
             self._fail_if_hopeless(have, now)
             return
+        self.gave_up_because = ""
         if status.open and self._is_worth_waiting(status, now):
             return
         if not self._has_base(now):
@@ -633,7 +640,9 @@ class Aggregator:
         why = self._stalled_round.hopeless_because(
             entries, context.alive(), now, is_anyone_away=is_away
         )
-        if why and self._whole_job is None:
+        if self._whole_job is not None:
+            self.gave_up_because = why
+        elif why:
             reason = f"round {self._value.round + 1} has {have}: {why}"
             self._fail_job(reason, now)
 
@@ -928,6 +937,8 @@ class Aggregator:
             self.sum_ended(stall.given_up, now)
         elif stall.is_hopeless and self._whole_job is None:
             self._fail_job(f"round {value.round + 1}: {stall.reason}", now)
+        elif stall.is_hopeless:
+            self.gave_up_because = stall.reason
 
     # --- securing and committing -----------------------------------------------------------------
     def _secure(self, blobs: tuple[Digest, ...], then: Change, now: float) -> None:

@@ -95,7 +95,9 @@ class StalledRound:
             patience_s = AWAY_S if is_anyone_away or may_approve else GIVEN_UP_S
         if now - self._since < patience_s:
             return ""
-        return _summary(Counter(entry.reason for entry in given_up))
+        sites = _summary(Counter(entry.reason for entry in given_up if not entry.region))
+        regions = [f"in region {one.region}, {one.reason}" for one in given_up if one.region]
+        return "; ".join(filter(None, (sites, *regions[:REASONS_MAX])))
 
 
 def _summary(reasons: Mapping[str, int]) -> str:

@@ -8,7 +8,7 @@ exchange events, which ``SiteJobs`` passes on.
 from collections.abc import Callable, Mapping
 from typing import Literal
 
-from agent.federation.rounds.update_submission import OfferListener, UpdateOffer
+from agent.federation.rounds.update_submission import OFFER_TIMEOUT_S, OfferListener, UpdateOffer
 from agent.federation.state.effect_queue import JobContext, Outbox
 from agent.federation.state.events import (
     Advanced,
@@ -28,7 +28,7 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.training.built_in_metrics import NOT_AVERAGED
 from agent.wire.catalog_documents import Job, Region
 from agent.wire.data_report import DataReport
-from agent.wire.mesh_calls import MetricCounts, Offer
+from agent.wire.mesh_calls import Done, MetricCounts, Offer, Reply, Withdraw
 
 ALONE_AFTER_S = 5.0
 """A region counts as cut off if the register of the whole job could not be read for so long."""
@@ -54,6 +54,7 @@ class WholeJobLink:
         value: JobValue | None,
         rounds: Mapping[int, CommittedRound | RoundSummary],
         context: JobContext,
+        gave_up_because: str = "",
         *,
         speaks: bool,
     ) -> None:
@@ -63,6 +64,7 @@ class WholeJobLink:
             value: the value of the region's register.
             rounds: the region's rounds that are known here.
             context: tells which blobs are here.
+            gave_up_because: why the region's round cannot succeed; empty if it can.
             speaks: this site aggregates the region.
         """
         above = None if value is None else value.above
@@ -78,7 +80,7 @@ class WholeJobLink:
         if found is not None and found.is_pooled:
             metrics = tuple(one for one in metrics if one[0] not in NOT_AVERAGED)
         counts = first.content.counts if isinstance(first, CommittedRound) else None
-        news = FromRegion(value, speaks, is_here, metrics, counts, data)
+        news = FromRegion(value, speaks, is_here, metrics, counts, data, gave_up_because)
         if news != self._last_news:
             self._last_news = news
             self._outbox.emit(Tell(self._parent, news))
@@ -155,8 +157,16 @@ class RegionDelegate:
     def __init__(
         self, job: Job, region: Region, me: SiteId, outbox: Outbox, listener: OfferListener,
         sources: Callable[[], tuple[SiteId, ...]], known: Callable[[int], Contributions | None],
+        withdraw: Callable[[SiteId, Withdraw, float], None],
     ) -> None:  # fmt: skip
-        """``job``: the whole job; ``known`` returns what one of its rounds counted, if that was read here."""
+        """``job``: the whole job; ``known`` returns what one of its rounds counted, if that was read here.
+
+        ``withdraw`` tells this site's own aggregation that no update will come, if it is the aggregator.
+        """
+        self._me, self._withdraw = me, withdraw
+        self._gave_up_because = ""
+        self._withdrawn: tuple[int, int] | None = None
+        """The epoch and round whose aggregator knows that the region has given up, or is being told."""
         self._job, self._name, self._outbox = job, region.name, outbox
         self._region_job = regional(job, region).id
         self._sources, self._known = sources, known
@@ -184,7 +194,7 @@ class RegionDelegate:
             self._last_news = None
         self._region, self.speaks, self._metrics = event.value, event.speaks, event.metrics
         self._is_here, self._counts = event.is_here, event.counts
-        self._data = event.data or self._data
+        self._data, self._gave_up_because = event.data or self._data, event.gave_up_because
         if self._value is not None:
             self._go_on(self._value, now)
         else:
@@ -201,6 +211,8 @@ class RegionDelegate:
         if not self.speaks or value.state != "running" or self._update_offer.is_over:
             return
         region = self._region
+        if self._gave_up_because and region is not None and region.above is not None:
+            self._tell_of_giving_up(value, value.round - region.above.round, now)
         if region is None or region.above is None or not region.alone or not self._is_here:
             return
         counted = self._counted(region, value)
@@ -208,6 +220,24 @@ class RegionDelegate:
             self._update_offer.retry(now)
         elif (offer := self._due(region, value, counted)) is not None:
             self._update_offer.offer(offer, now)
+
+    def _tell_of_giving_up(self, value: JobValue, late: int, now: float) -> None:
+        """Let the aggregator wait no longer, unless the region is so ``late`` that it starts anew."""
+        key = value.epoch, value.round
+        if self._withdrawn == key or late > self._job.staleness_max:
+            return
+        self._withdrawn, reason = key, self._gave_up_because[:400]
+        message = Withdraw(self._job.id, value.epoch, value.round + 1, reason, is_of_region=True)
+
+        def answered(reply: Reply | None, at: float) -> None:
+            if self._withdrawn == key and not isinstance(reply, Done):
+                self._withdrawn = None
+                self._update_offer.retry(at)
+
+        if value.aggregator == self._me:
+            self._withdraw(self._me, message, now)
+        else:
+            self._outbox.ask(value.aggregator, message, OFFER_TIMEOUT_S, answered)
 
     def unreadable(self, now: float) -> None:
         """The register of the whole job cannot be read just now."""

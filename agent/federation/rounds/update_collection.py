@@ -353,6 +353,15 @@ class Cohort:
             )
             self._comparison.add(sender, data, 0)
 
+    def region_withdrawn(self, sender: SiteId, reason: str) -> None:
+        """The region of ``sender`` will have no update for this round; one that it has offered stays."""
+        region = self.region(sender)
+        known = self.entries.get(self._place(sender))
+        if region and (known is None or known.offer is None):
+            self.entries[self._place(sender)] = CohortMember(
+                "withdrawn", sender, region, reason=reason
+            )
+
     def compare_data(self, round_: int) -> None:
         """Leave out updates that were trained on other columns than those of the others, and say so.
 

@@ -260,6 +260,8 @@ class FromRegion:
     counts: MetricCounts | None = None
     data: DataReport | None = None
     """The columns that the region's sites agree on."""
+    gave_up_because: str = ""
+    """Why the region's round cannot succeed; empty if it can."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -129,8 +129,7 @@ class Ledger:
         account, rounds = self._of_job(job), rounds_of(job)
         if account.updates >= rounds:
             raise OverBudget(
-                f"the job's epsilon covers {rounds} updates, and this site has made them:"
-                " it had to repeat a round, or its region has made rounds alone"
+                f"the job's epsilon covers {rounds} updates, and this site has made them: it had to repeat a round"
             )
         owed = add(
             times(plan.cost, rounds - account.updates),

@@ -78,6 +78,10 @@ def test_the_file_of_a_job_with_regions_evaluates_in_a_sum_that_is_no_smaller(
     ("keys", "said"),
     [
         ({**SECURE, "sites_min": 2}, "sites_min is 2, but a secure sum must hold two sites besides"),
+        (
+            {"privacy": {"epsilon": 3}, "regions": ["*"], "staleness_max": 2, "local_rounds_max": 1},
+            "local_rounds_max does not go with epsilon",
+        ),
         ({**SECURE, "sites_min": 65}, "at most 64 sites"),
         ({**SECURE, "sites_per_round": 65}, "at most 64 sites"),
         ({**SECURE, "sites_per_round": 2}, "a round needs 3 updates"),

@@ -15,7 +15,7 @@ from agent.federation.state.region import regional
 from agent.foundation.ids import JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.wire.catalog_documents import Region
-from agent.wire.mesh_calls import Offer, OfferReply
+from agent.wire.mesh_calls import Done, Offer, OfferReply, Withdraw
 from tests.unit.federation.federated_site import (
     ANNA,
     BERT,
@@ -125,10 +125,12 @@ class Bench:
         self.outbox = new_outbox()
         self.rounds: dict[int, Contributions] = {}
         self.refreshed = 0
+        self.withdrawn_here: list[Withdraw] = []
         self.sources: tuple[SiteId, ...] = (ANNA,)
         self.delegate = RegionDelegate(
             WHOLE, NORTH, ME, self.outbox,
             OfferListener(lambda *_: OfferReply("stale"), lambda _: None), lambda: self.sources, self.rounds.get,
+            lambda _, message, __: self.withdrawn_here.append(message),
         )  # fmt: skip
 
     def speak(self, held: JobValue, *, is_here: bool = True) -> list[Offer]:
@@ -225,3 +227,19 @@ def test_silence_and_the_end_are_told_to_the_region() -> None:
     assert tells == [Tell(JobId(regional(WHOLE, NORTH).id), FromWhole(end, 0, None, is_over=True))]
     bench.delegate.follow(end, 11.0)
     assert bench.offers() == []
+
+
+def test_each_aggregator_is_told_until_it_knows_that_the_region_has_given_up() -> None:
+    bench, why = Bench(), "3 sites gave up"
+    delegate, stuck = bench.delegate, region_value(0, 0, 0)
+    delegate.follow(whole_value(0, aggregator=ANNA), 0.0)
+    delegate.from_region(FromRegion(stuck, speaks=True, is_here=True, gave_up_because=why), 0.0)
+    for reply in (None, Done()):
+        (told,) = asked(bench.outbox.take(), Withdraw)
+        assert told.message == Withdraw(WHOLE.id, 1, 1, why, is_of_region=True)
+        bench.outbox.replied(told.call, reply, 1.0)
+        delegate.woke(60.0)
+    assert not asked(bench.outbox.take(), Withdraw)
+    delegate.follow(whole_value(0, aggregator=ME, epoch=2), 61.0)
+    delegate.follow(whole_value(3, aggregator=ME, epoch=2), 62.0)  # the region starts anew
+    assert [(one.epoch, one.round) for one in bench.withdrawn_here] == [(2, 1)]

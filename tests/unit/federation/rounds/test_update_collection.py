@@ -106,6 +106,17 @@ def test_whoever_speaks_for_a_region_next_takes_its_place() -> None:
     assert len([entry for entry in bench.cohort.entries.values() if entry.region]) == 1
 
 
+def test_a_region_that_gave_up_is_not_waited_for_and_may_still_offer() -> None:
+    bench, north = Bench(), region_id("north")
+    bench.cohort.invite(0.0, lambda _: None)
+    bench.cohort.region_withdrawn(CARL, "it is in no region of the job")
+    bench.cohort.region_withdrawn(ANNA, "2 sites gave up")
+    assert set(bench.cohort.status().open) == {CARL, ME}
+    assert bench.offer(BERT, 0, 1) == "collected"
+    bench.cohort.region_withdrawn(ANNA, "2 sites gave up")
+    assert bench.cohort.entries[north].state == "offered"
+
+
 def doubted(bench: Bench) -> list[SiteId]:
     return [effect.site for effect in bench.outbox.take() if isinstance(effect, Doubt)]
 
