@@ -37,7 +37,7 @@ from agent.training.privacy_floor import PrivacyFloor, floor_refusal
 from agent.training.trees_permission import trees_refusal
 from agent.wire.catalog_documents import Job
 from agent.wire.membership_records import Feature, SiteRecord
-from agent.wire.residency_matching import covers, is_within
+from agent.wire.residency_matching import is_within, stays_within
 
 JOBS_MAX = 10_000
 """Far more jobs than a site trains; bounds the memory that signed jobs can use."""
@@ -177,17 +177,13 @@ class SiteJobContext:
 
     def _label_refusal(self, job: Job) -> str:
         label = self.settings.dataset_labels.get(job.dataset, ())
-        if label and not self._stays_within(job, label):
+        if not stays_within(job.residency, label, self._identities.groups):
             asked = ", ".join(job.residency) or "anywhere"
             return (
                 f"what is learned from data set '{job.dataset}' may be in {', '.join(label)} only; "
                 f"the job's residency is {asked}"
             )
         return ""
-
-    def _stays_within(self, job: Job, label: tuple[str, ...]) -> bool:
-        groups = self._identities.groups
-        return bool(job.residency) and all(covers(label, one, groups) for one in job.residency)
 
     def can_aggregate(self) -> bool:
         """Whether this site may run rounds."""

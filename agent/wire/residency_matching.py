@@ -76,6 +76,11 @@ def covers(label: Sequence[str], name: str, groups: Sequence[Group]) -> bool:
     return is_within(name, label, groups)
 
 
+def stays_within(residency: Sequence[str], label: Sequence[str], groups: Sequence[Group]) -> bool:
+    """Whether a label allows every place that ``residency`` does; either allows any place if it is empty."""
+    return not label or (bool(residency) and all(covers(label, one, groups) for one in residency))
+
+
 def spelled_for(label: tuple[str, ...], jurisdiction: str) -> tuple[str, ...]:
     """The label, extended by the site's own spelling for versions that distinguish ``de`` from ``DE``."""
     place = folded(jurisdiction)

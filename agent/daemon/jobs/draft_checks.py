@@ -6,7 +6,7 @@ from agent.foundation.errors import Refused
 from agent.site.site import Site
 from agent.wire.catalog_documents import Job, Key
 from agent.wire.membership_records import Feature
-from agent.wire.residency_matching import covers
+from agent.wire.residency_matching import stays_within
 
 
 def check_earlier_residency(site: Site, spec: JobSpec, start_job: str) -> None:
@@ -29,12 +29,10 @@ def check_earlier_residency(site: Site, spec: JobSpec, start_job: str) -> None:
 
 
 def _check_within(site: Site, spec: JobSpec, makers: list[Job]) -> None:
-    """Jobs with one seed may make the same bytes, which may then be wherever one of them allows."""
+    """Refuse unless one of the jobs that made the result allows it; jobs with one seed may make the same bytes."""
     groups = site.identities.groups
-    for earlier in makers:
-        is_covered = all(covers(earlier.residency, one, groups) for one in spec.residency)
-        if not earlier.residency or (spec.residency and is_covered):
-            return
+    if any(stays_within(spec.residency, one.residency, groups) for one in makers):
+        return
     earlier = makers[0]
     wanted = ", ".join(f'"{one}"' for one in earlier.residency)
     raise Refused(

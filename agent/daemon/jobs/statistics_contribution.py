@@ -31,7 +31,7 @@ from agent.training.data_statistics.worker_messages import SumsFailed, SumsReque
 from agent.training.secure_sums.site_secret import SECRET_BYTES
 from agent.wire.catalog_documents import Submitter
 from agent.wire.mesh_calls import REPLIES, Call, Declined, Reply
-from agent.wire.residency_matching import covers, is_within
+from agent.wire.residency_matching import is_within, stays_within
 from agent.wire.statistics_messages import (
     DataSums,
     MaskedSums,
@@ -240,8 +240,7 @@ class StatisticsContribution:
         only = f"its statistics may be in {', '.join(label)} only"
         if not is_within(place, label, identities.groups):
             return f"{only}; ask at a site there"
-        is_covered = all(covers(label, one, identities.groups) for one in request.residency)
-        if label and request.is_for_job and not (request.residency and is_covered):
+        if request.is_for_job and not stays_within(request.residency, label, identities.groups):
             return f"{only}; the job's residency is {', '.join(request.residency) or 'anywhere'}"
         return ""
 
