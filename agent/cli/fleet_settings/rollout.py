@@ -17,9 +17,8 @@ ROLLOUTS = "/1/settings/rollouts"
 
 def status(args: argparse.Namespace) -> int:
     """Print each document's waves, and what each site reports."""
-    rows = admin_client(args).get(ROLLOUTS, name=args.name or "", reasons="1", warnings="1")[
-        "documents"
-    ]
+    answer = admin_client(args).get(ROLLOUTS, name=args.name or "", reasons="1", warnings="1")
+    rows = answer["documents"]
     if args.name and not rows:
         raise _unknown(args.name)
     if args.json:

@@ -164,9 +164,7 @@ class AdminSettings:
         if names := unmatched(body.labels, labels.union(*answers)):
             silent = len(chosen) - len(answers)
             doubt = f"; the labels of {silent} of {len(chosen)} sites are not known here"
-            found.append(
-                f"no site that it could be for has the label {names}{doubt if silent else ''}"
-            )
+            found.append(f"no selected site has the label {names}{doubt if silent else ''}")
         return found
 
     async def _labels_of(self, names: list[str]) -> dict[str, list[str] | None]:

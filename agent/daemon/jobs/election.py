@@ -135,8 +135,8 @@ def _no_candidate(standings: Mapping[str, Standing]) -> tuple[str, str, str]:
         mend = "wait, and keep the site running at which the job was submitted"
     if NOT_APPROVED in reasons or NOT_ALLOWED in reasons:
         mend = (
-            "approve the job's code at one site at least: see atoll code list there; but first look at the"
-            " participants, as no approval helps where a data set refuses the job"
+            "approve the job's code at one site at least: see atoll code list there. If atoll job show says"
+            " that a data set refuses the job, correct that first"
         )
     return "no_candidate", f"none of the {reasons.total()} sites asked can aggregate: {told}", mend
 
