@@ -174,7 +174,10 @@ class AdminPrivacy:
             body = await read_object(request, ("dataset", "spent"))
             dataset, spent = str(body.get("dataset")), _number(body.get("spent"))
             if dataset not in self._ledgers.names():
-                raise NotFound(f"this site has no data set {dataset!r:.80}")
+                raise NotFound(
+                    f"this site has no data set {dataset!r:.80}",
+                    mend="atoll audit report names its data sets; confirm each at its own site",
+                )
             if spent is None or not 0 <= spent <= SPENT_MAX:
                 raise UsageError(f"spent: expected an epsilon from 0 to {SPENT_MAX:g}")
             await self._ledgers.confirm(dataset, spent)
