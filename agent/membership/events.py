@@ -133,6 +133,11 @@ class Revoked:
 
 
 @dataclass(frozen=True, slots=True)
+class Refute:
+    """Spread a record with a new incarnation, because members may hold one that a copy of this site has made."""
+
+
+@dataclass(frozen=True, slots=True)
 class Leave:
     """This site leaves for good: call ``step`` once, carry out the effects, then stop."""
 
@@ -150,6 +155,7 @@ SwimEvent = (
     | SyncEnded
     | InventoryTold
     | Revoked
+    | Refute
     | Leave
     | Woke
 )

@@ -39,6 +39,7 @@ from agent.membership.events import (
     MemberChanged,
     PortRefused,
     RecordChanged,
+    Refute,
     Revoked,
     SendFailed,
     SwimEffect,
@@ -400,6 +401,9 @@ class Swim:
                 self._roster.take_inventory(event.site, event.packed, is_its_own=event.is_its_own)
             case Revoked():
                 self._remove_revoked(event.sites, now)
+            case Refute():
+                if not self._has_left:
+                    self._refute_in_advance(now)
             case Leave():
                 self._leave(now)
             case _:

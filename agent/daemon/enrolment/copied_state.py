@@ -119,8 +119,12 @@ class CopiedState:
         await asyncio.gather(*others, return_exceptions=True)
         return any(task.result() for task in done)
 
-    async def enrol(self) -> None:
-        """Ask until an admin has accepted this machine, and its new identity is on disk."""
+    async def enrol(self, members: Sequence[Introduction]) -> None:
+        """Ask until an admin has accepted this machine, and its new identity is on disk.
+
+        ``members``: those known now; the peer book lacks all that were met since the start.
+        """
+        self._book = (*members, *self._book)
         places, said = self._places(), ""
         machine = await asyncio.to_thread(describe_machine)
         while True:

@@ -28,7 +28,8 @@ async def wire_enrolment(core: Core, joining: JoinServer, state: CopiedState) ->
 
     async def enrol_if_copy() -> None:
         await core.effect_runner.has_left.wait()
-        await state.enrol()
+        known = map(core.site.state_sync.introduction, core.site.swim.members())
+        await state.enrol([one for one in known if one is not None])
         core.lifecycle.restart()
 
     if state.is_copy:

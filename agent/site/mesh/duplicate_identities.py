@@ -26,13 +26,15 @@ from agent.wire.membership_records import Endpoint, SiteRecord
 
 MARK_BYTES = 7
 """Moves, time of the start, and two random bytes. Marks of earlier releases are eight random bytes."""
+RANDOM_BYTES = 2
 RESTORED_STARTS = 1 << 15
 """A start count that is so much higher comes from ``atoll restore``, which adds twice as much."""
 OVERTAKEN_MIN = 3
 """Records that show a living original. This process outbids each, so a dead one leaves one, or two if members lag."""
 CONTEST_S, LOOK_AGAIN_S = 60.0, 3.0
-"""For how long, and how often, a process that was outbid asks members whether that has happened again. Gossip reaches
-only one of two hidden copies, and the regular syncs are too rare."""
+"""For how long, and how often, a process that has met the other makes a new record and asks members whether it was outbid.
+Gossip reaches only one of two copies, and the regular syncs are too rare. The other's last record may have the same sequence
+as this one's; no sync shows that, and members would keep the wrong address."""
 COPIED = "copied"
 """Reason for barring an identity from voting, as stored in the row ``VOTING_BARRED_KEY``."""
 DUPLICATE = "duplicate identity"
@@ -51,7 +53,7 @@ MEND = (
 
 def make_mark(moves: int, started_s: float, entropy: Entropy) -> bytes:
     """``moves``: how often the state folder has turned up on another machine, at most 255; ``started_s``: Unix time."""
-    return bytes([moves]) + (int(started_s) % 2**32).to_bytes(4) + entropy(2)
+    return bytes([moves]) + (int(started_s) % 2**32).to_bytes(4) + entropy(RANDOM_BYTES)
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +116,7 @@ class DuplicateIdentities:
         is_comparable = len(record.mark) == len(self._mark) == MARK_BYTES
         has_moved = is_comparable and self._mark[0] > record.mark[0]
         self._overtaken += has_moved
-        if is_comparable and self._mark[0] != record.mark[0]:
+        if is_live or (is_comparable and self._mark[0] != record.mark[0]):
             self._contested_until = now + CONTEST_S
         if is_live or (has_moved and self._overtaken >= OVERTAKEN_MIN):
             must_leave = (
@@ -152,7 +154,7 @@ class DuplicateIdentities:
         return DuplicateFinding(self.text, self.text != former, must_leave, call)
 
     def take_look(self, now: float) -> bool:
-        """Whether to sync with members now, to see if the other process has outbid this one again."""
+        """Whether to make a new record now and sync with members, in case the other process has outbid this one again."""
         if self.state == "left" or not self._looks_at <= now < self._contested_until:
             return False
         self._looks_at = now + LOOK_AGAIN_S
@@ -162,7 +164,9 @@ class DuplicateIdentities:
         ahead = other.boot_epoch - self._boot_epoch
         if other.mark[0] == self._mark[0] and abs(ahead) >= RESTORED_STARTS:
             return ahead > 0
-        return (self._mark, self._boot_epoch) > (other.mark, other.boot_epoch)
+        return _start_order(self._mark, self._boot_epoch) > _start_order(
+            other.mark, other.boot_epoch
+        )
 
     def stay_out(self) -> str:
         """This process is known to be a copy before it has sent anything; returns the finding."""
@@ -211,6 +215,11 @@ class DuplicateIdentities:
         """For ``atoll doctor``: name of the check, whether it passed, evidence, remedy."""
         found = self.reports(now)
         return "identity", not found, "; ".join(found) or "no key is used by two processes", MEND
+
+
+def _start_order(mark: bytes, boot_epoch: int) -> tuple[bytes, int, bytes]:
+    """Marks have whole seconds. Within one, the start count tells which folder was copied from the other."""
+    return mark[:-RANDOM_BYTES], boot_epoch, mark
 
 
 def _address(where: Endpoint) -> str:

@@ -201,6 +201,7 @@ class SiteMembership:
                 self._emit(Persist(tuple(writes)))
                 self._host.catalog_changed(now)
         if self.duplicates.take_look(now):
+            self.step(swim_events.Refute(), now)
             self._sync_with_witnesses()
         self.contact_candidates(now)
 

@@ -142,6 +142,11 @@ def leaves(own: SiteRecord, other: SiteRecord, *, is_live: bool) -> bool:
     ("stays", "goes"),
     [
         pytest.param(started(5, 0, 100), started(6, 0, 200), id="the later start"),
+        pytest.param(
+            record(boot_epoch=5, mark=make_mark(0, 100.1, lambda count: b"z" * count)),
+            started(6, 0, 100.7),
+            id="a copy that started in the same second",
+        ),
         pytest.param(started(9, 0, 100), started(4, 0, 200), id="an old snapshot"),
         pytest.param(started(6, 0, 200), started(6, 1, 100), id="a copy that started first"),
         pytest.param(started(5, 1, 200), started(70_000, 2, 100), id="a torn copy of a moved disk"),

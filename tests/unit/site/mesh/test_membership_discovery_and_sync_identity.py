@@ -155,6 +155,22 @@ def test_the_copy_that_started_later_stays_and_is_barred_alike(world: World) -> 
     assert any("that one has to leave the mesh" in text for text in one.noted)
 
 
+def test_the_site_that_stays_replaces_the_last_record_of_the_one_that_left(world: World) -> None:
+    """Each has made one more record after the same one. Their sequences are equal, so a sync sees no difference."""
+    one, other, third = trio(world)
+    first = doubled(one, boot_epochs=-1)
+    contested = one.site.swim.record.sequence + 1
+    last = replace(first, sequence=contested + 1, incarnation=contested)
+    for node in (other, third):
+        world.feed(node, call_of(one, last))
+    world.feed(one, call_of(one, replace(first, sequence=contested, incarnation=contested)))
+    assert (one.site.swim.record.sequence, left(one)) == (last.sequence, [])
+    world.run(30)
+    for node in (other, third):
+        member = node.site.swim.members()[one.site.me]
+        assert (member.state, member.record.endpoint) == ("alive", one.where)
+
+
 def test_a_newer_record_of_ones_own_key_bars_and_calls_whoever_made_it(world: World) -> None:
     one, other, _ = trio(world)
     record = doubled(one, boot_epochs=3)
