@@ -172,6 +172,18 @@ def test_a_signature_is_of_no_use_elsewhere_or_later(sites: list[Daemon], wrong:
         hub.admin.post("/1/statistics", {"request": text} | {k: v.hex() for k, v in proof.items()})
 
 
+LATE_READS = """
+const send = fetch, held = [];
+window.fetch = async (path, options) => {
+  if (path === "/1/privacy" && !held.isOver) await new Promise((go) => held.push(go));
+  const response = await send(path, options);
+  if (options.method === "DELETE") (held.isOver = true), held.forEach((go) => go());
+  return response;
+}; 0
+"""
+"""Lets reads of the ledgers reach the site only after the sign-out, as on a busy machine."""
+
+
 async def test_the_web_ui_plots_each_column(sites: list[Daemon], tmp_path: Path) -> None:
     url, true = sites[0].json("ui")["url"], pooled("hub", "berlin")
     fetch = runpy.run_path(str(ROOT / "packaging/fetch_axe.py"))
@@ -181,6 +193,8 @@ async def test_the_web_ui_plots_each_column(sites: list[Daemon], tmp_path: Path)
         try:
             await browser.show(1280, 1000)
             await browser.go(url)
+            await browser.until("!!document.querySelector('nav a')")
+            await browser.run(LATE_READS)
             await browser.click("nav [href='#/datasets']")
             await browser.click("#dataset")
             await browser.press("visits", "Enter")

@@ -15,12 +15,13 @@ export class SiteError extends Error {
 
 const silent = () => new SiteError(0, { what: "The site does not answer", why: "", mend: "" });
 
-function send(method, path, body, timeoutMs = ANSWER_MS) {
+function send(method, path, body, timeoutMs = ANSWER_MS, sending = new AbortController()) {
+  setTimeout(() => sending.abort(), timeoutMs);
   return fetch(path, {
     method,
     headers: body === undefined ? {} : { "Content-Type": "application/json" },
     body: body === undefined ? undefined : JSON.stringify(body),
-    signal: AbortSignal.timeout(timeoutMs),
+    signal: sending.signal,
   }).catch(() => Promise.reject(silent()));
 }
 
@@ -57,6 +58,7 @@ export async function requestLines(path, body) {
  */
 export function connect({ told, signedOut }) {
   const followed = new Map(); // path -> {handlers, timer, asked, shown}: the last two number the requests
+  const reads = new Set(); // what aborts each that is under way
   let source = null;
   let retry = 0;
   let silence = 0;
@@ -108,7 +110,10 @@ export function connect({ told, signedOut }) {
     clearTimeout(entry.timer);
     if (source) entry.timer = setTimeout(refresh, REFRESH_MS, path);
     const number = (entry.asked += 1);
-    const [answer, error] = await request("GET", path).then((one) => [one, null], (one) => [null, one]);
+    const read = new AbortController();
+    reads.add(read);
+    const [answer, error] = await send("GET", path, undefined, ANSWER_MS, read).then(answerOf).then((one) => [one, null], (one) => [null, one]);
+    reads.delete(read);
     if (number < entry.shown || followed.get(path) !== entry) return; // a later request was faster, or nobody looks
     if (error?.status === 401) {
       signedOut();
@@ -158,6 +163,7 @@ export function connect({ told, signedOut }) {
       document.removeEventListener("visibilitychange", showOrHide);
       pause();
       followed.clear();
+      for (const read of reads) read.abort();
     },
   };
 }

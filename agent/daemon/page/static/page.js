@@ -185,6 +185,7 @@ async function checkPage() {
 }
 
 document.getElementById("sign-out").addEventListener("click", async () => {
+  leave(); // first, or the view's reads would be refused, and ask for a sign-in of their own
   await request("DELETE", "/session").catch(() => null);
   askForKey();
 });
