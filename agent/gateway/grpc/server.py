@@ -14,7 +14,7 @@ import logging
 import secrets
 import socket
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AbstractContextManager, aclosing, contextmanager, nullcontext
+from contextlib import AbstractContextManager, aclosing, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any, Final
 
@@ -456,7 +456,8 @@ class GrpcServer:
             with self._connections.asking(context.peer()), self._delaying_shutdown(scope):
                 return await method(request, context)
         except AtollError as error:
-            await context.abort(*_failure(error))
+            with suppress(grpc.aio.InternalError):  # the library has ended the call at its deadline
+                await context.abort(*_failure(error))
         except grpc.aio.AbortError:
             raise
         except Exception:  # noqa: BLE001 - a fault of one request must not end the others
