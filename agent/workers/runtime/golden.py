@@ -3,7 +3,7 @@
 It is part of the model's document: an inference request of the Open Inference Protocol in JSON, whose
 ``outputs`` hold the expected values. Floating-point outputs may differ by ``tolerance`` (default ``TOLERANCE``)
 relative to the largest expected value, since processors round differently; others must be equal. Of JSON that the
-code of a model returns, each number may differ by it.
+code of a model returns, each number may differ by it, and a vector is compared like a tensor.
 """
 
 import json
@@ -22,6 +22,8 @@ from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.tensors import Array, array_of
 
 TOLERANCE = 1e-3
+VECTOR_MIN = 16
+"""So many floats in a JSON list are a vector, such as an embedding. Rounding changes its small values as much as its large ones."""
 
 
 class Model(Protocol):
@@ -111,12 +113,18 @@ def _json_differs(found: Array, wanted: Array, tolerance: float) -> str:
     return "" if is_same else f"is {found.item():.200}"
 
 
+def _is_vector(values: list[Any]) -> bool:
+    return len(values) >= VECTOR_MIN and all(isinstance(one, float) for one in values)
+
+
 def _is_like(found: Any, wanted: Any, tolerance: float) -> bool:
     match found, wanted:
         case bool(), _:
             return found is wanted
         case int() | float(), int() | float():
             return isclose(found, wanted, rel_tol=tolerance, abs_tol=1e-6 * tolerance)
+        case list(), list() if _is_vector(found) and _is_vector(wanted):
+            return not _differ(np.array(found), np.array(wanted), tolerance)
         case list(), list():
             pairs = zip(found, wanted, strict=False)
             return len(found) == len(wanted) and all(_is_like(*pair, tolerance) for pair in pairs)

@@ -43,6 +43,9 @@ from agent.wire.worker_settings import LanguageSettings
 from tests.unit.workers.small_decoder import language_notes, small_decoder
 from tests.unit.workers.small_encoder import encoder_folder
 
+END_OF_TURN = 2
+"""SmolLM2's token ``<|im_end|>``."""
+
 pytestmark = pytest.mark.process
 
 KEY = b"language"
@@ -308,7 +311,10 @@ def test_a_real_model_knows_the_capital_of_france_and_calls_a_function(tmp_path:
     assert isinstance(loaded, ModelLoaded), loaded
     connection = Connection(worker.channel)
     question = {"role": "user", "content": "What is the capital of France?"}
-    pieces, _ = connection.whole(messages=[question], temperature=0, max_tokens=20)
+    # After "Paris." the end of the turn leads " It" by less than 0.02, and processors round 8-bit products differently.
+    # Every other token leads by more than 1, and the end is far behind there.
+    ends = {str(END_OF_TURN): 1}
+    pieces, _ = connection.whole(messages=[question], temperature=0, max_tokens=20, logit_bias=ends)
     assert text_of(pieces) == "The capital of France is Paris."
     assert pieces[-1]["finish_reason"] == "stop"
     place = {"type": "object", "required": ["city", "unit"], "properties": {

@@ -4,10 +4,12 @@ import json
 import math
 from typing import Any
 
+import numpy as np
 import pytest
 from onnx import parser
 
 from agent.foundation.errors import Busy
+from agent.serving.language.model_interface import language_signature
 from agent.workers.runtime.golden import check_golden
 from agent.workers.runtime.session import LoadRefused, ModelSession
 
@@ -123,3 +125,23 @@ def test_a_model_whose_code_waits_for_another_one_is_not_refused(negative: Model
 
     with pytest.raises(Busy, match="cannot answer its golden question now: no site"):
         check_golden(Waits(), golden(tensor("y", -1.0, -100.0)))
+
+
+def test_a_rounded_embedding_passes_although_its_small_values_change_sign() -> None:
+    wanted = [0.5, 1e-5, *[0.1] * 30]
+
+    def check(found: list[float]) -> None:
+        class Encoder:
+            signature = language_signature("m", "1", (), "embedding")
+
+            def run_plain(self, _: object) -> list[np.ndarray]:
+                return [np.array([json.dumps({"embedding": found})], object)]
+
+        request = tensor("request", "{}", datatype="BYTES")
+        response = tensor("response", json.dumps({"embedding": wanted}), datatype="BYTES")
+        question = {"inputs": [request], "outputs": [response], "tolerance": 0.02}
+        check_golden(Encoder(), json.dumps(question))
+
+    check([value - 0.002 for value in wanted])
+    with pytest.raises(LoadRefused, match="wrongly"):
+        check([value - 0.02 for value in wanted])
