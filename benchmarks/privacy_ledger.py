@@ -30,6 +30,7 @@ def _charged(epsilon: float) -> Row:
     plan, ledger = plan_for(job, ROWS), Ledger("d", {}, PrivacyFloor(), lambda _: True, 0.0)
     for _ in range(job.rounds):
         ledger.accounts[job.id] = ledger.charge_update(job, plan)
+        ledger.accounts[job.id] = ledger.settle_update(job)
     for _ in range(job.rounds + 1):
         ledger.accounts[job.id] = ledger.charge_evaluation(job)
     step = PoissonSampledDpEvent(plan.rate, GaussianDpEvent(plan.noise))

@@ -13,6 +13,7 @@ from agent.bundles.code_failure_location import CodeFault
 from agent.bundles.column_kinds import GpuState
 from agent.bundles.error_summary import Cause
 from agent.foundation.errors import UsageError
+from agent.training.budget.plan import Plan
 from agent.training.secure_sums.worker_messages import AddWords, UnmaskSum
 from agent.wire.catalog_documents import RANGES_MAX, SHARDS_MAX, Job
 from agent.wire.data_report import ColumnInfo, Columns
@@ -61,6 +62,9 @@ class LocalData:
 class AttemptFailed(UsageError):
     """A training request failed; the text is for this site's operator."""
 
+    is_final = False
+    """The round gets no other attempt at this site."""
+
     def __init__(
         self,
         what: str,
@@ -85,6 +89,17 @@ class OutOfMemory(AttemptFailed):
 
 class TrainingTooLong(AttemptFailed):
     """Training would take longer than the job allows; another attempt would too."""
+
+    is_final = True
+
+
+class Interrupted(AttemptFailed):
+    """This site has ended the work itself; the text tells nothing of how it would have ended."""
+
+    def __init__(self) -> None:
+        """Another attempt may succeed."""
+        what = "the site has stopped the job's trainer"
+        super().__init__(what, summary=what)
 
 
 class UpdatesRejected(AttemptFailed):
@@ -145,6 +160,8 @@ class TrainRequest:
     """Clip, but add no noise: ``atoll job try`` shows what the noise costs."""
     is_trial: bool = False
     """The data are the author's own, so a row that fails is reported also with ``epsilon``."""
+    plan: Plan | None = None
+    """With ``epsilon``: what the ledger has charged."""
 
 
 @dataclass(frozen=True, slots=True)

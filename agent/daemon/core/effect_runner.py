@@ -9,13 +9,13 @@ from typing import Any, Protocol, TypeVar, assert_never
 
 from agent.bundles.error_summary import cause_of, summary_of
 from agent.config.settings import DatasetPart
-from agent.daemon.core.privacy_ledgers import PrivacyLedgers
+from agent.daemon.core.privacy_ledgers import Pay, PrivacyLedgers
 from agent.daemon.core.secure_sum_effects import SecureSumEffects, Step
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.mesh.client import MeshClient, RemoteBlobs
 from agent.drivers.mesh.gossip_transport import GossipSocket
 from agent.drivers.training.aggregation_process import WeightedUpdate
-from agent.drivers.training.processes import Trainers
+from agent.drivers.training.processes import Trainers, TrainingResult
 from agent.drivers.training.trainer_client import JobFiles
 from agent.federation.state import events as job
 from agent.foundation.errors import AtollError, Corruption, OutcomeUnknown, Unreachable
@@ -50,11 +50,10 @@ from agent.site.site_events_and_effects import (
     UnloadModel,
 )
 from agent.site.unreachable_reason_codes import UnreachableReason
-from agent.training.budget.ledger import OverBudget
 from agent.training.trainer_messages import (
     AttemptFailed,
     LocalData,
-    TrainingTooLong,
+    TrainProgress,
     UpdatesRejected,
 )
 from agent.training.update_ranges import cut, parts_of
@@ -418,20 +417,28 @@ class EffectRunner:
             base, carried = await self._verified(effect.base), await self._path(effect.carried)
             code = await self._code(the_job)
             seed = int.from_bytes(self._me[:4], "big")
-            await self.ledgers.reserve(
-                the_job, lambda: self._trainers.warm(the_job, self._required_data(the_job), code)
-            )
-            trained = await self._trainers.train(
-                the_job, self._required_data(the_job), effect.round, base, seed, carried,
-                lambda said: self._feed(
-                    JobEventReceived(
-                        the_job.id, job.Advanced(effect.round, said.done, said.samples, said.is_guess)
-                    )
-                ),
-                code, effect.whole_round,
-            )  # fmt: skip
+
+            def advanced(said: TrainProgress) -> None:
+                progress = job.Advanced(effect.round, said.done, said.samples, said.is_guess)
+                self._feed(JobEventReceived(the_job.id, progress))
+
+            def train(pay: Pay) -> Awaitable[TrainingResult]:
+                data = self._required_data(the_job)
+                return self._trainers.train(
+                    the_job,
+                    data,
+                    effect.round,
+                    base,
+                    seed,
+                    carried,
+                    advanced,
+                    code,
+                    effect.whole_round,
+                    pay=pay,
+                )
+
+            trained = await self.ledgers.paid_update(the_job, train)
             report = await self._trainers.report(the_job)
-            trained = await self.ledgers.pay_for_update(the_job, trained)
             if the_job.privacy.secure_sum:
                 event: job.JobEvent = await self._sums.kept_update(effect, trained, report)
             else:
@@ -448,7 +455,7 @@ class EffectRunner:
                 effect.round,
                 _for_log(the_job, error),
             )
-            is_final = isinstance(error, TrainingTooLong | OverBudget)
+            is_final = isinstance(error, AttemptFailed) and error.is_final
             event = job.AttemptEnded(
                 effect.round,
                 str(error),
@@ -464,10 +471,10 @@ class EffectRunner:
         event = job.Evaluated(effect.parameters, ())
         try:
             path, code = await self._verified(effect.parameters), await self._code(effect.job)
-            found = await self._trainers.evaluate(
-                effect.regional or effect.job, self._required_data(effect.job), path, code
+            of = effect.regional or effect.job
+            found = await self.ledgers.paid_evaluation(
+                of, lambda: self._trainers.evaluate(of, self._required_data(effect.job), path, code)
             )
-            found = await self.ledgers.pay_for_metrics(effect.job, found)
             plain = job.Evaluated(effect.parameters, found.metrics, found.counts, found.is_personal)
             is_secure = effect.job.privacy.secure_sum
             event = await self._sums.kept_metrics(effect, plain) if is_secure else plain

@@ -19,17 +19,17 @@ from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s
 from agent.drivers.training.processes import TrainingResult
 from agent.foundation.database_write_requests import Delete, Put, Write
-from agent.foundation.errors import Malformed, StoreFault
+from agent.foundation.errors import AtollError, Malformed, StoreFault
 from agent.foundation.ids import JobId
 from agent.site.jobs import SiteJobs
 from agent.site.restored_state import VOTING_BARRED_KEY
 from agent.training.budget.accountant import gaussian, noise_for
 from agent.training.budget.ledger import Account, Ledger, OverBudget
 from agent.training.budget.noisy_counts import has_counts, noisy_evaluation, noisy_sums
-from agent.training.budget.plan import metrics_noise, plan_for
+from agent.training.budget.plan import Plan, metrics_noise
 from agent.training.data_statistics.request import StatisticsRequest
 from agent.training.privacy_floor import PrivacyFloor
-from agent.training.trainer_messages import EvaluateReply
+from agent.training.trainer_messages import AttemptFailed, EvaluateReply, Interrupted
 from agent.wire.catalog_documents import Job, Key
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.statistics_messages import DataSums
@@ -42,6 +42,8 @@ CONFIRMED_KEY = "privacy_confirmed "
 """Start of the key of the row that says for which loss the operator has confirmed a ledger; the data set follows."""
 CLOSED_KEY = "privacy_closed "
 """Start of the key of the row with the Unix time of that confirmation; the data set follows."""
+
+Pay = Callable[[Plan], Awaitable[None]]
 
 _log = logging.getLogger("atoll.privacy")
 
@@ -128,62 +130,94 @@ class PrivacyLedgers:
         return machine is not None and not machine.is_over
 
     async def _accounted(self, job: Job) -> Job:
-        """The job whose account pays. One from before a confirmation is closed, even if it became known here only later."""
-        job = self._jobs.whole_of(job)
+        """The job as it runs here, under the name of the account that pays: a region's part pays into that of the whole.
+
+        An account from before a confirmation is closed, even if its job became known here only later.
+        """
+        job = replace(job, id=self._jobs.whole_of(job).id)
         closed_s = self._closed_s.get(job.dataset) if job.privacy.epsilon else None
         if closed_s is not None and self._signed_s(job.id) < closed_s:
             # On disk, because pausing the job gives its document a new time.
             await self._change(job.dataset, lambda ledger: [ledger.close(job)])
         return job
 
-    async def reserve(self, job: Job, rows: Callable[[], Awaitable[int]]) -> None:
-        """Before a round: make sure that the job can pay for all its remaining ones. ``rows`` counts those to train on.
+    async def paid_update(
+        self, job: Job, train: Callable[[Pay], Awaitable[TrainingResult]]
+    ) -> TrainingResult:
+        """Run ``train``, which pays for its plan before it uses the data; return what may leave.
+
+        An error of ``train`` uses the payment up like an update, because it may tell of the rows too.
 
         Raises:
-            OverBudget: it cannot.
-        """
-        if not job.privacy.epsilon:
-            return
-        job = await self._accounted(job)
-        count = await rows() if job.privacy.unit == "record" else 0
-        plan = await asyncio.to_thread(plan_for, job, count)
-        await self._change(job.dataset, lambda ledger: [ledger.reserve(job, plan)])
-
-    async def pay_for_update(self, job: Job, trained: TrainingResult) -> TrainingResult:
-        """Charge an update and its metrics; return what may leave.
-
-        Raises:
-            OverBudget: nothing may.
+            OverBudget: nothing may leave, not even that error.
             StoreFault: the charge is not on disk.
         """
-        job = await self._accounted(job)
+        job, is_paid = await self._accounted(job), False
+
+        async def pay(plan: Plan) -> None:
+            nonlocal is_paid
+            await self._change(job.dataset, lambda ledger: [ledger.charge_update(job, plan)])
+            is_paid = True
+
+        async def settle() -> None:
+            await self._change(job.dataset, lambda ledger: [ledger.settle_update(job)])
+
+        try:
+            trained = await train(pay)
+        except (AtollError, OSError) as error:
+            if is_paid and not isinstance(error, Interrupted):
+                await settle()
+                if isinstance(error, AttemptFailed):
+                    error.is_final = True  # another attempt would take the budget of the last round
+            raise
         if not job.privacy.epsilon:
             await self._note_exact(job.dataset, job, updates=1, evaluations=1)
             return trained
-        plan = await asyncio.to_thread(plan_for, job, trained.samples)
-        await self._change(job.dataset, lambda ledger: [ledger.charge_update(job, plan)])
-        found = await self.pay_for_metrics(job, EvaluateReply(trained.metrics, trained.counts))
+        await settle()
+        found = await self._paid_metrics(job, EvaluateReply(trained.metrics, trained.counts))
         return replace(trained, metrics=found.metrics, counts=found.counts)
 
-    async def pay_for_metrics(self, job: Job, found: EvaluateReply) -> EvaluateReply:
-        """Charge an evaluation; return what may leave, which is nothing if it cannot be paid for.
+    async def paid_evaluation(
+        self, job: Job, evaluate: Callable[[], Awaitable[EvaluateReply]]
+    ) -> EvaluateReply:
+        """Run ``evaluate``; return what may leave, which is nothing if it cannot be paid for. An error is charged too.
 
         Raises:
             StoreFault: the charge is not on disk.
         """
         job = await self._accounted(job)
+        try:
+            found = await evaluate()
+        except (AtollError, OSError) as error:
+            is_free = isinstance(error, Interrupted) or not job.privacy.epsilon
+            if is_free or await self._charge_evaluation(job):
+                raise
+            return EvaluateReply(())
         if not job.privacy.epsilon:
             await self._note_exact(job.dataset, job, evaluations=1)
             return found
-        deviation, held_out = metrics_noise(job), int(dict(found.metrics).get("holdout", 0))
-        if not deviation or found.counts is None or not has_counts(found.counts, held_out):
+        return await self._paid_metrics(job, found)
+
+    async def _paid_metrics(self, job: Job, found: EvaluateReply) -> EvaluateReply:
+        """The charge does not depend on whether there are counts, because the rows may decide that."""
+        held_out, is_paid = (
+            int(dict(found.metrics).get("holdout", 0)),
+            await self._charge_evaluation(job),
+        )
+        if not is_paid or found.counts is None or not has_counts(found.counts, held_out):
             return EvaluateReply(())
+        return noisy_evaluation(found.counts, held_out, metrics_noise(job), self._rng)
+
+    async def _charge_evaluation(self, job: Job) -> bool:
+        """Return whether the outcome of an evaluation may leave."""
+        if not metrics_noise(job):
+            return False
         try:
             await self._change(job.dataset, lambda ledger: [ledger.charge_evaluation(job)])
         except OverBudget as error:
             _log.warning("job %s: no metrics leave: %s", job.id, error)
-            return EvaluateReply(())
-        return noisy_evaluation(found.counts, held_out, deviation, self._rng)
+            return False
+        return True
 
     async def pay_for_statistics(self, request: StatisticsRequest, sums: DataSums) -> DataSums:
         """Charge one answer; return what may leave.

@@ -36,6 +36,7 @@ from agent.drivers.training.trainer_client import (
     JobFiles,
     JobTrainer,
     OwnCode,
+    do_nothing,
     read_code,
 )
 from agent.drivers.training.trainer_oom_restart_limit import TrainerMemoryLimits
@@ -44,6 +45,7 @@ from agent.foundation.errors import Malformed
 from agent.foundation.valid_name_patterns import JOB_ID
 from agent.training import built_in_metrics
 from agent.training.budget.noise_shares import range_problem
+from agent.training.budget.plan import Plan, plan_for
 from agent.training.code_report_filter import ACROSS_ROWS, ROWS_UNCHECKED, START_DIFFERS
 from agent.training.safetensors_header import HEAD_BYTES_MAX, check_start
 from agent.training.trainer_messages import (
@@ -55,6 +57,7 @@ from agent.training.trainer_messages import (
     EvaluateRequest,
     ExportRequest,
     InitialiseRequest,
+    Interrupted,
     LoadCheckReply,
     LoadCheckRequest,
     LoadReply,
@@ -210,6 +213,7 @@ class Trainers:
         whole_round: int = 0,
         *,
         is_noiseless: bool = False,
+        pay: Callable[[Plan], Awaitable[None]] = do_nothing,
     ) -> TrainingResult:
         """Train from ``base`` for one round, as long as it makes progress or the job's ``round_s_max`` allows.
 
@@ -218,11 +222,20 @@ class Trainers:
 
         ``carried``: the state after the previous round, for jobs with SCAFFOLD. ``advanced``: called with the
         progress. ``code``: as for ``warm``. ``whole_round``, ``is_noiseless``: as in ``TrainRequest``.
+        ``pay`` gets the plan of a job with ``epsilon`` before any code sees a row, and before unreadable data are reported.
 
         Raises:
             AttemptFailed: training failed; a later call starts again.
         """
-        async with self._warm_trainer(job, data, code) as trainer:
+        plan: Plan | None = None
+
+        async def make_plan(rows: int) -> None:
+            nonlocal plan
+            if job.privacy.epsilon:
+                plan = await asyncio.to_thread(plan_for, job, rows)
+                await pay(plan)
+
+        async with self._warm_trainer(job, data, code, make_plan) as trainer:
             self._clean(job, round)
             room_bytes = await asyncio.to_thread(trainer.room_bytes)
             start = " ".join(one.name for one in (base, carried) if one)
@@ -235,6 +248,7 @@ class Trainers:
                 whole_round,
                 is_noiseless,
                 self._is_trial,
+                plan,
             )
             if job.privacy.is_enforced:
                 return await self._train_isolated(job, trainer, request, base, advanced)
@@ -491,9 +505,13 @@ class Trainers:
 
     @contextlib.asynccontextmanager
     async def _warm_trainer(
-        self, job: Job, data: LocalData, code: JobFiles | None
+        self,
+        job: Job,
+        data: LocalData,
+        code: JobFiles | None,
+        before_use: Callable[[int], Awaitable[None]] = do_nothing,
     ) -> AsyncIterator[JobTrainer]:
-        """Lock the job's trainer, start it if necessary and prepare it."""
+        """Lock the job's trainer, start it if necessary and prepare it; ``before_use``: see ``JobTrainer.prepare``."""
         self._check_open()
         self.memory.check(job.id)
         self._folder(job.id)
@@ -504,9 +522,16 @@ class Trainers:
             slot.used = self._uses
             try:
                 trainer = await self._trainer(slot, job, data, await self._own_code(code))
-                await trainer.prepare(job, self._secret, is_loaded=not job.privacy.is_enforced)
+                await trainer.prepare(
+                    job, self._secret, is_loaded=not job.privacy.is_enforced, before_use=before_use
+                )
                 yield trainer
-            except OutOfMemory as error:
+            except AttemptFailed as error:
+                is_stopped = self._is_closed or self._slots.get(job.id) is not slot
+                if job.privacy.epsilon and is_stopped:
+                    raise Interrupted from None
+                if not isinstance(error, OutOfMemory):
+                    raise
                 self._check_open()  # a stopping site also kills its trainers, which looks like an out-of-memory kill
                 self.memory.lost(job.id, error)
                 raise self.memory.with_remedy(error) from None

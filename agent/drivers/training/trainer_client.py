@@ -11,7 +11,7 @@ checked (``agent.training.code_report_filter``); the process is suspended betwee
 import asyncio
 import hmac
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -130,6 +130,10 @@ def job_secret(site_secret: bytes, job: Job) -> bytes:
     return hmac.digest(site_secret, name.encode(), "sha256")
 
 
+async def do_nothing(_: object) -> None:
+    """The default of a callback."""
+
+
 class JobTrainer:
     """One trainer: a process, or several for own code."""
 
@@ -164,32 +168,44 @@ class JobTrainer:
         """End all processes."""
         await asyncio.gather(*(one.end() for one in self.workers))
 
-    async def prepare(self, job: Job, site_secret: bytes = b"", *, is_loaded: bool = True) -> None:
+    async def prepare(
+        self,
+        job: Job,
+        site_secret: bytes = b"",
+        *,
+        is_loaded: bool = True,
+        before_use: Callable[[int], Awaitable[None]] = do_nothing,
+    ) -> None:
         """Read the data and load the job's code, unless that was done; ``site_secret``: see ``job_secret``.
 
-        ``is_loaded``: False leaves own code to the next request.
+        ``is_loaded``: False leaves own code to the next request. ``before_use`` gets the number of rows to train on
+        before any code sees them, or 0 before the error of unreadable data is raised.
 
         Raises:
             AttemptFailed: the data or the code is unusable, or this site cannot confine the code.
         """
         if self._job == job:
+            await before_use(self.samples)
             return
         self._job = None
+        for one in self.workers if self.code else ():
+            check_confined(one.sandbox)
+        files = (self.code.files.code, self.code.files.base) if self.code else ()
         request = PrepareRequest(job, self.data, job_secret(site_secret, job))
-        if self.code is None:
-            await self._read_data(request, ())
-            await self.ask(LoadRequest(), expect=LoadReply, timeout_s=PREPARE_S_MAX)
-        else:
-            for one in self.workers:
-                check_confined(one.sandbox)
-            with ExitStack() as opening:
-                files = (self.code.files.code, self.code.files.base)
-                given = [opening.enter_context(opened(one)) for one in files if one is not None]
+        with ExitStack() as opening:
+            given = [opening.enter_context(opened(one)) for one in files if one is not None]
+            try:
                 await self._read_data(request, given)
-            if is_loaded:
-                self.loaded = await self.ask(
-                    LoadRequest(), expect=LoadReply, timeout_s=self.code.limits.request_s
-                )
+            except AttemptFailed:
+                await before_use(0)
+                raise
+        await before_use(self.samples)
+        if self.code is None:
+            await self.ask(LoadRequest(), expect=LoadReply, timeout_s=PREPARE_S_MAX)
+        elif is_loaded:
+            self.loaded = await self.ask(
+                LoadRequest(), expect=LoadReply, timeout_s=self.code.limits.request_s
+            )
         self._job = job
 
     async def _read_data(self, request: PrepareRequest, code: Sequence[int]) -> None:

@@ -1,8 +1,9 @@
 """A data set's ledger: what each job has taken out of it, and whether more may leave.
 
 All costs are those of one record. A job first *reserves* what its remaining rounds will cost, so that it is refused before
-its first round and not halfway. Each release is then *charged*, and nothing is ever refunded. What a job has reserved is
-free again when the job is over.
+its first round and not halfway. Each attempt at an update is *charged* before it begins, and nothing is ever refunded. The
+attempt is *settled* before its outcome leaves, be that an update or an error; until then its payment also covers a repetition.
+What a job has reserved is free again when the job is over.
 
 The methods return the changed account and change nothing, because it counts only once it is on disk.
 """
@@ -28,7 +29,7 @@ from agent.training.privacy_floor import PrivacyFloor
 from agent.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job, Privacy
 from agent.wire.membership_records import Counter
-from agent.wire.messagepack_codec import AtMost
+from agent.wire.messagepack_codec import AtMost, omitted
 
 STATISTICS, EXACT_STATISTICS = "(statistics)", "(exact statistics)"
 EARLIER, EARLIER_EXACT = "(earlier jobs)", "(earlier jobs without noise)"
@@ -46,8 +47,10 @@ Text = Annotated[str, AtMost(200)]
 class OverBudget(AttemptFailed):
     """A release would break a promise; other sites may see the text."""
 
+    is_final = True
+
     def __init__(self, what: str) -> None:
-        """Another attempt does not help."""
+        """The site's operator has to act."""
         super().__init__(what, summary=what, cause="site")
 
 
@@ -72,6 +75,8 @@ class Account:
     """It has left without noise, so no epsilon bounds what it tells."""
     is_closed: bool = False
     """Some of its releases may be missing here, so there must be no more."""
+    unsettled: Costs = omitted(())
+    """The part of ``spent`` that has paid for an attempt whose outcome has not left."""
 
 
 def protection_of(privacy: Privacy) -> str:
@@ -129,7 +134,7 @@ class Ledger:
         account, rounds = self._of_job(job), rounds_of(job)
         if account.updates >= rounds:
             raise OverBudget(
-                f"the job's epsilon covers {rounds} updates, and this site has made them: it had to repeat a round"
+                f"the job's epsilon covers {rounds} updates, and this site has paid for them: it had to repeat a round"
             )
         owed = add(
             times(plan.cost, rounds - account.updates),
@@ -143,9 +148,23 @@ class Ledger:
         return replace(account, reserved=owed)
 
     def charge_update(self, job: Job, plan: Plan) -> Account:
-        """Pay for an update. Raises as ``reserve``."""
+        """Pay for an attempt at an update, unless an interrupted one has paid for the same plan. Raises as ``reserve``."""
+        if (account := self._of_job(job)).unsettled == plan.cost:
+            self._check(account, account.reserved)
+            return account
         account = self._paid(self.reserve(job, plan), plan.cost)
-        return replace(account, updates=account.updates + 1)
+        return replace(account, updates=account.updates + 1, unsettled=plan.cost)
+
+    def settle_update(self, job: Job) -> Account:
+        """Use the payment up, so that the attempt's outcome may leave.
+
+        Raises:
+            OverBudget: nothing is paid for, or the ledger has come into doubt or the budget was lowered meanwhile.
+        """
+        if not (account := self._of_job(job)).unsettled:
+            raise OverBudget("the site's ledger has no payment for this update")
+        self._check(account, NOTHING)
+        return replace(account, unsettled=())
 
     def charge_evaluation(self, job: Job) -> Account:
         """Pay for the counts of one evaluation. Raises as ``reserve``."""

@@ -2,10 +2,11 @@
 
 from dataclasses import dataclass
 from math import ceil, log
-from typing import Final
+from typing import Annotated, Final
 
 from agent.training.budget.accountant import (
     NOTHING,
+    ORDERS,
     Curve,
     epsilon_of,
     gaussian,
@@ -13,6 +14,8 @@ from agent.training.budget.accountant import (
     times,
 )
 from agent.wire.catalog_documents import Job
+from agent.wire.membership_records import Counter
+from agent.wire.messagepack_codec import AtMost
 
 METRICS_SHARE: Final = 0.1
 """Of the cost of a job that trains. It raises the noise of training by some 5 %."""
@@ -26,11 +29,11 @@ class Plan:
     """The deviation of the noise, divided by the sensitivity."""
     rate: float
     """Probability with which a row is in a step's batch."""
-    steps: int
+    steps: Counter
     """Most noisy sums in a round."""
     deviation: float
     """Of the noise on each value of a sum of clipped parts."""
-    cost: Curve
+    cost: Annotated[Curve, AtMost(len(ORDERS))]
     """What a round's update costs one record."""
 
 

@@ -27,7 +27,6 @@ from agent.drivers.processes.blocking_channel import BlockingChannel
 from agent.foundation.errors import Malformed, UsageError
 from agent.serving.named.model_names import NOTE
 from agent.serving.onnx.metadata_props import encoded_notes
-from agent.training.budget.plan import plan_for
 from agent.training.built_in_metrics import all_metrics
 from agent.training.code_report_filter import (
     BASE_DIFFERS,
@@ -493,8 +492,8 @@ class Trainer:
     def _train_with_dp_sgd(self, model: nn.Module, train: TrainRequest, checkpoint: Path) -> None:
         job, code = self._prepared_job(), self._loaded_code()
         assert self._tables is not None, "the caller has checked it"
-        rows = self._tables[0].count
-        plan = plan_for(job, rows)
+        rows, plan = self._tables[0].count, train.plan
+        assert plan is not None, "a job with epsilon has one"
         plan = replace(plan, deviation=0.0) if train.is_noiseless else plan
         data = PrivateData(
             model, self._loaded[0], rows, job, plan, self._report_progress, is_strict=train.is_trial

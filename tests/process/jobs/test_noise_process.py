@@ -107,6 +107,31 @@ def test_a_job_learns_and_publishes_a_model_with_names(
     wait_for(lambda: unit in json.dumps(hub.json("model", "list")), 120, "it is published", sites)
 
 
+@pytest.mark.parametrize("where", ["load", "gate"])
+def test_an_attempt_that_fails_is_charged_once(sites: list[Daemon], where: str) -> None:
+    hub = sites[0]
+    file = Path(job_file(hub.folder, "record"))
+    if where == "gate":
+        file.write_text(f"{file.read_text()}secure_sum = true\nchange_max = 0.001\n")
+    else:
+        picky = "def load(table):\n    assert table['age'].max() < 2\n"
+        code = file.with_suffix(".py")
+        code.write_text(code.read_text().replace("def load(table):\n", picky))
+    job = hub.json("job", "submit", str(file))["id"]
+
+    def accounts() -> list[dict]:
+        every = (one.get("/1/privacy")["datasets"][0]["accounts"] for one in sites)
+        return [one for of_site in every for one in of_site if one["name"] == job]
+
+    def have_given_up() -> bool:
+        return all(
+            "no update for round 1" in json.dumps(one.get(f"/1/jobs/{job}")) for one in sites
+        )
+
+    wait_for(have_given_up, 200, "all sites give up", sites)
+    assert [(one["updates"], one["epsilon"] > 4) for one in accounts()] == [(1, True)] * 3
+
+
 def test_job_try_shows_what_the_noise_costs(tmp_path: Path) -> None:
     write_rows(tmp_path / "rows.csv", 0)
     file = Path(job_file(tmp_path, "shard"))

@@ -29,6 +29,7 @@ from agent.site.site_events_and_effects import (
     SendReply,
     SiteEvent,
 )
+from agent.training.budget.plan import plan_for
 from agent.training.trainer_messages import AttemptFailed, UpdatesRejected
 from agent.wire.catalog_documents import Privacy
 from agent.wire.membership_records import Endpoint
@@ -66,7 +67,7 @@ class Trainers:
     async def report(self, _job: object) -> None:
         return None
 
-    async def train(self, *_: object) -> Path:
+    async def train(self, *_: object, **__: object) -> Path:
         self._done()
         raise AttemptFailed("no data")
 
@@ -182,7 +183,7 @@ async def test_work_gets_only_what_the_operator_allows_when_it_starts(
 ) -> None:
     given = []
 
-    async def work(_job: object, data: object, *_: object) -> Path:
+    async def work(_job: object, data: object, *_: object, **__: object) -> Path:
         given.append(data is not None)
         raise AttemptFailed("enough")
 
@@ -264,7 +265,8 @@ async def test_an_update_is_neither_stored_nor_offered_before_its_charge_is_on_d
 ) -> None:
     private = replace(JOB, dataset="d", privacy=Privacy(epsilon=3.0, unit="site"))
 
-    async def train(*_: object) -> TrainingResult:
+    async def train(*_: object, pay) -> TrainingResult:
+        await pay(plan_for(private, 0))
         rig.store.is_full = True
         return TrainingResult(rig.trainers.file, 1, ())
 

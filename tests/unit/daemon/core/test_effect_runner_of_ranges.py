@@ -30,7 +30,7 @@ async def test_an_update_whose_file_is_gone_ends_the_attempt_all_the_same(
 ) -> None:
     """Every effect that promises an event gives exactly one, whatever goes wrong."""
 
-    async def train(*_: object) -> TrainingResult:
+    async def train(*_: object, **__: object) -> TrainingResult:
         return TrainingResult(tmp_path / "released meanwhile", 5, ())
 
     rig.trainers.train = train  # type: ignore[method-assign,assignment]
@@ -53,7 +53,7 @@ async def test_parts_of_an_update_that_could_not_be_stored_whole_go(
         bytes(CHUNK_BYTES) + b"\1" * CHUNK_BYTES + b"\2" * CHUNK_BYTES + b"\3" * CHUNK_BYTES
     )
 
-    async def train(*_: object) -> TrainingResult:
+    async def train(*_: object, **__: object) -> TrainingResult:
         return TrainingResult(path, 5, ())
 
     rig.trainers.train = train  # type: ignore[method-assign,assignment]

@@ -8,19 +8,21 @@ from pathlib import Path
 import pytest
 
 from agent.config.settings import DatasetPart
-from agent.daemon.core.privacy_ledgers import ACCOUNT_KEY, PrivacyLedgers
+from agent.daemon.core.privacy_ledgers import ACCOUNT_KEY, Pay, PrivacyLedgers
 from agent.daemon.core.startup_state_loading import mark_restored, raise_boot_epoch
 from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s
 from agent.drivers.training.processes import TrainingResult
+from agent.federation.state.region import regional
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import UsageError
 from agent.training.budget import ledger as ledger_module
 from agent.training.budget.accountant import epsilon_of
 from agent.training.budget.ledger import EARLIER, OverBudget
+from agent.training.budget.plan import plan_for
 from agent.training.privacy_floor import PrivacyFloor
-from agent.training.trainer_messages import EvaluateReply
-from agent.wire.catalog_documents import Job, Privacy
+from agent.training.trainer_messages import AttemptFailed, EvaluateReply, Interrupted
+from agent.wire.catalog_documents import Job, Privacy, Region
 from agent.wire.mesh_calls import MetricCounts
 from tests.unit.daemon.played_ledgers import PlayedStore, played_ledgers
 from tests.unit.daemon.sites_for_outside import JOB
@@ -37,8 +39,26 @@ def job(name: str, epsilon: float = 3.0, unit: str = "record") -> Job:
     return replace(JOB, id=name, dataset="d", rounds=2, epochs=1, batch=100, privacy=privacy)
 
 
-async def rows() -> int:
-    return TRAINED.samples
+async def attempt(
+    ledgers: PrivacyLedgers, one: Job, error: Exception | None = None
+) -> TrainingResult:
+    async def train(pay: Pay) -> TrainingResult:
+        if one.privacy.epsilon:
+            await pay(plan_for(one, TRAINED.samples))
+        if error is not None:
+            raise error
+        return TRAINED
+
+    return await ledgers.paid_update(one, train)
+
+
+async def evaluation(
+    ledgers: PrivacyLedgers, one: Job, counts: MetricCounts | None = COUNTS
+) -> EvaluateReply:
+    async def evaluate() -> EvaluateReply:
+        return EvaluateReply(METRICS, counts)
+
+    return await ledgers.paid_evaluation(one, evaluate)
 
 
 def spent(ledgers: PrivacyLedgers) -> float:
@@ -47,9 +67,8 @@ def spent(ledgers: PrivacyLedgers) -> float:
 
 async def run(ledgers: PrivacyLedgers, one: Job) -> None:
     for _ in range(one.rounds):
-        await ledgers.reserve(one, rows)
-        await ledgers.pay_for_update(one, TRAINED)
-    await ledgers.pay_for_metrics(one, EvaluateReply(METRICS, COUNTS))
+        await attempt(ledgers, one)
+    await evaluation(ledgers, one)
 
 
 async def started(store: Store, *open_jobs: Job) -> PrivacyLedgers:
@@ -70,28 +89,88 @@ async def test_a_whole_job_spends_its_epsilon_and_a_restart_forgets_nothing(stor
     ledgers = await started(store, first)
     assert 2.99 < spent(ledgers) <= 3.0
     with pytest.raises(OverBudget, match="covers 2 updates"):
-        await ledgers.pay_for_update(first, TRAINED)
-    assert await ledgers.pay_for_metrics(first, EvaluateReply(METRICS, COUNTS)) == EvaluateReply(())
+        await attempt(ledgers, first)
+    assert await evaluation(ledgers, first) == EvaluateReply(())
     assert 2.99 < spent(ledgers) <= 3.0
+
+
+@pytest.mark.parametrize("error", [AttemptFailed("the gate refuses it"), OSError("too large")])
+async def test_a_failed_attempt_costs_as_much_as_an_update(error: Exception) -> None:
+    failing, working = played_ledgers(DATASETS), played_ledgers(DATASETS)
+    one = job("a", unit="shard")
+    for _ in range(one.rounds):
+        with pytest.raises(type(error)):
+            await attempt(failing, one, error)
+        await attempt(working, one)
+        assert spent(failing) == spent(working)
+    with pytest.raises(OverBudget, match="covers 2 updates"):
+        await attempt(failing, one, error)
+    assert getattr(error, "is_final", True)
+
+
+async def test_an_interrupted_attempt_is_paid_for_and_its_repetition_is_not(store: Store) -> None:
+    one, costs = job("a", unit="shard"), set()
+    for _ in range(3):
+        with pytest.raises(Interrupted):
+            await attempt(await started(store), one, Interrupted())
+        costs.add(spent(await started(store)))
+    await attempt(ledgers := await started(store), one)
+    assert costs == {spent(ledgers)} != {0}
+    await attempt(ledgers, one)
+    assert spent(ledgers) == pytest.approx(3.0, abs=0.01)
+
+
+async def test_an_update_that_has_not_paid_does_not_leave() -> None:
+    async def train(_: Pay) -> TrainingResult:
+        return TRAINED
+
+    with pytest.raises(OverBudget, match="no payment"):
+        await played_ledgers(DATASETS).paid_update(job("a"), train)
+
+
+async def test_an_evaluation_without_a_result_is_charged_and_beyond_the_budget_tells_no_error() -> (
+    None
+):
+    async def failing() -> EvaluateReply:
+        raise AttemptFailed("a row is odd")
+
+    ledgers, one = played_ledgers(DATASETS), job("a")
+    assert await evaluation(ledgers, one, counts=None) == EvaluateReply(())
+    for _ in range(one.rounds):
+        with pytest.raises(AttemptFailed, match="odd"):
+            await ledgers.paid_evaluation(one, failing)
+    assert ledgers.ledger("d").accounts["a"].evaluations == one.rounds + 1
+    assert await ledgers.paid_evaluation(one, failing) == EvaluateReply(())
+
+
+@pytest.mark.parametrize("unit", ["record", "shard", "site"])
+async def test_a_region_pays_for_its_own_plan_whatever_the_whole_job_declares(unit: str) -> None:
+    region, honest = Region("north", (ME,)), job("a", 1.0, unit)
+    whole = replace(honest, regions=(region,), privacy=replace(honest.privacy, rounds=10_000))
+    ledgers, without_regions = played_ledgers(DATASETS), played_ledgers(DATASETS)
+    ledgers._jobs.whole_of = lambda _: whole
+    await run(ledgers, replace(regional(whole, region), rounds=whole.rounds))
+    await run(without_regions, honest)
+    assert [*ledgers.ledger("d").accounts] == ["a"]
+    assert spent(ledgers) == spent(without_regions)
 
 
 async def test_a_job_that_only_evaluates_gets_one_evaluation_for_its_epsilon(store: Store) -> None:
     one = replace(job("a"), rounds=1, evaluate_only=True)
     ledgers = await started(store, one)
-    await ledgers.reserve(one, rows)
-    assert (await ledgers.pay_for_update(one, TRAINED)).counts is not None
+    assert (await attempt(ledgers, one)).counts is not None
     assert spent(ledgers) == pytest.approx(3.0, abs=0.01)
-    assert await ledgers.pay_for_metrics(one, EvaluateReply(METRICS, COUNTS)) == EvaluateReply(())
+    assert await evaluation(ledgers, one) == EvaluateReply(())
     assert not ledgers.ledger("d").may_lack(one)
 
 
 async def test_only_noisy_counts_leave_with_an_update() -> None:
     ledgers = played_ledgers(DATASETS)
-    one, other = [await ledgers.pay_for_update(job("a"), TRAINED) for _ in range(2)]
+    one, other = [await attempt(ledgers, job("a")) for _ in range(2)]
     assert [name for name, _ in one.metrics] == ["accuracy", "holdout"]
     assert len({one.counts.correct, other.counts.correct, (600,)}) == 3
     assert (one.counts.loss, len(one.counts.actual)) == (0, 1)
-    enforced = await ledgers.pay_for_update(job("b", 1.0, "shard"), TRAINED)
+    enforced = await attempt(ledgers, job("b", 1.0, "shard"))
     assert (enforced.metrics, enforced.counts) == ((), None)
 
 
@@ -100,7 +179,7 @@ async def test_a_held_out_row_that_is_not_counted_shows_in_nothing_exact(counted
     counts, told = MetricCounts(counted, 1.0, 0.0, *[(counted, 0, 0)] * 3), set()
     ledgers = played_ledgers({"d": DatasetPart(Path("/d"))})
     for name in "abcdefgh":
-        found = await ledgers.pay_for_metrics(job(name), EvaluateReply(METRICS, counts))
+        found = await evaluation(ledgers, job(name), counts)
         assert ledgers.ledger("d").accounts[name].evaluations == 1
         told.add(dict(found.metrics).get("holdout", 0))
     assert len(told) > 2
@@ -110,13 +189,14 @@ async def test_a_held_out_row_that_is_not_counted_shows_in_nothing_exact(counted
 async def test_jobs_that_ask_at_once_cannot_reserve_the_same_budget(store: Store) -> None:
     jobs = [job(name, 4.0) for name in "abc"]
     ledgers = await started(store, *jobs)
-    asked = (ledgers.reserve(one, rows) for one in jobs)
+    asked = (attempt(ledgers, one) for one in jobs)
     answers = await asyncio.gather(*asked, return_exceptions=True)
     assert sorted(isinstance(one, OverBudget) for one in answers) == [False, True, True]
-    holder, waiting = jobs[answers.index(None)], jobs[answers.index(None) - 1]
+    first = [isinstance(one, OverBudget) for one in answers].index(False)
+    holder, waiting = jobs[first], jobs[first - 1]
     with pytest.raises(OverBudget, match="its budget is 5"):
-        await (await started(store, holder, waiting)).reserve(waiting, rows)
-    await (await started(store, waiting)).reserve(waiting, rows)  # the holder is over
+        await attempt((await started(store, holder, waiting)), waiting)
+    await attempt((await started(store, waiting)), waiting)  # the holder is over
 
 
 async def test_a_restored_site_gives_nothing_until_its_operator_confirms(store: Store) -> None:
@@ -126,15 +206,15 @@ async def test_a_restored_site_gives_nothing_until_its_operator_confirms(store: 
         await mark_restored(store, ME, 0.0)
         ledgers = await started(store, under_way)
         with pytest.raises(OverBudget, match="atoll dataset confirm"):
-            await ledgers.reserve(job("c", 1.0), rows)
+            await attempt(ledgers, job("c", 1.0))
         with pytest.raises(UsageError, match="at least epsilon 3"):
             await ledgers.confirm("d", 2.0)
         await ledgers.confirm("d", truth)
         ledgers = await started(store, under_way)
         assert spent(ledgers) == pytest.approx(truth, abs=0.005)
-        await ledgers.reserve(job("c", 1.0), rows)
+        await attempt(ledgers, job("c", 0.1))
         with pytest.raises(OverBudget, match="was under way"):
-            await ledgers.reserve(under_way, rows)
+            await attempt(ledgers, under_way)
 
 
 async def test_a_job_that_arrives_only_after_the_confirmation_is_closed_too(store: Store) -> None:
@@ -145,9 +225,9 @@ async def test_a_job_that_arrives_only_after_the_confirmation_is_closed_too(stor
         ledgers = played_ledgers(DATASETS, store, [late], signed)
         await ledgers.load()
         with pytest.raises(OverBudget, match="was under way"):
-            await ledgers.reserve(late, rows)
-        assert not (await ledgers.pay_for_metrics(late, EvaluateReply(METRICS, COUNTS))).metrics
-        await ledgers.reserve(job("new", 1.0), rows)
+            await attempt(ledgers, late)
+        assert not (await evaluation(ledgers, late)).metrics
+        await attempt(ledgers, job("new", 1.0))
         signed.clear()  # pausing and resuming signs it anew
 
 
@@ -184,13 +264,13 @@ async def test_old_accounts_are_merged_without_a_refund(
 async def test_a_plain_job_is_counted_and_never_passes_a_budget() -> None:
     plain, disk = replace(JOB, dataset="d"), PlayedStore()
     ledgers = played_ledgers({"d": DatasetPart(Path("/d"))}, disk)
-    assert await ledgers.pay_for_update(plain, TRAINED) == TRAINED
+    assert await attempt(ledgers, plain) == TRAINED
     account = ledgers.ledger("d").accounts[plain.id]
     assert (account.protection, account.updates, account.is_exact) == ("none", 1, True)
     disk.is_full = True
-    assert await ledgers.pay_for_update(plain, TRAINED) == TRAINED
+    assert await attempt(ledgers, plain) == TRAINED
     with pytest.raises(OverBudget, match="without noise"):
-        await played_ledgers(DATASETS).pay_for_update(plain, TRAINED)
+        await attempt(played_ledgers(DATASETS), plain)
 
 
 async def test_joining_again_does_not_renew_a_budget(store: Store) -> None:
@@ -203,7 +283,7 @@ async def test_joining_again_does_not_renew_a_budget(store: Store) -> None:
     ledgers = await joined()
     assert ledgers.unconfirmed() == ["d"]
     with pytest.raises(OverBudget, match="atoll dataset confirm"):
-        await ledgers.reserve(job("a"), rows)
-    await ledgers.reserve(replace(job("b"), dataset="free"), rows)
+        await attempt(ledgers, job("a"))
+    await attempt(ledgers, replace(job("b"), dataset="free"))
     await ledgers.confirm("d", 0.0)
     await run(await joined(), job("c"))

@@ -12,7 +12,7 @@ from agent.daemon.jobs import privacy_report
 from agent.daemon.jobs.privacy_report import ASKED_MAX, AdminPrivacy
 from agent.foundation.errors import Unreachable
 from agent.wire.catalog_documents import NO_PRIVACY, Privacy
-from tests.unit.daemon.core.test_privacy_ledgers import DATASETS, TRAINED, job, run, spent
+from tests.unit.daemon.core.test_privacy_ledgers import DATASETS, attempt, job, run, spent
 from tests.unit.daemon.played_ledgers import played_ledgers
 
 NAMES = ["odd", "silent", *(f"shop-{at}" for at in range(100)), "clinic"]
@@ -75,7 +75,7 @@ async def test_a_budget_that_was_set_later_is_told_not_to_cover_plain_updates(
     fleet: Fleet, capsys: pytest.CaptureFixture[str]
 ) -> None:
     fleet.datasets["d"] = DatasetPart(DATASETS["d"].path)
-    await fleet.ledgers.pay_for_update(replace(job("a"), privacy=NO_PRIVACY), TRAINED)
+    await attempt(fleet.ledgers, replace(job("a"), privacy=NO_PRIVACY))
     fleet.datasets |= DATASETS
     print_ledgers(fleet.privacy.ledgers())
     text = capsys.readouterr().out
@@ -105,6 +105,6 @@ async def test_the_proposed_total_covers_lost_jobs_whatever_their_delta(
 async def test_a_job_of_which_only_the_last_evaluation_may_be_lost_is_named() -> None:
     ledgers = played_ledgers(DATASETS, open_jobs=[one := job("a")])
     for _ in range(one.rounds):
-        await ledgers.pay_for_update(one, TRAINED)
+        await attempt(ledgers, one)
     ledgers._jobs.barred_because = "restored"
     assert AdminPrivacy(None, ledgers, None).ledgers()[0]["unknown_jobs"]

@@ -43,6 +43,7 @@ def test_whatever_is_asked_the_releases_stay_within_every_promise(seed: int) -> 
                 events[job.id].append((GaussianDpEvent(metrics_noise(job)), 1))
             else:
                 keep(ledger, ledger.charge_update(job, plan))
+                keep(ledger, ledger.settle_update(job))
                 sensitivity = job.privacy.clip * (1 if job.privacy.unit == "record" else 2)
                 noise = GaussianDpEvent(plan.deviation / sensitivity)
                 events[job.id].append((PoissonSampledDpEvent(plan.rate, noise), plan.steps))
@@ -72,6 +73,7 @@ def test_a_job_that_has_reserved_finishes_whatever_others_ask() -> None:
             with suppress(OverBudget):
                 keep(ledger, ledger.charge_statistics(gaussian(noise_for(0.5, 1e-5))))
         keep(ledger, ledger.charge_update(job, plan))
+        keep(ledger, ledger.settle_update(job))
         keep(ledger, ledger.charge_evaluation(job))
     keep(ledger, ledger.charge_evaluation(job))
     assert 3.1 < epsilon_of(ledger.spent(), 1e-5) <= 3.2
