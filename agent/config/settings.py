@@ -271,7 +271,7 @@ class DatasetPart:
 
     def local_data(self) -> LocalData:
         """Return what a trainer reads."""
-        return LocalData(str(self.path), self.query, self.holdout)
+        return LocalData(str(self.path), self.query, self.holdout, has_floor=self.privacy.is_set)
 
 
 @dataclass(frozen=True, slots=True)

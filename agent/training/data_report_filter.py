@@ -9,7 +9,7 @@ from dataclasses import replace
 from hashlib import sha256
 
 from agent.bundles.code_bundle import Words
-from agent.bundles.column_kinds import TEXT
+from agent.training.egress_policy import GUARDED, EgressPolicy
 from agent.training.trainer_messages import UseReply
 from agent.wire.data_report import COLUMNS_MAX, ColumnInfo, DataReport
 
@@ -17,27 +17,37 @@ DROPPED_MAX = 4
 """Code that copies the table and names more columns than this lists its features, and not what it leaves out."""
 
 
-def data_report(columns: Sequence[ColumnInfo], use: UseReply, words: Words | None) -> DataReport:
+def data_report(
+    columns: Sequence[ColumnInfo],
+    use: UseReply,
+    words: Words | None,
+    policy: EgressPolicy = GUARDED,
+) -> DataReport:
     """Return what may leave the site.
 
     Args:
         columns: all columns of the data.
         use: the trainer's answer, which is not trusted.
-        words: those of the job's own code; None for a recipe.
+        words: those of the job's own code; None for a recipe, which reads only columns that the job names.
+        policy: says which names and warnings may leave.
     """
     source, by_name = words and words.casefold(), set(use.by_name)
-    # The first line of a table of texts cannot be told from a row, so its cells may have been taken for names.
-    may_be_cells = all(one.kind == TEXT for one in columns)
+    places = [*dict.fromkeys(at for at in use.read if at < len(columns))]
+    # Each look at the source takes time, and a table may have thousands of columns.
+    looked_up = {*places[:COLUMNS_MAX], *[at for at in places if at in by_name][:COLUMNS_MAX]}
+    names = (columns[at].name for at in looked_up)
+    named = {name for name in names if source is None or source.has_string(name)}
+    told = policy.told_names(columns, named)
     read: list[ColumnInfo] = []
     unnamed: list[int] = []
-    for at in dict.fromkeys(at for at in use.read if at < len(columns)):
+    for at in places:
         one = columns[at]
-        is_looked_up = len(read) < COLUMNS_MAX and (at in by_name or may_be_cells or use.is_copied)
-        is_in_source = source is None or (is_looked_up and source.has_string(one.name))
-        name = f"number {at + 1}" if may_be_cells and not is_in_source else one.name
+        is_in_source = source is None or one.name in named
+        name = one.name if one.name in told else f"number {at + 1}"
         if not is_in_source and at not in by_name:
             unnamed.append(len(read))
-        read.append(replace(one, name=name, is_named=is_in_source and at in by_name))
+        caveat = "" if policy.has_noise else one.caveat  # one cell causes it
+        read.append(ColumnInfo(name, one.kind, caveat, is_named=is_in_source and at in by_name))
     if use.is_copied and len(read) - len(unnamed) > min(DROPPED_MAX, len(unnamed)):
         for at in unnamed:
             read[at] = replace(read[at], seems_unused=True)

@@ -30,6 +30,11 @@ class PrivacyFloor:
     colluders: Annotated[int, Between(0, SUM_SITES_MAX - 2)] = 0
     """A secure sum must withstand so many. 0: the operator has not agreed to rely on other sites' noise."""
 
+    @property
+    def is_set(self) -> bool:
+        """Whether it demands anything."""
+        return self != PrivacyFloor()
+
 
 def floor_refusal(job: Job, floor: PrivacyFloor) -> str:
     """Why the job is below the floor, with the keys that it needs; empty if it is not.

@@ -57,6 +57,8 @@ class LocalData:
     """``atoll job try`` divides the data among this many pretended sites; this one gets share ``part``, from 0."""
     is_shard: bool = omitted(False)
     """The file was written for ``ShardRequest``, and all its rows are trained on."""
+    has_floor: bool = omitted(False)
+    """The operator demands some protection for it (``agent.training.egress_policy``)."""
 
 
 class AttemptFailed(UsageError):
@@ -81,6 +83,8 @@ class AttemptFailed(UsageError):
         """
         super().__init__(what, why=why, mend=mend)
         self.summary, self.fault, self.cause = summary, fault, cause
+        self.withheld = ""
+        """The message from before ``agent.training.egress_policy.withhold``; it may have cells."""
 
 
 class OutOfMemory(AttemptFailed):

@@ -32,6 +32,8 @@ class ColumnInfo:
     """The code asks for it by a name in its source, and does not just come across it in a loop over the table."""
     seems_unused: bool = omitted(False)
     """The code has copied it with all columns, and then seems to pick others by name."""
+    is_like_cell: bool = omitted(False)
+    """Its name reads as a number, a date or a missing value. Only the site itself uses this; reports never set it."""
 
 
 Columns = Annotated[tuple[ColumnInfo, ...], AtMost(COLUMNS_MAX + 1)]

@@ -71,6 +71,8 @@ class LoadModel:
     """Folder with packages that the model's code brings; empty: none."""
     may_fuse: bool = False
     """See ``catalog_documents.ModelVersion``."""
+    hides_accuracy: bool = False
+    """The hold-out has a privacy floor, so a refusal does not name the accuracy."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,7 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
-from agent.bundles.cell_values import MISSING, TRUTH, plain
+from agent.bundles.cell_values import MISSING, TRUTH
 from agent.bundles.column_kinds import CLASSES, DATES, EMPTY, NUMBERS, TEXT, column_name
 from agent.bundles.error_summary import summary_of
 from agent.foundation.errors import AtollError, Refused
@@ -32,8 +32,8 @@ from agent.training.data_statistics.request import (
 )
 from agent.training.data_statistics.sums import CELL_ROWS_MIN, UNCLEAR, VALUE_MAX, packed_moments
 from agent.training.data_statistics.worker_messages import FROM_SUMS, SumsFailed, SumsRequest
+from agent.training.egress_policy import EgressPolicy
 from agent.training.trainer_messages import LocalData
-from agent.wire.data_report import ColumnInfo
 from agent.wire.messagepack_codec import unpack
 from agent.wire.statistics_messages import (
     COLUMN_CHARS_MAX,
@@ -44,7 +44,6 @@ from agent.wire.statistics_messages import (
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 from agent.workers.data.label_encoding import LabelEncoder
 from agent.workers.data.local_data import read_local_data
-from agent.workers.data.number_and_date_parsing import READINGS
 from agent.workers.sandbox.sandbox import confine
 
 HISTOGRAMS_MAX = 64
@@ -55,7 +54,7 @@ DECIMAL_COMMA = re.compile(r",(?!\d{3}$)")
 """Before three digits, it may separate thousands."""
 EXCEL_1970, DAY_S = 25_569, 86_400
 WITH_NAMES = (Format.SQLITE, Format.PARQUET, Format.JSON)
-"""Files whose names of columns cannot be cells."""
+"""Files whose names of columns are no cells, unless they were converted from a file without a header."""
 
 
 class Unsuitable(Refused):
@@ -107,7 +106,10 @@ def sums_of(data: LocalData, allowed: Collection[str], request: StatisticsReques
     if is_cell_by_cell:
         types = {name: "text" for name in lists[1] if is_wanted(name) and name not in classes}
     tables = read_local_data(
-        data, {name: [*some, *NO_CLASSES] for name, some in declared.items()}, types=types
+        data,
+        {name: [*some, *NO_CLASSES] for name, some in declared.items()},
+        types=types,
+        is_lenient=bool(request.epsilon),
     )
     if (rows := sum(one.count for one in tables)) < CELL_ROWS_MIN:
         raise Unsuitable(f"its data set has fewer than {CELL_ROWS_MIN} rows")
@@ -117,8 +119,11 @@ def sums_of(data: LocalData, allowed: Collection[str], request: StatisticsReques
             f"it has more than {DESCRIBED_COLUMNS_MAX:,} columns; ask for some by name"
         )
     form = format_of(path)
-    may_be_cells = not (path.is_dir() or form in WITH_NAMES or any(map(_is_heading, infos)))
-    known = {*lists[0], *lists[1], *classes}
+    policy = EgressPolicy(
+        is_guarded=data.has_floor or bool(request.epsilon) or request.sites_min > 1
+    )
+    told = policy.told_names(infos, {*lists[0], *lists[1], *classes}, are_all_allowed=True)
+    has_sure_names = path.is_dir() or (form in WITH_NAMES and not policy.is_guarded)
     columns: list[ColumnSums] = []
     histograms = 0
     for at, info in enumerate(wanted):
@@ -132,16 +137,10 @@ def sums_of(data: LocalData, allowed: Collection[str], request: StatisticsReques
         if len(column.buckets) > CELL_ROWS_MIN * BUCKET.size:
             histograms += 1
             column = column if histograms <= HISTOGRAMS_MAX else replace(column, buckets=b"")
-        if (may_be_cells and info.name not in known) or len(info.name) > COLUMN_CHARS_MAX:
+        if not (has_sure_names or info.name in told) or len(info.name) > COLUMN_CHARS_MAX:
             column = replace(column, name=f"number {at + 1}")
         columns.append(column)
     return DataSums(rows, tuple(columns))
-
-
-def _is_heading(column: ColumnInfo) -> bool:
-    """Whether a word stands above numbers or dates. Nothing else shows that a file's first line is not a row."""
-    is_word = not any(one.cell.fullmatch(plain(column.name)) for one in READINGS)
-    return column.kind in (NUMBERS, DATES) and is_word
 
 
 def _column(tables: Sequence[ColumnTable], name: str, kind: str, listed: int) -> ColumnSums:

@@ -12,6 +12,7 @@ import os
 import platform
 import tarfile
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from importlib.metadata import distributions
 from pathlib import Path
 from typing import Any
@@ -19,6 +20,7 @@ from typing import Any
 from agent import __version__
 from agent.cli.cluster.site_logs import line_of
 from agent.cli.doctor import doctor
+from agent.cli.doctor.findings import Finding
 from agent.cli.shared.config_lookup import admin_client, effective_settings
 from agent.cli.shared.output import print_json, size
 from agent.cli.shared.text_files import create_private, read_text, unwritable
@@ -71,7 +73,7 @@ def bundle(args: argparse.Namespace) -> int:
 _MISSING = "not available: "
 _PRIVACY_NOTE = (
     "It contains names and addresses of sites, models and applications. It has no keys, tokens or passphrases,\n"
-    "no requests and answers, and no paths of data sets."
+    "no requests and answers, and no paths, columns or cells of data sets."
 )
 
 
@@ -90,7 +92,17 @@ def _doctor(args: argparse.Namespace, _: SiteSettings) -> str:
     return "".join(
         f"{'ok' if one.ok else 'PROBLEM':7}  {one.check}: {one.evidence}\n"
         + (f"         try: {one.mend}\n" if one.mend else "")
-        for one in doctor.run_checks(args)
+        for one in map(_without_data, doctor.run_checks(args))
+    )
+
+
+def _without_data(finding: Finding) -> Finding:
+    """The check of a data set quotes its cells and the names of its columns and files."""
+    if not finding.check.startswith("dataset "):
+        return finding
+    evidence = "it can be read" if finding.ok else "jobs cannot use it"
+    return replace(
+        finding, evidence=evidence, mend=finding.mend and "run `atoll doctor` at the site"
     )
 
 

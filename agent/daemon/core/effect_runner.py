@@ -50,6 +50,7 @@ from agent.site.site_events_and_effects import (
     UnloadModel,
 )
 from agent.site.unreachable_reason_codes import UnreachableReason
+from agent.training.egress_policy import full_text
 from agent.training.trainer_messages import (
     AttemptFailed,
     LocalData,
@@ -70,6 +71,8 @@ WorkT = TypeVar("WorkT", bound=job.Work)
 Spawn = Callable[[Coroutine[Any, Any, Any]], "asyncio.Task[Any]"]
 
 _log = logging.getLogger("atoll.site")
+_job_log = logging.getLogger("atoll.jobs")
+"""For failed work of jobs; its name tells these records from those of earlier releases, which may have cells."""
 
 
 class Serving(Protocol):
@@ -449,16 +452,11 @@ class EffectRunner:
                 )  # fmt: skip
                 self._stored(digest, *parts)
         except (AtollError, OSError) as error:
-            _log.warning(
-                "job %s: no update for round %d: %s",
-                the_job.id,
-                effect.round,
-                _for_log(the_job, error),
-            )
             is_final = isinstance(error, AttemptFailed) and error.is_final
+            _job_log.warning("job %s: no update for round %d: %s", the_job.id, effect.round, error)
             event = job.AttemptEnded(
                 effect.round,
-                str(error),
+                full_text(error),
                 summary_of(error),
                 is_final,
                 cause_of(error),
@@ -479,11 +477,7 @@ class EffectRunner:
             is_secure = effect.job.privacy.secure_sum
             event = await self._sums.kept_metrics(effect, plain) if is_secure else plain
         except (AtollError, OSError) as error:
-            _log.warning(
-                "job %s: the result was not evaluated here: %s",
-                effect.job.id,
-                _for_log(effect.job, error),
-            )
+            _job_log.warning("job %s: the result was not evaluated here: %s", effect.job.id, error)
         self._feed(JobEventReceived(effect.job.id, event))
 
     async def _check(self, effect: job.Check) -> None:
@@ -501,10 +495,8 @@ class EffectRunner:
                 difference = "other results than the model that was evaluated"
             event = job.Checked(effect.model, "differs" if difference else "agrees", difference)
         except (AtollError, OSError) as error:
-            _log.warning(
-                "job %s: the exported model was not evaluated here: %s",
-                effect.job.id,
-                _for_log(effect.job, error),
+            _job_log.warning(
+                "job %s: the exported model was not evaluated here: %s", effect.job.id, error
             )
             event = job.Checked(effect.model, "failed", summary_of(error))
         self._feed(JobEventReceived(effect.job.id, event))
@@ -549,9 +541,9 @@ class EffectRunner:
         except (AtollError, OSError) as error:
             rejected = error.rejected if isinstance(error, UpdatesRejected) else ()
             culprits = tuple(updates[index].part for index, _ in rejected)
-            _log.warning("job %s: %s failed: %s", effect.job.id, type(effect).__name__, error)
+            _job_log.warning("job %s: %s failed: %s", effect.job.id, type(effect).__name__, error)
             event = job.WorkFailed(
-                effect.token, summary_of(error), culprits, cause_of(error), str(error)
+                effect.token, summary_of(error), culprits, cause_of(error), full_text(error)
             )
         self._feed(JobEventReceived(effect.job.id, event))
 
@@ -602,12 +594,6 @@ class EffectRunner:
         """Call ``changed`` whenever a model's state may have changed; call the result to stop."""
         self._model_watchers.add(changed)
         return lambda: self._model_watchers.discard(changed)
-
-
-def _for_log(the_job: Job, error: Exception) -> str:
-    """Admins at other sites can read the log, so for a private job it gets no message that may have a row."""
-    is_private = the_job.privacy.epsilon or the_job.privacy.secure_sum
-    return summary_of(error) if is_private and isinstance(error, AttemptFailed) else str(error)
 
 
 def _start_of(path: Path) -> bytes:

@@ -21,7 +21,7 @@ from agent.wire.secure_sum_messages import MaskedVector
 
 Step = job.Mask | job.SumWork | job.OpenShares | job.Unmask
 
-_log = logging.getLogger("atoll.site")
+_log = logging.getLogger("atoll.jobs")
 
 
 class SecureSumEffects:

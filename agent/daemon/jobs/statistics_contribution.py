@@ -266,7 +266,8 @@ class StatisticsContribution:
             )
         if isinstance(found, SumsFailed):
             # The reason may have a cell, and admins of other sites can read this log.
-            _log.warning("no statistics of %s: %s; run atoll doctor", bound.path, found.summary)
+            dataset = parse_request(request).dataset
+            _log.warning("no statistics of %s: %s; run atoll doctor", dataset, found.summary)
         asyncio.get_running_loop().call_later(KEPT_S, self._forget, request, asyncio.current_task())
         return found
 

@@ -18,6 +18,7 @@ def trainers_of(settings: SiteSettings, hardware: Hardware, secret: bytes) -> Tr
         kept_warm_s=part.kept_warm_s,
         gpu=part.gpu,
         code_limits=_code_limits(part.code),
+        is_at_site=True,
     )
 
 

@@ -149,6 +149,8 @@ class AccuracyGate:
         see = f"atoll model logs {version.name}"
         of_rows = f"{found.rows} held-out rows of {judged.holdout!r}"
         accuracy = found.right / max(1, found.rows)
+        bound = self._plan.holdouts.get(judged.holdout)
+        tells_figures = bound is not None and not bound.has_floor
         if damaged is not None:
             self._site.feed(BlobDamaged(damaged))
         elif found.problem:
@@ -156,12 +158,12 @@ class AccuracyGate:
             self._site.feed(ModelFailed(key, reason))
         elif accuracy < judged.accuracy_min:
             failed = f"; {found.failed} requests have failed, see {see}" * bool(found.failed)
-            reason = (
-                f"its accuracy on {of_rows} is {accuracy:.3f}; {judged.accuracy_min:g} is asked for"
-            )
-            self._site.feed(ModelFailed(key, reason + failed))
+            told = f"{accuracy:.3f}" if tells_figures else "too low"
+            reason = f"its accuracy on {of_rows} is {told}; {judged.accuracy_min:g} is asked for"
+            self._site.feed(ModelFailed(key, reason + failed * tells_figures))
         else:
-            _log.info("model %s: its accuracy on %s is %.3f", _label(version), of_rows, accuracy)
+            told = f"{accuracy:.3f}" if tells_figures else "high enough"
+            _log.info("model %s: its accuracy on %s is %s", _label(version), of_rows, told)
             self._pass(wanted, load)
 
     async def _measure_patiently(self, wanted: LoadModel, judged: Judged) -> AccuracyReply:

@@ -49,14 +49,14 @@ class ModelFiles:
             descriptors.append(descriptor)
             hashes.append(sha256)
         packages = await self._unpacked(version, descriptors[0]) if is_bundle else ""
-        accuracy_min = 0.0
+        accuracy_min, has_floor = 0.0, False
         if judged is not None and (holdout := self._holdout(version, judged.holdout)):
             descriptors += holdout
-            accuracy_min = judged.accuracy_min
+            accuracy_min, has_floor = judged.accuracy_min, self.holdouts[judged.holdout].has_floor
         return LoadModel(
             model_key(version.name, version.version), version.name, version.version, self._site_name,
             hashes[0], providers, version.golden, accuracy_min, b"".join(hashes[1:2]), packages,
-            may_fuse=version.may_fuse,
+            may_fuse=version.may_fuse, hides_accuracy=has_floor,
         )  # fmt: skip
 
     async def damaged(self, version: ModelVersion) -> Digest | None:
@@ -92,7 +92,8 @@ class ModelFiles:
         try:
             return folder.opened()
         except OSError as error:
-            _log.warning("model %s is not judged by accuracy here: %s", version, error)
+            why = f"hold-out {name!r}: {error.strerror}"  # without the file's name
+            _log.warning("model %s is not judged by accuracy here: %s", version, why)
             return ()
 
 

@@ -194,6 +194,7 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
                 one.holdout,
                 one.code,
                 settings.training.code.memory_mib << 20,
+                one.privacy.is_set,
             )
             for name, one in settings.datasets.items()
         },

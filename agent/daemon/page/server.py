@@ -54,7 +54,6 @@ ADMIN_ROUTES = frozenset(
         "GET /1/members",
         "GET /1/models",
         "GET /1/jobs",
-        "GET /1/jobs/{job}",
         "GET /1/privacy",
         "GET /1/rollouts",
         "GET /1/route/explain",

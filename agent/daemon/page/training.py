@@ -1,8 +1,9 @@
 """What the web UI does with training jobs, besides ``/1/jobs``.
 
 ======  ==========================  =================================================================
-GET     /data/job                   ``?job=ID``: as ``/1/jobs/ID``, with the last rounds only
-GET     /data/job/summary           the same without what could tell of this site's data, for people who are not admins
+GET     /1/jobs/{job}               as at the admin socket, without the text of this site's error, which may have cells
+GET     /data/job                   ``?job=ID``: the same with the last rounds only
+GET     /data/job/summary           the same without warnings about columns, for people who are not admins
 GET     /data/job/result/{part}     ``?job=ID``: a file, as of ``/1/jobs/ID/result/{part}``
 POST    /data/job/cancel            ``{"job": ID}`` -> ``{"bodies": [base64]}``, the document for an admin to sign
 ======  ==========================  =================================================================
@@ -26,14 +27,14 @@ ROUNDS_MAX = 100
 ENDINGS = {"model": "onnx", "final": "safetensors", "best": "safetensors"}
 
 
-def summarized(job: Json) -> Json:
-    """A job without the messages of exceptions at this site, and without warnings about columns."""
+def without_error_texts(job: Json) -> Json:
+    """A job with only the summary of this site's error: a browser may be anywhere."""
 
     def told(part: Json) -> Json:
         rows = [one | {"reason": one.get("summary", one["reason"])} for one in part["participants"]]
         return part | {"participants": rows}
 
-    return told(job) | {"region": job["region"] and told(job["region"]), "warnings": []}
+    return told(job) | {"region": job["region"] and told(job["region"])}
 
 
 def routes(
@@ -41,11 +42,17 @@ def routes(
 ) -> list[web.RouteDef]:
     """Routes of this module."""
 
+    async def shown(job: object, rounds_max: int = ROUNDS_MAX) -> Json:
+        return without_error_texts(await show_job(_job(job).id, rounds_max))
+
+    async def whole(request: web.Request) -> web.Response:
+        return answer(await shown(request.match_info["job"], -1))
+
     async def show(request: web.Request) -> web.Response:
-        return answer(await show_job(_job(request.query.get("job")).id, ROUNDS_MAX))
+        return answer(await shown(request.query.get("job")))
 
     async def summary(request: web.Request) -> web.Response:
-        return answer(summarized(await show_job(_job(request.query.get("job")).id, ROUNDS_MAX)))
+        return answer(await shown(request.query.get("job")) | {"warnings": []})
 
     async def cancel(request: web.Request) -> web.Response:
         wanted = _job((await read_object(request, ("job",))).get("job"))
@@ -71,6 +78,7 @@ def routes(
         return entry.body
 
     return [
+        web.get("/1/jobs/{job}", whole),
         web.get("/data/job", show),
         web.get("/data/job/summary", summary),
         web.get("/data/job/result/{part}", result),

@@ -41,6 +41,12 @@ class JobLogs:
                 path.unlink()
 
 
+def append(log: Path, line: str) -> None:
+    """Add a line to a log, unless the disk is full or the job's folder is gone."""
+    with suppress(OSError), log.open("ab") as file:
+        file.write(f"{line}\n".encode(errors="backslashreplace"))
+
+
 def shorten(log: Path) -> None:
     """Keep only the end of a log; a process that appends to it continues there."""
     with suppress(OSError):

@@ -10,6 +10,7 @@ import fcntl
 import logging
 import os
 import queue
+import re
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -35,6 +36,10 @@ CHAIN_MAX = 8
 """Causes of an exception that are looked at."""
 READ_MAX = 5000
 """Records read at once."""
+_OLD_JOB_ERROR = re.compile(
+    r"job \S+: (no update for round \d+|the [a-z ]+ was not evaluated here|\w+ failed): "
+)
+"""Earlier releases have logged the errors of jobs' code in full, as ``atoll.site``. The file outlives an upgrade."""
 
 
 class _Formatter(logging.Formatter):
@@ -144,6 +149,8 @@ def read_recent(
             break
         with suppress(ValueError):
             record = orjson.loads(line)
+            if record.get("name") == "atoll.site" and (old := _OLD_JOB_ERROR.match(record["text"])):
+                record["text"] = old[0] + HIDDEN
             if record["at"] >= since:
                 found.append(record)
     return found[::-1], mark

@@ -21,6 +21,8 @@ class Holdout:
     """These three are ``query``, ``holdout`` and ``code`` of the data set's settings."""
     memory_bytes: int = 0
     """Limit of the process that reads the data; 0: none."""
+    has_floor: bool = False
+    """The data set demands some protection, so only the verdict leaves, without figures."""
 
     def may_run(self, *, is_approved: bool) -> bool:
         """Whether the operator lets a model's code see the data."""

@@ -22,7 +22,7 @@ from functools import partial
 from pathlib import Path
 
 from agent.drivers.processes.files_passed_to_workers import opened
-from agent.drivers.processes.job_logs import JobLogs
+from agent.drivers.processes.job_logs import JobLogs, append
 from agent.drivers.processes.unpacked_wheels import UnpackedWheels
 from agent.drivers.training.aggregation_process import AggregationProcess
 from agent.drivers.training.code_resource_monitor import LIMITS, CodeLimits
@@ -47,6 +47,7 @@ from agent.training import built_in_metrics
 from agent.training.budget.noise_shares import range_problem
 from agent.training.budget.plan import Plan, plan_for
 from agent.training.code_report_filter import ACROSS_ROWS, ROWS_UNCHECKED, START_DIFFERS
+from agent.training.egress_policy import EgressPolicy, withhold
 from agent.training.safetensors_header import HEAD_BYTES_MAX, check_start
 from agent.training.trainer_messages import (
     SILENCE_S_MIN,
@@ -149,14 +150,16 @@ class Trainers:
         packages_dir: Path | None = None,
         secret: bytes = b"",
         is_trial: bool = False,
+        is_at_site: bool = False,
     ) -> None:
         """``jobs_dir`` is created if missing; ``memory_bytes`` limits each process's private memory.
 
         ``kept_warm_s``: how long the fork server stays after the last job. ``code_limits``: for jobs' own code.
         ``gpu``: the one that trainers may use; -1: none. ``packages_dir``: for packages that jobs bring; None: in ``jobs_dir``.
         ``secret``: the site's, for the jobs' random numbers. ``is_trial``: as in ``IsolatedRound``.
+        ``is_at_site``: others may read the errors, so the text of those about data goes only to the job's log.
         """
-        self._secret, self._is_trial = secret, is_trial
+        self._secret, self._is_trial, self._is_at_site = secret, is_trial, is_at_site
         self._jobs_dir = jobs_dir.absolute()
         self._packages = UnpackedWheels(packages_dir or self._jobs_dir / ".packages")
         self._threads, self._code_limits = threads, code_limits
@@ -263,7 +266,8 @@ class Trainers:
             update = self._result(job, request.file)
             await trainer.check_update(update, base, has_controls=job.correction != "none")
             metrics = (*trainer.checked(reply.metrics), ("train_s", reply.train_s))
-            if job.is_protected:  # under the trainer's lock, so that the job's code stays suspended
+            # Under the trainer's lock, so that the job's code stays suspended.
+            if EgressPolicy.of(job, data).is_guarded:
                 update = await self.gate.release(job, round, update, base)
         return TrainingResult(update, trainer.samples, metrics, reply.counts)
 
@@ -352,8 +356,11 @@ class Trainers:
         async with self._locked(slot):
             if slot.trainer is None or not all(one.is_alive for one in slot.trainer.workers):
                 return None
+            policy = EgressPolicy.of(job, slot.trainer.data)
+            if self._is_trial:  # the author needs the warnings about his own data
+                policy = replace(policy, has_noise=False)
             with contextlib.suppress(AttemptFailed):
-                return await slot.trainer.report(has_gpu=self._has_gpu)
+                return await slot.trainer.report(policy, has_gpu=self._has_gpu)
         return None
 
     async def check_load(self, job: Job, data: LocalData, code: JobFiles) -> LoadCheckReply:
@@ -516,7 +523,7 @@ class Trainers:
         self.memory.check(job.id)
         self._folder(job.id)
         slot = self._slots.setdefault(job.id, _Slot())
-        async with self._locked(slot):
+        async with self._locked(slot), self._withholding(job, data):
             self._check_open()
             self._uses += 1
             slot.used = self._uses
@@ -564,6 +571,20 @@ class Trainers:
             self._freed.set()
 
     @contextlib.asynccontextmanager
+    async def _withholding(
+        self, job: Job, data: LocalData | None, folder: str = WORK
+    ) -> AsyncIterator[None]:
+        """Move the text of an error in the block to the log of ``folder``. Every trainer works only within such a block."""
+        try:
+            yield
+        except AttemptFailed as error:
+            if self._is_at_site and data is not None and not error.withheld:
+                line = f"error: {error}"
+                withhold(error)
+                await asyncio.to_thread(append, self._path(job.id) / f"{folder}.log", line)
+            raise
+
+    @contextlib.asynccontextmanager
     async def _single_use_trainer(
         self,
         job: Job,
@@ -574,6 +595,17 @@ class Trainers:
         folder: str = WORK,
     ) -> AsyncIterator[JobTrainer]:
         """Start a trainer for one request; ``is_loaded``: see ``JobTrainer.prepare``."""
+        async with (
+            self._withholding(job, data, folder),
+            self._started_once(job, data, code, folder) as trainer,
+        ):
+            await trainer.prepare(job, self._secret, is_loaded=is_loaded)
+            yield trainer
+
+    @contextlib.asynccontextmanager
+    async def _started_once(
+        self, job: Job, data: LocalData | None, code: JobFiles | None, folder: str
+    ) -> AsyncIterator[JobTrainer]:
         self._check_open()
         self._starting[start := object()] = job.id
         try:
@@ -590,7 +622,6 @@ class Trainers:
             self._check_open()
             if is_released:
                 raise AttemptFailed("the job was released while its trainer started")
-            await trainer.prepare(job, self._secret, is_loaded=is_loaded)
             yield trainer
         except OutOfMemory as error:
             self._check_open()

@@ -26,7 +26,7 @@ from agent.bundles.code_bundle import (
     words,
 )
 from agent.drivers.processes.files_passed_to_workers import opened
-from agent.drivers.processes.job_logs import shorten
+from agent.drivers.processes.job_logs import append, shorten
 from agent.drivers.training.code_resource_monitor import CodeLimits, CodeWatch, size_of
 from agent.drivers.training.worker_process import WorkerProcess
 from agent.training.code_report_filter import (
@@ -37,6 +37,7 @@ from agent.training.code_report_filter import (
     summary_for_others,
 )
 from agent.training.data_report_filter import data_report
+from agent.training.egress_policy import EgressPolicy
 from agent.training.parameter_header import HEADER_BYTES_MAX, LENGTH_BYTES, header_of_update
 from agent.training.trainer_messages import (
     AttemptFailed,
@@ -213,7 +214,7 @@ class JobTrainer:
         self.samples, self.holdout = reply.samples, reply.holdout
         self._columns = reply.columns
 
-    async def report(self, *, has_gpu: bool) -> DataReport:
+    async def report(self, policy: EgressPolicy, *, has_gpu: bool) -> DataReport:
         """Return what other sites may know about the use of this site's data.
 
         Raises:
@@ -225,7 +226,7 @@ class JobTrainer:
         else:
             use = await self.ask(UseRequest(has_gpu), expect=UseReply, timeout_s=PREPARE_S_MAX)
         words = None if self.code is None else self.code.words
-        return await asyncio.to_thread(data_report, self._columns, use, words)
+        return await asyncio.to_thread(data_report, self._columns, use, words, policy)
 
     async def ask(
         self,
@@ -341,7 +342,8 @@ class JobTrainer:
             failed = [number for number, one in enumerate(asked) if one.done() and one.exception()]
             cause = min(failed, key=lambda number: self.workers[number].is_alive, default=0)
             if failed:
-                await asyncio.to_thread(self._log, f"process {cause}: {asked[cause].exception()}")
+                line = f"process {cause}: {asked[cause].exception()}"
+                await asyncio.to_thread(append, self._folder.with_suffix(".log"), line)
             return await asked[cause]
         except AttemptFailed:
             await self.end()
@@ -350,10 +352,6 @@ class JobTrainer:
             for one in asked:
                 one.cancel()
             await asyncio.gather(*asked, return_exceptions=True)
-
-    def _log(self, line: str) -> None:
-        with suppress(OSError), self._folder.with_suffix(".log").open("a") as log:
-            log.write(f"{line}\n")  # unless the disk is full
 
     def room_bytes(self) -> int:
         """How much a request may write to the work folder."""

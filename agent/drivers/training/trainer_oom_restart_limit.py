@@ -6,6 +6,7 @@ failures in a row this site leaves the job to others until it restarts or its li
 
 from dataclasses import dataclass
 
+from agent.bundles.error_summary import summary_of
 from agent.training.trainer_messages import OutOfMemory
 
 LOSSES_MAX = 3
@@ -78,7 +79,7 @@ class TrainerMemoryLimits:
     def lost(self, job: str, error: OutOfMemory) -> None:
         """Record an out-of-memory failure."""
         known = self._losses.pop(job, _Losses(0, 0, ""))
-        self._losses[job] = _Losses(known.in_a_row + 1, known.total + 1, error.what)
+        self._losses[job] = _Losses(known.in_a_row + 1, known.total + 1, summary_of(error))
         if len(self._losses) > JOBS_MAX:
             del self._losses[next(iter(self._losses))]
 

@@ -32,6 +32,8 @@ class Cells:
         """False if characters outside ASCII may be others than they seem."""
         self.opaque: set[int] = set()
         """Columns of bytes, written in hexadecimal: they are text, even if they have only digits."""
+        self.skipped: list[str] = []
+        """Lines that were left out, each with what is wrong; for this site only."""
         self.rows_packed = max(1, CELLS_UNPACKED_MAX // max(1, len(names)))
         """Rows that are packed together."""
         self._numbers = array("Q")

@@ -102,7 +102,7 @@ class ColumnTable(Mapping[str, Column]):
         self.count = count
         self.infos = tuple(infos)
         self.skipped = skipped
-        """The damaged files of a folder, each with what is wrong; for this site only."""
+        """Damaged files, or lines and cells that do not fit, each with what is wrong; for this site only."""
         self.is_training = False
         """These rows are trained on, so that ``load`` may augment them."""
         self.texts_used: set[str] = set()

@@ -5,14 +5,18 @@ A column has the one reading that fits all its cells: ``1.234`` beside ``0.5`` i
 because one program writes all numbers and dates of a file in one way. If they do not settle it, the column is
 unclear. It is also unclear if few of its cells differ from the others, such as a word among numbers.
 
+For jobs with epsilon, such cells count as missing instead, because an error would tell that one exists.
+
 Numbers and dates become float32, unless the job names another type for the column.
 """
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections import Counter
+from collections.abc import Container, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from itertools import chain, islice
-from math import inf, isnan
+from math import inf, isnan, nan
 from typing import Any
 
 import numpy as np
@@ -73,10 +77,17 @@ class Typed:
     caveat: str = ""
     ranks: torch.Tensor | None = None
     """Of the column that orders the rows: the place of each cell among the exact values, which ``values`` may merge."""
+    misfits: str = ""
+    """Which cells were taken as missing, and why; for this site only."""
 
 
 def columns_of(
-    cells: Cells, classes: Mapping[str, Sequence[str]], types: Mapping[str, str], time_column: str
+    cells: Cells,
+    classes: Mapping[str, Sequence[str]],
+    types: Mapping[str, str],
+    time_column: str,
+    *,
+    is_lenient: bool = False,
 ) -> dict[str, Typed]:
     """Return the columns of ``cells``, which loses them: both need not fit into memory at once.
 
@@ -85,6 +96,7 @@ def columns_of(
         classes: column name to its classes; a cell becomes the number of its class.
         types: column name to the type that the job wants.
         time_column: the column that gets ``ranks``.
+        is_lenient: a cell that does not fit its column counts as missing.
 
     Raises:
         ClassUndeclared: a cell has a class that is not declared.
@@ -118,8 +130,18 @@ def columns_of(
                 )
             except ColumnUnclear as unclear:
                 columns[name] = Typed(unclear)
+                if is_lenient and column.wanted not in ("grey", "rgb"):
+                    found = _without_misfits(column, settled, time_column, may_be_text=not readings)
+                    note = f"cells that do not fit, which count as missing; one is: {unclear.what}; {unclear.why}"
+                    columns[name] = (
+                        Typed(unclear) if found is None else replace(found, misfits=note)
+                    )
+            if is_lenient and column.wanted and columns[name].kind == EMPTY:
+                kind = DATES if column.wanted.endswith("date") else NUMBERS
+                columns[name] = replace(columns[name], kind=kind)
         parts.clear()
-    _check_total(cells, [one.values for one in columns.values()])
+    if not is_lenient:
+        _check_total(cells, [one.values for one in columns.values()])
     return columns
 
 
@@ -235,6 +257,61 @@ def _as_numbers(column: _Source, readings: Sequence[Reading], time_column: str) 
     if column.name == column_name(time_column):
         ranks = torch.from_numpy(np.unique(exact, return_inverse=True)[1])
     return Typed(torch.from_numpy(kept), kind, _caveat(column, kind, numbers, exact, kept), ranks)
+
+
+def _without_misfits(
+    column: _Source, settled: Container[Reading], time_column: str, *, may_be_text: bool
+) -> Typed | None:
+    """Read a column in the way that fits most of its cells; None if most of those have two meanings.
+
+    ``settled``: the readings that other columns have shown to be the file's.
+    """
+    cells = [plain(cell) for cell in column.texts()]
+    rows = Counter(cell for cell in cells if cell.strip() not in MISSING)
+    fits = {
+        one: sum(count for cell, count in rows.items() if one.cell.fullmatch(cell))
+        for one in (DATE_READINGS if column.wanted == "date" else READINGS)
+    }
+    most = max(fits.values())
+    are_few = most > 1 and rows.total() - most <= max(1, most // MISFITS_SHARE)
+    if column.wanted == "text" or (may_be_text and not column.wanted and not are_few):
+        texts = (cell.strip() for part in column.parts for cell in _as_written(part))
+        return Typed([one if column.cells.has_sure_text or one.isascii() else "" for one in texts])
+    best = [one for one in fits if fits[one] == most]
+    known = [one for one in best if one in settled]
+    best = best[:1] if best[0] in UNAMBIGUOUS else known if len(known) == 1 else best
+    meanings = {cell: {_number(one, cell) for one in best} for cell in rows}
+    sure = {cell: one.pop() for cell, one in meanings.items() if len(one) == 1}
+    if 2 * sum(count for cell, count in rows.items() if cell not in sure) > max(2, rows.total()):
+        return None
+    values = {cell: one for cell, one in sure.items() if one is not None}
+    numbers = np.array([values.get(cell, nan) for cell in cells], np.float64)
+    is_date = best[0] in DATE_READINGS
+    if column.wanted == "excel_date" and not is_date:
+        numbers[(numbers < 1) | (numbers >= SERIALS_END)] = nan
+        numbers = _days_of_serials(column, numbers)
+    if column.wanted == "int64":  # it has no value for a missing cell
+        whole = {
+            cell: int(one) for cell, one in values.items() if abs(one) < 2**63 and one % 1 == 0
+        }
+        kept: NDArray[Any] = np.array([whole.get(cell, 0) for cell in cells], np.int64)
+    else:
+        with np.errstate(over="ignore"):
+            kept = numbers.astype(np.float32) if column.wanted in ("", "float32") else numbers
+    ranks = None
+    if column.name == column_name(time_column):
+        ranks = torch.from_numpy(np.unique(numbers, return_inverse=True)[1])
+    has_dates = column.wanted.endswith("date") or (is_date and 2 * most > rows.total())
+    return Typed(torch.from_numpy(kept), DATES if has_dates else NUMBERS, ranks=ranks)
+
+
+def _number(reading: Reading, cell: str) -> float | None:
+    """Return the value of a plain cell, a whole number with all its digits; None if it does not fit."""
+    with suppress(ValueError):  # a day that does not exist
+        if reading.cell.fullmatch(cell):
+            number = float(reading.numbers(cell)[0])
+            return int(cell) if abs(number) < inf and INTEGERS.cell.fullmatch(cell) else number
+    return None
 
 
 def _caveat(

@@ -9,7 +9,13 @@ import torch
 
 from agent.bundles.cell_values import OTHERS
 from agent.bundles.code_bundle import CodeBundle, words
-from agent.bundles.column_kinds import GpuState, caveat_warnings, column_name, gpu_warning
+from agent.bundles.column_kinds import (
+    DAMAGED_FILES,
+    GpuState,
+    caveat_warnings,
+    column_name,
+    gpu_warning,
+)
 from agent.training.trainer_messages import COLUMNS_KNOWN_MAX, LocalData, UseReply
 from agent.wire.data_report import NAME_CHARS_MAX, ColumnInfo
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
@@ -22,18 +28,16 @@ SKIPPED_SHOWN = 20
 
 def read_for_job(
     data: LocalData, bundle: CodeBundle, *, is_recipe: bool, advanced: Callable[[float], object] = lambda _: None,
-    takes_any_class: bool = False,
+    is_lenient: bool = False,
 ) -> tuple[ColumnTable, ColumnTable]:  # fmt: skip
     """As ``read_local_data``, with what the job says about the data.
 
-    ``takes_any_class``: a cell that is none of the job's classes counts as the first. An error would tell a job with
-    ``epsilon`` exactly whether a row has a value that it has left out.
+    ``is_lenient``: a cell that does not fit counts as missing; among classes without one for that, as the first. An error
+    would tell a job with ``epsilon`` exactly whether a row has such a cell.
     """
     classes = {one.column: one.names for one in bundle.classes}
     closed = {
-        name: len(some)
-        for name, some in classes.items()
-        if takes_any_class and some and OTHERS not in some
+        name: some for name, some in classes.items() if is_lenient and some and OTHERS not in some
     }
     classes |= {name: (*classes[name], OTHERS) for name in closed}
     source = words(bundle).casefold()
@@ -43,7 +47,7 @@ def read_for_job(
     tables = read_local_data(
         data, classes, bundle.time_column,
         types=dict(bundle.types), group_column=bundle.group_column, wants_paths=wants_paths, may_want_paths=names_paths,
-        is_for_recipe=is_recipe, advanced=advanced,
+        is_for_recipe=is_recipe, is_lenient=is_lenient, advanced=advanced,
     )  # fmt: skip
     for table in tables:
         _merge_others(table, closed)
@@ -52,25 +56,31 @@ def read_for_job(
     return tables
 
 
-def _merge_others(table: ColumnTable, others: Mapping[str, int]) -> None:
-    """Give the first class to the cells that have the number in ``others``, by column."""
-    for name, number in others.items():
+def _merge_others(table: ColumnTable, classes: Mapping[str, Sequence[str]]) -> None:
+    """Give the class of missing values, or else the first, to the cells whose number follows those of ``classes``."""
+    for name, names in classes.items():
+        number, told = (names.index(""), "missing") if "" in names else (0, "the first")
         with suppress(KeyError, ColumnUnclear):
             column = table[column_name(name)]
             for cells in [column] if isinstance(column, torch.Tensor) else column:
-                if isinstance(cells, torch.Tensor) and (found := cells == number).any():
-                    cells[found] = 0
+                if isinstance(cells, torch.Tensor) and (found := cells == len(names)).any():
+                    cells[found] = number
                     print(  # noqa: T201 - into the job's log
-                        f"warning: cells of {name!r} that are none of the job's classes count as the first"
+                        f"warning: cells of {name!r} that are none of the job's classes count as {told}"
                     )
     table.reads.clear()
 
 
 def skipped_files(table: ColumnTable) -> list[str]:
-    """Name the damaged files of a folder, for this site only."""
+    """Name the damaged files of a folder, or the lines and cells of a table that do not fit; for this site only."""
     lines = [f"left out {one}" for one in table.skipped[:SKIPPED_SHOWN]]
     more = len(table.skipped) - len(lines)
-    return [*lines, f"left out {more} more damaged files"] if more else lines
+    what = (
+        "damaged files"
+        if any(one.caveat == DAMAGED_FILES for one in table.infos)
+        else "lines or cells"
+    )
+    return [*lines, f"left out {more} more {what}"] if more else lines
 
 
 class DataUse:

@@ -18,8 +18,8 @@ CELL_CHARS_MAX = 1 << 24
 """A long report or an encoded image; an unclosed quotation mark gives more."""
 
 
-def read_delimited(path: Path) -> Cells:
-    """Return the cells of a file of delimited text.
+def read_delimited(path: Path, *, is_lenient: bool = False) -> Cells:
+    """Return the cells of a file of delimited text; ``is_lenient``: without the lines that have too many, or only one.
 
     Raises:
         DatasetUnreadable: no table, or a line that does not fit it; the text names the line.
@@ -37,7 +37,7 @@ def read_delimited(path: Path) -> Cells:
     with open_text(path, encoding) as lines:
         for _ in islice(lines, layout.lines):
             pass
-        cells = _cells(path.name, lines, layout)
+        cells = _cells(path.name, lines, layout, is_lenient=is_lenient)
     cells.has_sure_text = encoding != CODE_PAGE
     return cells
 
@@ -52,12 +52,17 @@ def _first(lines: TextIO) -> list[str]:
     return first
 
 
-def _cells(name: str, lines: TextIO, layout: Layout) -> Cells:
+def _cells(name: str, lines: TextIO, layout: Layout, *, is_lenient: bool) -> Cells:
     cells, width, line = Cells(name, layout.names, "line"), len(layout.names), layout.lines
     try:
         for last, row in records(lines, layout.separator, is_strict=True):
             if len(row) != width and any(map(str.strip, row)):
-                _fit(row, width, f"{name} line {line + 1}")
+                try:
+                    _fit(row, width, f"{name} line {line + 1}")
+                except DatasetUnreadable as error:
+                    if not is_lenient:
+                        raise
+                    cells.skipped.append(f"{name} line {line + 1}: {error.why}")
             if len(row) == width:
                 cells.add(row, line + 1)
             line = layout.lines + last

@@ -37,6 +37,7 @@ from agent.workers.data.holdout import (
 from agent.workers.data.idx_images import read_idx_images
 from agent.workers.data.images.folder_samples import Sample
 from agent.workers.data.json_lines import read_json
+from agent.workers.data.number_and_date_parsing import is_value
 from agent.workers.data.sqlite_query import read_query
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 
@@ -86,6 +87,7 @@ def read_local_data(
     wants_paths: bool = False,
     may_want_paths: bool = False,
     is_for_recipe: bool = False,
+    is_lenient: bool = False,
     advanced: Callable[[float], object] = lambda _: None,
 ) -> tuple[ColumnTable, ColumnTable]:
     """Return the rows to train on and those held out, the same at each start and from each format.
@@ -99,6 +101,7 @@ def read_local_data(
         wants_paths: give a folder of several kinds of files as their paths, even if most are images or texts.
         may_want_paths: the same for a folder with boxes only, whose files the code may read itself.
         is_for_recipe: refuse labels of IDX files that the shipped recipes do not know.
+        is_lenient: a cell that does not fit counts as missing, and a line that does not is left out.
         advanced: called with the share of a folder's files that have been read.
 
     Raises:
@@ -118,7 +121,9 @@ def read_local_data(
             trained, held = _folder_rows(data, folder.samples, group_column)
             tables = folder.table(trained), folder.table(held)
         else:
-            tables = _file_tables(data, form, classes, types, time_column, group_column)
+            tables = _file_tables(
+                data, form, classes, types, time_column, group_column, is_lenient=is_lenient
+            )
     except (OSError, EOFError, zlib.error) as error:  # the last two: damaged gzip
         raise DatasetUnreadable(
             f"cannot read {getattr(error, 'filename', None) or data.path}", why=getattr(error, "strerror", None) or str(error),
@@ -203,20 +208,28 @@ def _check_groups(
 
 def _file_tables(
     data: LocalData, form: Format, classes: Mapping[str, Sequence[str]], types: Mapping[str, str], time_column: str,
-    group_column: str,
+    group_column: str, *, is_lenient: bool,
 ) -> tuple[ColumnTable, ColumnTable]:  # fmt: skip
     path = Path(data.path)
-    cells = _cells(path, form, data.query)
+    cells = _cells(path, form, data.query, is_lenient=is_lenient)
     random, count = Random(0), cells.count  # noqa: S311 - not a secret
-    grouped = split_by_group(data, _groups(cells, group_column)) if group_column else None
-    columns = columns_of(cells, classes, types, time_column)
-    infos = [ColumnInfo(name, one.kind, one.caveat) for name, one in sorted(columns.items())]
+    grouped = (
+        split_by_group(data, _groups(cells, group_column, is_lenient=is_lenient))
+        if group_column
+        else None
+    )
+    columns = columns_of(cells, classes, types, time_column, is_lenient=is_lenient)
+    skipped = [*cells.skipped, *(one.misfits for one in columns.values() if one.misfits)]
+    infos = [
+        ColumnInfo(name, one.kind, one.caveat, is_like_cell=is_value(name))
+        for name, one in sorted(columns.items())
+    ]
     if time_column and grouped:
-        times = _times(columns, time_column, path)
+        times = _times(columns, time_column, path, is_lenient=is_lenient)
         trained, held = (some[times[some].argsort(stable=True)] for some in grouped)
         rows = trained, held
     elif time_column:
-        rows = split_by_time(data, _times(columns, time_column, path))
+        rows = split_by_time(data, _times(columns, time_column, path, is_lenient=is_lenient))
     else:
         rows = grouped or split_by_chance(data, [random.random() for _ in range(count)])
     parts: tuple[dict[str, Column | ColumnUnclear], ...] = ({}, {})
@@ -224,10 +237,12 @@ def _file_tables(
         name, column = columns.popitem()
         for part, chosen in zip(parts, rows, strict=True):
             part[name] = _rows(column.values, chosen)
-    return ColumnTable(parts[0], len(rows[0]), infos), ColumnTable(parts[1], len(rows[1]), infos)
+    return ColumnTable(parts[0], len(rows[0]), infos, skipped), ColumnTable(
+        parts[1], len(rows[1]), infos
+    )
 
 
-def _cells(path: Path, form: Format, query: str) -> Cells:
+def _cells(path: Path, form: Format, query: str, *, is_lenient: bool) -> Cells:
     match form:
         case Format.SQLITE:
             return read_query(path, query)
@@ -242,10 +257,10 @@ def _cells(path: Path, form: Format, query: str) -> Cells:
         case Format.JSON:
             return read_json(path)
         case _:
-            return read_delimited(path)
+            return read_delimited(path, is_lenient=is_lenient)
 
 
-def _groups(cells: Cells, name: str) -> list[str]:
+def _groups(cells: Cells, name: str, *, is_lenient: bool) -> list[str]:
     """Return the group of each row, from its cell as written: float32 would merge long identifiers.
 
     Raises:
@@ -255,7 +270,7 @@ def _groups(cells: Cells, name: str) -> list[str]:
         names = ", ".join(map(column_name, cells.names))
         raise GroupColumnUnsuitable(name, cells.source, f"the columns are: {names}")
     keys = {cell: PADDING.sub("", plain(cell).strip()) for cell in set(written)}
-    if not MISSING.isdisjoint(keys.values()):
+    if not is_lenient and not MISSING.isdisjoint(keys.values()):
         row = next(row for row, cell in enumerate(written) if keys[cell] in MISSING)
         raise GroupColumnUnsuitable(name, cells.source, f"it is empty in {cells.place(row)}")
     return [keys[cell] for cell in written]
@@ -269,7 +284,9 @@ def _rows(column: Column | ColumnUnclear, chosen: torch.Tensor) -> Column | Colu
     return [column[row] for row in chosen.tolist()]
 
 
-def _times(columns: Mapping[str, Typed], name: str, path: Path) -> torch.Tensor:
+def _times(
+    columns: Mapping[str, Typed], name: str, path: Path, *, is_lenient: bool
+) -> torch.Tensor:
     """Return numbers in the order of the exact values of the column by which the rows are sorted.
 
     Raises:
@@ -281,6 +298,6 @@ def _times(columns: Mapping[str, Typed], name: str, path: Path) -> torch.Tensor:
         raise found
     if not isinstance(found, torch.Tensor):
         raise TimeColumnUnsuitable(name, path, "it is text, neither dates nor numbers")
-    if found.isnan().any():
+    if not is_lenient and found.isnan().any():
         raise TimeColumnUnsuitable(name, path, "it has empty cells")
     return found if column.ranks is None else column.ranks

@@ -15,7 +15,7 @@ from typing import TypeAlias
 import numpy as np
 from numpy.typing import NDArray
 
-from agent.bundles.cell_values import MISSING, TRUTH
+from agent.bundles.cell_values import MISSING, TRUTH, plain
 from agent.workers.data.column_buffer import END
 
 EPOCH = date(1970, 1, 1).toordinal()
@@ -57,11 +57,11 @@ def _number_pattern(point: str, separator: str) -> str:
     """Return the pattern of numbers with this decimal point and thousands separator."""
     point, separators = re.escape(point), (re.escape(separator), " ", "'")
     grouped = "|".join(rf"[1-9]\d{{0,2}}(?:{one}\d{{3}})+" for one in separators)
-    plain = rf"(?:\d+(?:{point}\d*)?|{point}\d+)"
+    bare = rf"(?:\d+(?:{point}\d*)?|{point}\d+)"
     sign = rf"[-+]?(?:{_CURRENCY}{_GAP}[-+]?)?"
     unit = rf"(?:{_GAP}(?:%|{_CURRENCY}))?"
     return (
-        rf"{sign}(?:{plain}e[-+]?\d+|(?:(?:{grouped})(?:{point}\d*)?|{plain}){unit})"
+        rf"{sign}(?:{bare}e[-+]?\d+|(?:(?:{grouped})(?:{point}\d*)?|{bare}){unit})"
         r"|[-+]?inf(?:inity)?"
     )
 
@@ -158,3 +158,8 @@ REMEDIES: Mapping[Reading, str] = {
     DAY_FIRST: "save dates as 2024-12-31",
     MONTH_FIRST: "save dates as 2024-12-31",
 }
+
+
+def is_value(text: str) -> bool:
+    """Whether a text is a number, a date or a missing value in some reading."""
+    return any(one.cell.fullmatch(plain(text)) for one in (*READINGS, SHORT_YEARS))

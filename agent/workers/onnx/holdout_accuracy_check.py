@@ -19,7 +19,14 @@ IMAGES_MAX = 2000
 BATCH = 50
 
 
-def check_accuracy(session: ModelSession, images: int, labels: int, accuracy_min: float) -> None:
+def check_accuracy(
+    session: ModelSession,
+    images: int,
+    labels: int,
+    accuracy_min: float,
+    *,
+    hides_accuracy: bool = False,
+) -> None:
     """Measure the accuracy on the first ``IMAGES_MAX`` images; the descriptors stay open.
 
     Raises:
@@ -36,14 +43,16 @@ def check_accuracy(session: ModelSession, images: int, labels: int, accuracy_min
         try:
             found = session.run_plain({session.signature.inputs[0].name: given})[0]
         except Exception as error:  # noqa: BLE001 - ONNX Runtime's exceptions share no base
-            raise LoadRefused(f"it fails on this site's hold-out: {str(error)[:300]}") from None
+            # Its text may quote a pixel, and other sites see the refusal.
+            raise LoadRefused(f"it fails on this site's hold-out: {type(error).__name__}") from None
         classes = found.reshape(batch, -1).argmax(axis=1)
         right += int((classes == wanted[start : start + batch]).sum())
     checked = count - count % batch
     if not checked or right < accuracy_min * checked:
+        found_text = "too low" if hides_accuracy else f"{right / max(1, checked):.3f}"
         raise LoadRefused(
             f"its accuracy on {checked} images of this site's hold-out is"
-            f" {right / max(1, checked):.3f}; {accuracy_min:g} is asked for"
+            f" {found_text}; {accuracy_min:g} is asked for"
         )
 
 

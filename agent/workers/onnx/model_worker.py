@@ -104,7 +104,13 @@ class ModelWorker:
         if holdout:
             try:
                 images, labels = holdout
-                check_accuracy(session, images, labels, message.accuracy_min)
+                check_accuracy(
+                    session,
+                    images,
+                    labels,
+                    message.accuracy_min,
+                    hides_accuracy=message.hides_accuracy,
+                )
             except LoadRefused:
                 self._models.remove(message.key)
                 raise

@@ -9,13 +9,14 @@ import sys
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import chdir, contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
 from torch import nn
 
-from agent.bundles.code_bundle import CHECKPOINT, ROUND, CodeBundle, keyword_arguments
+from agent.bundles.code_bundle import CHECKPOINT, ROUND, CodeBundle, Words, keyword_arguments
 from agent.foundation.errors import AtollError
 from agent.training.code_report_filter import NEEDS_DATA, NO_MODEL
 from agent.training.trainer_messages import AttemptFailed
@@ -96,6 +97,8 @@ class JobCode:
             if is_out_of_memory(error):
                 raise MemoryError(str(error)) from None
             fault = self._module.fault(error)
+            if isinstance(error, KeyError) and not _is_key_of_source(fault.name, trace):
+                fault = replace(fault, name="")
             where = f" at {fault.file}:{fault.line}" if fault.file else ""
             raise AttemptFailed(
                 f"the job's code failed{where}",
@@ -103,6 +106,12 @@ class JobCode:
                 mend="see `atoll job logs`",
                 fault=fault,
             ) from None
+
+
+def _is_key_of_source(key: str, trace: traceback.StackSummary) -> bool:
+    """Whether a missing key is a column, or written in a failed line. Any other may be a cell that was looked up."""
+    is_column = trace[-1].filename == inspect.getfile(ColumnTable)
+    return is_column or any(Words(one.line or "").has_string(key) for one in trace)
 
 
 def site_arguments(train: Callable[..., Any], checkpoint: Path, round_: int) -> dict[str, Any]:

@@ -266,7 +266,7 @@ class Trainer:
                     prepare.data,
                     self._bundle,
                     is_recipe=not prepare.job.code,
-                    takes_any_class=bool(privacy.epsilon),
+                    is_lenient=bool(privacy.epsilon),
                     advanced=self._report_progress,
                 )
             self._data, self._use = prepare.data, DataUse(self._tables)

@@ -7,6 +7,7 @@ from agent.bundles.code_bundle import Words
 from agent.bundles.column_kinds import NUMBERS, TEXT
 from agent.training.column_differences import difference
 from agent.training.data_report_filter import data_report
+from agent.training.egress_policy import PLAIN, EgressPolicy
 from agent.training.trainer_messages import UseReply
 from agent.wire.data_report import COLUMNS_MAX, ColumnInfo, DataReport
 from agent.wire.messagepack_codec import pack, unpack
@@ -29,10 +30,19 @@ def test_a_first_line_that_may_be_a_row_stays_at_the_site() -> None:
     assert [one.name for one in report.columns] == ["number 1", "text"]
 
 
+def test_a_job_with_noise_gets_no_warning_that_one_cell_has_caused() -> None:
+    columns, use = [ColumnInfo("code", NUMBERS, "codes")], UseReply((0,), (0,))
+    reports = (
+        data_report(columns, use, Words('"code"'), EgressPolicy(has_noise=one))
+        for one in (False, True)
+    )
+    assert [one.columns[0].caveat for one in reports] == ["codes", ""]
+
+
 def test_a_wide_table_fits_into_a_message_and_all_its_columns_count() -> None:
     def report(last: str) -> DataReport:
         columns = [ColumnInfo(name, NUMBERS) for name in (*map(str, range(2 * COLUMNS_MAX)), last)]
-        return data_report(columns, UseReply(tuple(range(len(columns))), ()), Words(""))
+        return data_report(columns, UseReply(tuple(range(len(columns))), ()), Words(""), PLAIN)
 
     assert unpack(DataReport, pack(report("age"))) == report("age") != report("years")
 

@@ -178,3 +178,71 @@ def test_whole_numbers_with_leading_zeros_are_their_class_unless_both_are_listed
 
 def test_blobs_of_a_database_are_no_numbers(tmp_path: Path) -> None:
     assert read(save(tmp_path, [b"\x10", b"\x1e\x10"], "sqlite"))[0] == ["10", "1e10"]
+
+
+def read_leniently(data: LocalData, wanted: str = "") -> tuple[list, str, list[str]]:
+    """The column in the order of the file with None for missing values, its kind, and what the site's log is told."""
+    types = {"value": wanted} if wanted else {}
+    tables = read_local_data(data, {}, "row", types=types, is_lenient=True)
+    parts = (table["value"] for table in tables)
+    cells = [cell for one in parts for cell in (one if isinstance(one, list) else one.tolist())]
+    cells = [None if isinstance(one, float) and np.isnan(one) else one for one in cells]
+    return cells, tables[0].infos[1].kind, [*tables[0].skipped]
+
+
+@pytest.mark.parametrize("form", ["csv", "jsonl", "sqlite"])
+@pytest.mark.parametrize(
+    ("usual", "wanted", "misfit", "missing"),
+    [
+        ("41", "", "refused", None),
+        ("41", "", "1.234", None),
+        ("2,5", "", "2020-01-01", None),
+        ("31.01.2020", "", "30.02.2020", None),
+        ("2020-01-31", "date", "7", None),
+        ("45000", "excel_date", "0", None),
+        ("41.5", "float64", "Jane Doe", None),
+        (str(2**62 + 1), "int64", "2.5", 0),
+        ("41", "int64", "", 0),
+        ("41", "int64", "9" * 30, 0),
+    ],
+)
+def test_read_leniently_a_cell_that_does_not_fit_is_missing_and_changes_nothing_else(
+    tmp_path: Path, form: str, usual: str, wanted: str, misfit: str, missing: object
+) -> None:
+    (tmp_path / "odd").mkdir()
+    cells, kind, skipped = read_leniently(save(tmp_path, [usual] * 30, form), wanted)
+    assert (cells, skipped) == (read(LocalData(str(tmp_path / f"data.{form}")), wanted)[0], [])
+    odd = save(tmp_path / "odd", [*[usual] * 29, misfit], form)
+    with pytest.raises(ColumnUnclear):
+        read(odd, wanted)
+    found, its_kind, (note,) = read_leniently(odd, wanted)
+    assert (found, its_kind) == ([*cells[:29], missing], kind)
+    assert "count as missing" in note
+
+
+@pytest.mark.parametrize("wanted", ["float32", "int64", "date", "excel_date"])
+def test_read_leniently_a_named_type_does_not_tell_whether_any_cell_has_it(
+    tmp_path: Path, wanted: str
+) -> None:
+    columns = ([""] * 30, ["Jane"] * 30, [*["Jane"] * 29, "7"], [*["Jane"] * 29, "2020-01-01"])
+    assert len({read_leniently(save(tmp_path, one), wanted)[1] for one in columns}) == 1
+
+
+def test_read_leniently_no_single_line_makes_a_table_unreadable(tmp_path: Path) -> None:
+    lines = [b"row,value,group", *(b"%d,%d,g%d" % (n, n, n) for n in range(1, 30))]
+    odd = [b"30,1,Doe, Jane", b",1,g1", b"31,1,", b"32,1,M\xfcller"]
+    (path := tmp_path / "rows.csv").write_bytes(b"\n".join([*lines, *odd]))
+    tables = read_local_data(LocalData(str(path)), {}, "row", group_column="group", is_lenient=True)
+    assert sum(len(one["group"]) for one in tables) == 32
+    assert "line 31" in tables[0].skipped[0]
+    path.write_bytes(b"\n".join([b"a,b", *[b"1,2"] * 9, b"9,18"]))
+    assert (
+        sum(one.count for one in read_local_data(LocalData(str(path)), {}, is_lenient=True)) == 10
+    )
+
+
+def test_read_leniently_a_column_in_which_most_cells_have_two_meanings_is_still_unclear(
+    tmp_path: Path,
+) -> None:
+    with pytest.raises(ColumnUnclear, match="two meanings"):
+        read_leniently(save(tmp_path, ["01/02/2020"] * 30))
