@@ -8,12 +8,18 @@ from typing import Any
 from daemon_cluster import Daemon
 
 
-def viewer(site: Daemon) -> Callable[[str], dict[str, Any]]:
-    """Sign in as a viewer; the result gives the answer to a GET of a path."""
-    page, link = site.json("ui", "--read-only")["url"].split("/#link=")
+def signed_in(site: Daemon, *flags: str) -> tuple[urllib.request.OpenerDirector, str]:
+    """A browser that has opened the link of ``atoll ui`` with these flags, and the page's address."""
+    page, link = site.json("ui", *flags)["url"].split("/#link=")
     browser = urllib.request.build_opener(urllib.request.HTTPCookieProcessor())
     browser.addheaders = [("Origin", page)]
     browser.open(f"{page}/session", json.dumps({"link": link}).encode(), timeout=60).close()
+    return browser, page
+
+
+def viewer(site: Daemon) -> Callable[[str], dict[str, Any]]:
+    """Sign in as a viewer; the result gives the answer to a GET of a path."""
+    browser, page = signed_in(site, "--read-only")
 
     def get(path: str) -> dict[str, Any]:
         with browser.open(f"{page}{path}", timeout=60) as response:

@@ -44,16 +44,19 @@ CAPTURE_BUFFER_KIB = 64 << 10
 class Tcpdump:
     """Everything that crosses one network card, in a file."""
 
-    def __init__(self, within: Sequence[str], file: Path) -> None:
+    def __init__(
+        self, within: Sequence[str], file: Path, card: str = "eth0", only: str = ""
+    ) -> None:
+        """``only``: a filter of tcpdump."""
         self.file = file
         self._process = subprocess.Popen(
-            [*within, tool("tcpdump"), "-i", "eth0", "-n", "-s", "0", "-U", "-B",
-             str(CAPTURE_BUFFER_KIB), "-Z", "root", "-w", str(file)],
+            [*within, tool("tcpdump"), "-i", card, "-n", "-s", "0", "-U", "-B",
+             str(CAPTURE_BUFFER_KIB), "-Z", "root", "-w", str(file), *only.split()],
             stderr=subprocess.PIPE, text=True,
         )  # fmt: skip
         assert self._process.stderr is not None
         first = self._process.stderr.readline()
-        assert "listening on eth0" in first, first
+        assert f"listening on {card}" in first, first
 
     def close(self) -> None:
         """End the capture, also after a failure."""
@@ -100,13 +103,13 @@ class Wire:
         time.sleep(0.2)  # the last packets are with tcpdump
         for capture in self.captures.values():
             capture.end()
-        keys = {site.host: _gossip_key(site) for site in self.sites.values()}
+        keys = {site.host: gossip_key(site) for site in self.sites.values()}
         known = secrets(*map(self.secrets, self.sites), *self.folder.glob("keys/*.secrets"))
         for name, capture in self.captures.items():
             self.clear[name] = read_capture(capture.file, known, keys)
 
 
-def _gossip_key(site: Daemon) -> GossipKey:
+def gossip_key(site: Daemon) -> GossipKey:
     keys = keystore.load(site.state_dir / "identity")
     return GossipKey(keys.site, keys.gossip_private)
 

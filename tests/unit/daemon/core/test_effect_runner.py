@@ -30,6 +30,7 @@ from agent.site.site_events_and_effects import (
     SiteEvent,
 )
 from agent.training.budget.plan import plan_for
+from agent.training.egress_policy import withhold
 from agent.training.trainer_messages import AttemptFailed, UpdatesRejected
 from agent.wire.catalog_documents import Privacy
 from agent.wire.membership_records import Endpoint
@@ -285,12 +286,14 @@ async def test_a_job_with_epsilon_gets_no_verdict_on_its_export(rig: Rig) -> Non
     assert await rig.settled() == [JobEventReceived(JOB.id, job.Checked(MISSING, ""))]
 
 
-async def test_the_log_has_no_message_of_a_private_jobs_error(
+async def test_only_the_event_for_the_operator_has_the_withheld_text_of_an_error(
     rig: Rig, caplog: pytest.LogCaptureFixture
 ) -> None:
-    private = replace(JOB, dataset="d", privacy=Privacy(secure_sum=True))
     rig.trainers.error = AttemptFailed("KeyError: Anna", summary="KeyError at main.py:3")
-    rig.effect_runner.perform(job.Train(private, 1, await rig.blobs.put_bytes(b"base"), None))
+    withhold(rig.trainers.error)
+    rig.effect_runner.perform(
+        job.Train(replace(JOB, dataset="d"), 1, await rig.blobs.put_bytes(b"base"), None)
+    )
     (ended,) = await rig.settled()
     assert "Anna" in ended.event.reason
     assert "main.py:3" in caplog.text

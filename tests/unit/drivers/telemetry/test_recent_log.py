@@ -39,6 +39,17 @@ def test_records_of_several_processes_are_read_in_order(path):
     assert texts(path, bytes_max=150) == ["two"]
 
 
+def test_errors_of_jobs_that_an_earlier_release_has_logged_are_read_without_their_text(path):
+    end = keep_recent(path, "control")
+    for name in ("atoll.site", "atoll.jobs"):
+        logging.getLogger(name).warning("job ill-1: Initialise failed: it has %s", name)
+    end()
+    assert [one.partition("failed: ")[2] for one in texts(path)] == [
+        "[hidden]",
+        "it has atoll.jobs",
+    ]
+
+
 def test_exceptions_are_kept_with_their_traceback(path):
     end = keep_recent(path, "control")
     try:

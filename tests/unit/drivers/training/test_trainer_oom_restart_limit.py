@@ -7,7 +7,7 @@ from agent.drivers.training.trainer_oom_restart_limit import (
 )
 from agent.training.trainer_messages import OutOfMemory
 
-KILLED = OutOfMemory("the trainer was killed by SIGKILL")
+KILLED = OutOfMemory("MemoryError: Anna", summary="the trainer was killed by SIGKILL")
 
 
 def test_a_job_that_loses_one_trainer_after_the_other_is_left_alone_and_reported() -> None:
