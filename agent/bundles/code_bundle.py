@@ -40,6 +40,10 @@ NEEDS_ROUNDS: Final = (
 """The same for a bundle with ``controls_rounds``."""
 NEEDS_BASE_FOLDER: Final = "a version of Atoll that knows a folder as base"
 """The same for ``has_base_folder``."""
+NEEDS_PREDICT: Final = "a version of Atoll that knows the function predict"
+"""The same for ``has_predict``."""
+HASH_SEED: Final = "1"
+"""``PYTHONHASHSEED`` wherever a job's code runs, so that ``hash`` of a text and the order of a set are the same at all sites."""
 PROCESSES_MAX: Final = 16
 """The most GPUs that a machine usually has."""
 
@@ -77,7 +81,7 @@ class CodeBundle:
     """What the job's author signs and a site approves."""
 
     main: Text
-    """Path of the file with ``Model``, ``load``, ``train``, ``evaluate`` and ``example``."""
+    """Path of the file with ``Model``, ``load``, ``train``, ``evaluate``, ``predict`` and ``example``."""
     files: Annotated[tuple[SourceFile, ...], AtMost(FILES_MAX)]
     """Sorted by path."""
     needs: Annotated[tuple[Text, ...], AtMost(64)] = omitted(())
@@ -101,6 +105,8 @@ class CodeBundle:
     """Its job has ``patience``, ``start`` or ``evaluate_only``, or its ``train`` takes ``ROUND``."""
     has_base_folder: bool = omitted(False)
     """The job's base is a model's folder, whose settings are among ``files`` (``agent.bundles.base_folder``)."""
+    has_predict: bool = omitted(False)
+    """Its ``predict`` gives the model's answers. Other code may have a function of that name for its own use."""
 
     def packed(self) -> bytes:
         """The blob's bytes."""
@@ -109,6 +115,7 @@ class CodeBundle:
             NEEDS_GROUPS: self.group_column,
             NEEDS_ROUNDS: self.controls_rounds,
             NEEDS_BASE_FOLDER: self.has_base_folder,
+            NEEDS_PREDICT: self.has_predict,
         }
         return pack(replace(self, needs=(*self.needs, *filter(used.get, used))))
 
@@ -145,7 +152,8 @@ def parse_bundle(content: bytes) -> CodeBundle:
         needs=tuple(
             one
             for one in bundle.needs
-            if one not in (NEEDS_TYPES, NEEDS_GROUPS, NEEDS_ROUNDS, NEEDS_BASE_FOLDER)
+            if one
+            not in (NEEDS_TYPES, NEEDS_GROUPS, NEEDS_ROUNDS, NEEDS_BASE_FOLDER, NEEDS_PREDICT)
         ),
     )
 

@@ -119,6 +119,8 @@ class JobSpec:
     """For time series: the column by which rows are sorted, and the last ones held out."""
     group_column: Annotated[str, IS_COLUMN] = ""
     """Rows with one value in this column, such as a patient's, are all held out, or none."""
+    predict: bool | None = None
+    """Whether the code's function ``predict`` gives the model's answers; None: if it is clear from the source."""
     best: Annotated[str, IS_METRIC] = ""
     """The metric that selects the best round; ``-mae``: the lowest."""
     proximal: float = 0.0
@@ -255,6 +257,7 @@ class JobSpec:
             processes=1,
             time_column="",
             group_column="",
+            predict=None,
         )
 
     def bundle(self, main: str, files: tuple[SourceFile, ...]) -> CodeBundle:

@@ -24,6 +24,7 @@ BUNDLED = (
     "processes",
     "time_column",
     "group_column",
+    "predict",
 )
 """Keys that travel in the code's bundle, not in the job."""
 LOWER_IS_BETTER = ("loss", "mae", "mse", "rmse")

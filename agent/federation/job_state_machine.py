@@ -100,6 +100,7 @@ from agent.federation.state.job_register import (
 from agent.federation.state.job_register_transitions import (
     ENDED,
     Contributions,
+    Findings,
     JobValue,
     encode_value,
 )
@@ -369,7 +370,15 @@ class JobMachine:
             return
         is_wanted = self.range_worker.work_done(token, done.digest, now) or (
             made is not None
-            and made.work_done(token, done.digest, done.bytes, now, done.carried, done.outliers)
+            and made.work_done(
+                token,
+                done.digest,
+                done.bytes,
+                now,
+                done.carried,
+                done.outliers,
+                Findings(answers=done.answers, rows=done.rows),
+            )
         )
         if not is_wanted:
             self._outbox.emit(*(ForgetBlob(blob) for blob in blobs))

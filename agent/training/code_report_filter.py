@@ -31,11 +31,18 @@ MISSING_VALUES: Final = "the data that load returns have missing values (NaN)"
 NOT_PAIRS: Final = "the default training takes (inputs, targets): two tensors of one length, or a Dataset of such pairs"
 OWN_LOOP: Final = "SCAFFOLD corrects the steps of the default training, and the code has its own"
 NO_METRICS: Final = "evaluate does not return a dict of at most 8 names and numbers"
+NO_ANSWERS: Final = (
+    "predict does not return a dict with a fitting value for each row; atoll job try says why"
+)
+NOT_SERVED: Final = "requests cannot be answered with this predict"
 NOT_SCORES: Final = "the outputs do not fit the targets"
 NO_PREDICTION: Final = "it is not clear which output of the model predicts the targets"
 NOT_EQUAL: Final = "the exported model gives other outputs than PyTorch"
 NOT_RUN: Final = "the exported model cannot be run"
 NO_EXAMPLE: Final = "the export needs an input of the model: define example"
+NO_EXAMPLE_HERE: Final = (
+    "the export needs an input of the model; this site has no data, and the code no example"
+)
 NO_SHAPE: Final = "lazy layers get their shape from an input of the model: define example"
 BASE_DIFFERS: Final = "the base does not fit the code's model; atoll job try says where"
 START_DIFFERS: Final = (
@@ -70,7 +77,7 @@ OF_PRIVACY: Final = frozenset(
 SUMMARIES: Final = OF_PRIVACY | frozenset(
     {COLUMN_UNCLEAR, NOTHING_SHARED, NO_METRICS, NO_MODEL, NEEDS_DATA, CANNOT_TRAVEL, DIVERGED, NO_LOSS, MISSING_VALUES, NOT_PAIRS, OWN_LOOP,
      NOT_SCORES, NO_PREDICTION, NOT_EQUAL, NOT_RUN, NO_EXAMPLE, NO_SHAPE, BASE_DIFFERS, START_DIFFERS, NOT_EXPORTED, EXCEEDED,
-     NOT_MERGED, NOT_PUBLISHED}
+     NOT_MERGED, NOT_PUBLISHED, NO_ANSWERS, NOT_SERVED, NO_EXAMPLE_HERE}
 )  # fmt: skip
 """Texts about a job's own code that other sites may see."""
 
@@ -78,7 +85,7 @@ SUMMARIES: Final = OF_PRIVACY | frozenset(
 def is_of_code(error: AttemptFailed) -> bool:
     """Whether only the author can correct the error, so that another attempt ends the same way."""
     if error.fault is None:
-        return error.summary in SUMMARIES - {COLUMN_UNCLEAR, NEEDS_DATA, EXCEEDED}
+        return error.summary in SUMMARIES - {COLUMN_UNCLEAR, NEEDS_DATA, EXCEEDED, NO_EXAMPLE_HERE}
     kind = getattr(builtins, error.fault.kind, None)
     return not (isinstance(kind, type) and issubclass(kind, OSError))  # such as a full disk
 

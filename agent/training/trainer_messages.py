@@ -8,6 +8,7 @@ needs no paths; a trainer writes its results under the given name in its job's f
 from dataclasses import dataclass, field
 from typing import Annotated, Literal
 
+from agent.bundles.answer_checks import AnswerForm, CheckedRows
 from agent.bundles.code_bundle import PROCESSES_MAX
 from agent.bundles.code_failure_location import CodeFault
 from agent.bundles.column_kinds import GpuState
@@ -142,6 +143,8 @@ class InitialiseRequest:
     """Write initial parameters, from the job's seed or else from the safetensors file in the descriptor; answered by ``Written``."""
 
     file: FileName
+    needs_example: bool = False
+    """Fail unless the code has ``example``: this site is to export the model in the end, and has no data to take an input from."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,11 +195,23 @@ class ExportRequest:
     """Instead, write a tar file of the folder that transformers loads the model from."""
     columns: Columns = ()
     """Those that the job's sites have reported; they name the model's inputs if this site has other data, or none."""
+    fallback: AnswerForm = ""
+    """One of ``FALLBACKS``."""
+
+
+@dataclass(frozen=True, slots=True)
+class ServeRequest:
+    """Instead of ``LoadRequest``: write what requests to the exported model in the descriptor get; answered by ``Written``."""
+
+    file: FileName
 
 
 @dataclass(frozen=True, slots=True)
 class CheckRequest:
-    """Evaluate an export on the hold-out; answered by ``CheckReply``. Descriptors: the parameters, the ONNX file."""
+    """Evaluate an export on the hold-out; answered by ``CheckReply``. Descriptors: the parameters, the ONNX file.
+
+    With a third, the file of a ``ServeRequest``, its answers are checked too; without data, only they are.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -270,6 +285,7 @@ class Written:
     error_max: Annotated[float, Range(0.0, 1e9)] = 0.0
     mixes_rows: bool = False
     """The exported model's answer for a row depends on the others in its batch."""
+    answers: AnswerForm = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -302,6 +318,9 @@ class CheckReply:
     """If it does not: the first metric that differs, as the job has found it; empty if only outputs were compared."""
     of_file: Metrics = ()
     """The same metric of the file; empty if it has no value."""
+    fallback: AnswerForm = ""
+    """If only its names are wrong: what an export must be limited to."""
+    rows: CheckedRows = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -463,6 +482,7 @@ TO_TRAINER = Tagged(
         7: CheckRequest,
         10: UseRequest,
         11: LoadCheckRequest,
+        12: ServeRequest,
         20: ShardRequest,
     }
 )

@@ -378,6 +378,10 @@ class NoticeReply:
     """Of the file in ``model``: ``agrees``, or else ``differs`` or ``failed`` with a ``reason``."""
     key: SumKey | None = omitted(None)
     """In a job with secure sums: replaces ``metrics`` and ``counts``, which leave only in a sum."""
+    fallback: Annotated[str, AtMost(16)] = omitted("")
+    """With ``differs``: only the file's names are wrong, and an export that is limited to this would agree (``agent.bundles.answer_checks``)."""
+    rows: Annotated[str, AtMost(16)] = omitted("")
+    """On which the file's answers were checked. Older versions compare only its outputs."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""Predicts how far diabetes has progressed a year later. Training and metrics are the defaults for floats."""
+"""Predicts how far diabetes has progressed a year later. Training is the default one for floats."""
 
 import torch
 from torch import nn
@@ -16,6 +16,15 @@ def model():
     )
 
 
+def features(table):
+    return torch.stack([table[name] for name in INPUTS], 1)
+
+
 def load(table):
     """The target is divided by 100, so that the first gradient steps are not too large."""
-    return torch.stack([table[name] for name in INPUTS], 1), table["progression"] / 100
+    return features(table), table["progression"] / 100
+
+
+def predict(model, inputs):
+    """The metrics and the answers have the unit of the data."""
+    return {"progression": model(features(inputs)) * 100}

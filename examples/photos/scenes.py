@@ -1,4 +1,4 @@
-"""Trains a new last layer on a ResNet-18 that was pretrained on ImageNet. Training and metrics are the defaults.
+"""Trains a new last layer on a ResNet-18 that was pretrained on ImageNet. Training is the default one.
 
 The layers have the names of timm's and torchvision's. With ``needs = ["timm"]`` in the job file, ``backbone`` can be
 ``timm.create_model("resnet18", num_classes=0)``, and the transform one of theirs.
@@ -58,5 +58,9 @@ def augmented(photo):
 
 
 def load(table):
-    """The published model treats an application's photo like a held-out one."""
     return table.dataset(augmented if table.is_training else plain)
+
+
+def predict(model, inputs):
+    """What the job evaluates, and what an application gets for its photo."""
+    return {"label": model(torch.stack([*inputs.dataset(plain)])).softmax(1)}

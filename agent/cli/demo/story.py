@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import agent
+from agent.bundles.answer_checks import HELD_OUT
 from agent.cli.demo import mnist_partitioning
 from agent.cli.demo.cluster import Cluster, DemoFailed, DemoSite, memory_bytes, until
 from agent.cli.demo.round_history_checks import check_history, check_masked, compare, counted_names
@@ -28,6 +29,8 @@ DIGITS_MAX = 5000
 EPOCHS_DIGITS = 20
 """One epoch over a site's share of the small digits is ten steps, too few to learn from; over MNIST, hundreds."""
 TEST_IMAGES = 2000
+PICTURES, PICTURES_RIGHT_MIN = 20, 13
+"""Files that are sent one by one; the model is right for about nine of ten."""
 CODE = Path(agent.__file__).parent / "workers" / "training" / "recipes" / "mnist_2nn.py"
 """The job's code. A shipped recipe has the same form as an author's file."""
 
@@ -238,7 +241,7 @@ class Story:
         specification, code = cluster.folder / "digits.toml", cluster.folder / "digits.py"
         if landlock_abi():
             code.write_bytes(CODE.read_bytes())
-            trained = f'code = "{code.name}"'
+            trained = f'code = "{code.name}"\nclasses = {{ label = {[*"0123456789"]} }}'
             screen.say(
                 f"{code.name} is plain PyTorch; each site runs it confined to its own images"
             )
@@ -397,6 +400,30 @@ class Story:
         self._prove(
             f"{len(survivors)} sites serve digits {self._digest[:12]} from their own worker"
         )
+        if job["code"]:
+            self._ask_with_pictures(job, survivors[0], survivors[-1])
+
+    def _ask_with_pictures(self, job: Json, runner: DemoSite, asker: DemoSite) -> None:
+        """Let one site run the job's ``predict``, and send files to another."""
+        from agent.cli.demo.picture_client import ask  # noqa: PLC0415 - Pillow
+
+        if job["final"]["answers_checked_on"] != HELD_OUT:
+            raise DemoFailed("no site has checked the model's answers before it was published")
+        self.screen.command(f"atoll code approve {job['code'][:12]}       (at {runner.name})")
+        runner.atoll("code", "approve", job["code"])
+        self.screen.command(
+            f"curl http://{asker.http}/v2/models/digits/ask --data-binary @digit.png"
+        )
+        asking = partial(ask, asker.http, "digits", self._images)
+        until(f"{runner.name} runs the job's predict", 90, lambda: asking(0))
+        labels = self._images.labels[:PICTURES]
+        right = sum((asking(at) or {}).get("class") == str(one) for at, one in enumerate(labels))
+        if right < PICTURES_RIGHT_MIN:
+            raise DemoFailed(f"predict names only {right} of {PICTURES} pictures correctly")
+        self._prove(
+            f"predict names {right} of {PICTURES} PNG files correctly; before it was published,"
+            f" {job['final']['answers_checked_by']} sites compared its answers with the evaluation, for all their held-out images"
+        )
 
     def _score(self, triton_client: Any, site: DemoSite) -> tuple[object, ...]:
         one = mnist_partitioning.Images(self._test.side, self._test.image(0), self._test.labels[:1])
@@ -550,5 +577,6 @@ def _alive(site: DemoSite) -> set[str]:
 def _digest(site: DemoSite) -> str:
     """The digest of the ``digits`` model that is ready at the site; empty if none is."""
     models = site.admin.get("/1/status")["models"]
-    ready = [m["digest"] for m in models if m["name"] == "digits" and m["state"] == "ready"]
+    versions = (m for m in models if m["name"] == "digits" and not m["version"].endswith("-load"))
+    ready = [m["digest"] for m in versions if m["state"] == "ready"]
     return str(ready[0]) if ready else ""

@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from agent.bundles.code_bundle import CHECKPOINT, ROUND, CodeBundle, SourceFile, parse_bundle, words
+from agent.cli.bundles.predict_detection import has_predict
 from agent.cli.bundles.source_files import (
     Advice,
     compile_sources,
@@ -44,24 +45,32 @@ def make_bundle(spec: JobSpec, job_file: Path) -> CodeBundle:
     path = job_file.parent / spec.code
     files = read_sources(path, ADVICE, besides=job_file)
     bundle = spec.bundle(main_file(path, files, ("main.py",), "Model, train and evaluate"), files)
-    packed = pack_sources(path, bundle)
+    pack_sources(path, bundle)  # refuses a bundle that is too large to be looked at
+    compile_sources(bundle.files, "submit the job again")
+    main = next(one for one in bundle.files if one.path == bundle.main)
+    bundle = replace(bundle, has_predict=has_predict(main, bundle.files, spec.predict))
     _check(spec, bundle)
-    if _check_train(spec, next(one for one in bundle.files if one.path == bundle.main)):
-        packed = pack_sources(path, replace(bundle, controls_rounds=True))
-    return parse_bundle(packed)  # as each site will
+    if _check_train(spec, main):
+        bundle = replace(bundle, controls_rounds=True)
+    return parse_bundle(pack_sources(path, bundle))  # as each site will
 
 
 def _check(spec: JobSpec, bundle: CodeBundle) -> None:
     """Report mistakes in the source that would only show at the sites."""
-    compile_sources(bundle.files, "submit the job again")
     known = words(bundle)
     if "Model" not in known and "model" not in known:
         raise UsageError(
             f"{bundle.main} has no Model",
             mend="define a class Model, or a function model() that returns a torch.nn.Module",
         )
+    if bundle.has_predict and spec.publish_as:
+        raise UsageError(
+            "publish_as does not go with predict",
+            why="such a model only tokenizes, and runs no code of the job",
+            mend="leave out one of them",
+        )
     best = spec.best.removeprefix("-")
-    has_built_in = "evaluate" not in known or "targets" in known
+    has_built_in = bundle.has_predict or "evaluate" not in known or "targets" in known
     computed = built_in_metrics.NAMES if has_built_in else DEFAULT_METRICS
     if best and best not in computed and best not in known:
         raise UsageError(

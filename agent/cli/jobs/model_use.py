@@ -3,9 +3,16 @@
 import mmap
 from pathlib import Path
 
+from agent.bundles.answer_checks import HELD_OUT, OUTPUTS, TENSORS
 from agent.bundles.column_kinds import listed_columns
 from agent.serving.named.model_names import NOTE, ModelNames, read_names
 from agent.serving.onnx.metadata_props import read_notes
+
+UNNAMED = {
+    OUTPUTS: "RAW OUTPUTS: the answers have no names, because it could not be confirmed what the model's outputs mean",
+    TENSORS: "RAW INPUTS AND OUTPUTS: applications must prepare the model's inputs as the job's code does, and get no names",
+}
+REMEDY = "define predict(model, inputs) to say what an answer is (docs/trained-models.md)"
 
 
 def names_in(model: Path) -> ModelNames | None:
@@ -19,7 +26,11 @@ def model_use(names: ModelNames) -> str:
     if not names.columns:
         return f"applications can send it only tensors: {names.tensors_only}"
     answer = "its outputs as they are"
-    if (prediction := names.prediction) is not None:
+    if names.entries:
+        answer = (
+            f"{listed_columns([*dict.fromkeys(one.path[0] for one in names.entries)])} from predict"
+        )
+    elif (prediction := names.prediction) is not None:
         values = listed_columns([one.column for one in prediction.values])
         answer = (
             f"the probabilities of {len(prediction.classes)} classes"
@@ -30,5 +41,25 @@ def model_use(names: ModelNames) -> str:
         f"applications send {listed_columns([one.name for one in names.columns])}, and get {answer}"
     )
     if names.code:
-        text += "; for that, a site that serves the model must approve the code, because load runs there"
+        function = "predict" if names.entries else "load"
+        text += f"; for that, a site that serves the model must approve the code, because {function} runs there"
     return text
+
+
+def about_answers(answers: str | None, rows: str | None, sites: int) -> list[str]:
+    """Say whether a model's answers have names, and where they were checked; arguments as in ``Findings``."""
+    lines = [f"{UNNAMED[answers]}; {REMEDY}"] if answers in UNNAMED else []
+    if answers and answers != TENSORS:
+        if rows == HELD_OUT:
+            lines.append(
+                f"requests get the answers that were evaluated, for all held-out rows of {sites} site{'s' * (sites != 1)}"
+            )
+        elif rows:
+            lines.append(
+                "requests get the answers that were evaluated, for generated rows; no held-out row was checked"
+            )
+        else:
+            lines.append(
+                "ANSWERS NOT CHECKED: no site has compared what requests get with what was evaluated"
+            )
+    return lines

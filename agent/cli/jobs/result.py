@@ -15,13 +15,13 @@ from typing import Any
 from agent.cli.jobs.experiment_tracking import log_to_mlflow, steps_of
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
 from agent.cli.jobs.metrics_formatting import MEAN, means_in, metrics_of, names_in, note_on, number
-from agent.cli.jobs.svg_line_chart import Chart, svg
 from agent.cli.jobs.tensorboard_events import event_file
 from agent.cli.shared.catalog_document_submission import find_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.csv_tables import csv_text
 from agent.cli.shared.output import clean, print_json, size
+from agent.cli.shared.svg_line_chart import Chart, svg
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.wire.catalog_documents import Job
 

@@ -18,6 +18,7 @@ from agent.cli.jobs.metrics_formatting import (
     site_rows,
     time_left,
 )
+from agent.cli.jobs.model_use import about_answers
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json, print_table
@@ -226,6 +227,11 @@ def _outcome(answer: dict[str, Any]) -> list[str]:
         which = f" (round {best['round']})" if best else ""
         lines.append(f"published as {clean(answer['published'])}{which}")
         lines.append(_export_check(answer, final.get("checked_by", 0)))
+        lines += about_answers(
+            final.get("answers"),
+            final.get("answers_checked_on"),
+            final.get("answers_checked_by", 0),
+        )
     return lines
 
 

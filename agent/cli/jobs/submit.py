@@ -9,7 +9,8 @@ from io import BytesIO
 from pathlib import Path
 
 from agent.cli.bundles.wheel_locking import locked_wheels, wheels_folder
-from agent.cli.jobs.base_model_checks import check_base, prepared_base
+from agent.cli.jobs.base_model_checks import prepared_base
+from agent.cli.jobs.checks_without_data import check_without_data
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.noise_cost import WHOLE_SITES
 from agent.cli.jobs.start_parameters import uploaded_start
@@ -45,7 +46,11 @@ def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
     code = with_statistics_of_sites(code, spec, Path(args.file), args)
     code, base = temporary.enter_context(prepared_base(spec, Path(args.file), code))
     has_kind = "publish_as" in raw
-    if code and base and (kind := check_base(spec, code, base, has_kind=has_kind)):
+    if (
+        code
+        and (base or spec.publish)
+        and (kind := check_without_data(spec, code, base, has_kind=has_kind))
+    ):
         raw = {**raw, "publish_as": kind}
     signer = load_signer(args)
     client = admin_client(args)

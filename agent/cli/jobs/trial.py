@@ -15,11 +15,12 @@ from agent.bundles.code_bundle import CodeBundle
 from agent.bundles.column_kinds import caveat_warnings
 from agent.bundles.missing_packages import lacking
 from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels, wheels_folder
-from agent.cli.jobs.base_model_checks import LOGS, prepared_base
+from agent.cli.jobs.base_model_checks import prepared_base
+from agent.cli.jobs.checks_without_data import LOGS
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
 from agent.cli.jobs.metrics_formatting import note_on, number
-from agent.cli.jobs.model_use import model_use, names_in
+from agent.cli.jobs.model_use import about_answers, model_use, names_in
 from agent.cli.jobs.noise_cost import WHOLE_SITES, NoiseCost
 from agent.cli.jobs.portability import (
     column_problems,
@@ -59,6 +60,10 @@ MIXES_ROWS = (
     "the model's answer for a row depends on the other rows of its batch, so single requests may get worse answers than"
     " reported. Look for a mean over dimension 0 in forward, BatchNorm with track_running_stats=False, and an RNN or"
     " transformer layer without batch_first=True."
+)
+REFUTED = (
+    "requests would not get the answers that evaluate has, so the model is published without their names. Move what load and"
+    " evaluate do around the model into predict(model, inputs) (docs/trained-models.md)."
 )
 LOAD_UNCHECKED = (
     "could not find out whether load computes across rows; make sure that it converts each row by itself"
@@ -245,6 +250,11 @@ async def _export(trial: JobTrial, results: _Results, *, publish: str, as_json: 
         )
         if (names := names_in(trial.files["model.onnx"])) is not None:
             print(model_use(names))
+    if trial.is_refuted:
+        results.warnings.append(REFUTED)
+    if not as_json:
+        for line in about_answers(made.answers, made.rows, trial.answered_by):
+            print(line)
 
 
 async def _export_folder(trial: JobTrial) -> None:

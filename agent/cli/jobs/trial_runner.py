@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TypeVar
 
+from agent.bundles.answer_checks import HELD_OUT
 from agent.bundles.code_bundle import PROCESSES_MAX, CodeBundle
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED
 from agent.drivers.training.aggregation_process import Aggregated, WeightedUpdate
@@ -94,6 +95,10 @@ class JobTrial:
         self.has_trees = job.trees is not None
         self.kind = job.publish_as
         """What the job would publish, as ``Job.publish_as``; known after ``samples``."""
+        self.is_refuted = False
+        """The sites have taken names from the exported model."""
+        self.answered_by = 0
+        """Sites that have confirmed its answers for their held-out rows."""
         self.update_bytes = 0
         """Size of a site's update in the last round."""
         self.files: dict[str, Path] = {}
@@ -210,8 +215,10 @@ class JobTrial:
         self._is_personal = any(one.is_personal for one in found)
         return metrics
 
-    async def export(self) -> Exported:
+    async def export(self, fallback: str = "") -> Exported:
         """Export the job's result as an ONNX model, into ``files`` if it reaches the metrics at every site.
+
+        ``fallback``: as in ``ExportRequest``.
 
         Raises:
             SiteFailed: PyTorch cannot export the model, or its outputs or metrics differ.
@@ -221,7 +228,7 @@ class JobTrial:
         report = await self.report() if self._job.privacy.epsilon else None
         columns = report.columns if report else ()
         made = await self._at(
-            0, self._trainers.export(self._jobs[0], final, data, self._code, columns)
+            0, self._trainers.export(self._jobs[0], final, data, self._code, columns, fallback)
         )
         model = made.path.rename(self._folder / "model.onnx")
         found = await self._everywhere(
@@ -229,10 +236,16 @@ class JobTrial:
                 _evaluating(job), data, final, model, self._code
             )
         )
-        for site, difference in enumerate(found):
-            if difference:
-                why = not_reached(difference, is_personal=self._is_personal)
-                raise SiteFailed(site, AttemptFailed(f"at site {site + 1}, {why}"))
+        for site, verdict in enumerate(found):
+            if verdict.limits(fallback):
+                self.is_refuted = True
+                return await self.export(verdict.fallback)
+            if verdict.difference:
+                why = not_reached(verdict.difference, is_personal=self._is_personal)
+                row = self.printed(site).strip().rpartition("\n")[2] if verdict.rows else ""
+                raise SiteFailed(site, AttemptFailed(f"at site {site + 1}, {why}", why=row))
+        self.answered_by = sum(one.rows == HELD_OUT for one in found)
+        made = replace(made, rows=HELD_OUT if self.answered_by else found[0].rows)
         if self._is_personal:
             raise SiteFailed(0, AttemptFailed(PERSONAL))
         if not self.kind:

@@ -101,6 +101,9 @@ class _Output:
     is_temporary: bool = True
     """Whether to delete the files once the blob store has them."""
     outliers: tuple[Digest, ...] = ()
+    answers: str = ""
+    rows: str = ""
+    """Both as in ``WorkDone``."""
 
 
 class EffectRunner:
@@ -390,12 +393,11 @@ class EffectRunner:
         the_job = effect.job
         parameters, code = await self._verified(effect.parameters), await self._code(the_job)
         model = await self._trainers.export(
-            the_job, parameters, self._data(the_job), code, effect.columns
+            the_job, parameters, self._data(the_job), code, effect.columns, effect.fallback
         )
         _log.info("job %s: ONNX model agrees with PyTorch within %.1e", the_job.id, model.error_max)
-        return _Output(
-            model.path
-        )  # in the trainer's folder it would count against the code's limit
+        # It is temporary: in the trainer's folder it would count against the code's limit.
+        return _Output(model.path, answers=model.answers, rows=model.rows)
 
     def _data(self, the_job: Job) -> LocalData | None:
         """The data that the job may use here. Call it after the last ``await``: the operator may take them away.
@@ -488,12 +490,16 @@ class EffectRunner:
         try:
             files = await self._verified(effect.parameters), await self._verified(effect.model)
             code = await self._code(effect.job)
-            difference = await self._trainers.check(
+            difference, fallback, rows = await self._trainers.check(
                 effect.regional or effect.job, self._required_data(effect.job), *files, code
             )
-            if difference and effect.job.privacy.secure_sum:  # it names this site's own metrics
+            if (
+                difference and effect.job.privacy.secure_sum and not rows
+            ):  # it names this site's own metrics
                 difference = "other results than the model that was evaluated"
-            event = job.Checked(effect.model, "differs" if difference else "agrees", difference)
+            event = job.Checked(
+                effect.model, "differs" if difference else "agrees", difference, fallback, rows
+            )
         except (AtollError, OSError) as error:
             _job_log.warning(
                 "job %s: the exported model was not evaluated here: %s", effect.job.id, error
@@ -536,7 +542,9 @@ class EffectRunner:
             finally:
                 if made.is_temporary:
                     await asyncio.to_thread(_unlink, made.path, made.carried)
-            event: job.JobEvent = job.WorkDone(effect.token, digest, size, carried, made.outliers)
+            event: job.JobEvent = job.WorkDone(
+                effect.token, digest, size, carried, made.outliers, made.answers, made.rows
+            )
             self._stored(digest, *(() if carried is None else (carried,)))
         except (AtollError, OSError) as error:
             rejected = error.rejected if isinstance(error, UpdatesRejected) else ()

@@ -157,6 +157,7 @@ class AdminCode:
             "classes": {one.column: list(one.names) for one in bundle.classes},
             "types": dict(bundle.types), "arguments": bundle.arguments, "share": list(bundle.share),
             "processes": bundle.processes, "time_column": bundle.time_column, "group_column": bundle.group_column,
+            "predict": bundle.has_predict,
             "wheels": [
                 {"file": one.file, "bytes": one.size, "sha256": one.sha256.hex()}
                 for one in bundle.wheels

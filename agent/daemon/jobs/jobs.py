@@ -281,7 +281,8 @@ class AdminJobs:
         began: accuracy, loss, metrics, evaluated_round (that has made them), and sites [{name, samples, metrics}] (up
         to 20). Of what the job has made: final and best (each None, or round, parameters (digest), accuracy, loss,
         metrics, chance (the accuracy of guesses), held_out (samples; also as images), is_at_chance; of final also is_personal (the
-        metrics need tensors that stay at the sites) and checked_by (sites at which the exported file reaches them)),
+        metrics need tensors that stay at the sites), checked_by (sites at which the exported file reaches them), and answers,
+        answers_checked_on and answers_checked_by (``agent.bundles.answer_checks``; the first two may be None)),
         mean_over_sites, best_unknown (why
         no round can be the best; empty if one can), and published (name:version, or None). Also trained and left_s, and of the
         job's file: patience (or None), evaluate_only, start (a job's id, ``a file``, or None), rule, bad_sites_max (or None),

@@ -91,7 +91,8 @@ def _evaluation(job: Job, one: Evaluation | None) -> Json | None:
         **{name: known.get(name) for name in ("accuracy", "loss", "chance")},
         "images": held_out, "held_out": held_out, "metrics": _metrics(job, one.all_metrics),
         "is_at_chance": one.is_at_chance, "is_personal": one.findings.is_personal,
-        "checked_by": one.findings.checked_by,
+        "checked_by": one.findings.checked_by, "answers": one.findings.answers or None,
+        "answers_checked_on": one.findings.rows or None, "answers_checked_by": one.findings.answered_by,
     }  # fmt: skip
 
 

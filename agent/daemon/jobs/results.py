@@ -202,17 +202,30 @@ class AdminJobResults:
                     return await self._stored(
                         await self._trainers.export_folder(job, path, data, code)
                     )
-                exported = await self._trainers.export(job, path, data, code)
-                model = await self._stored(exported.path)
-                data = self._data(machine.job)
-                if data and (found := await self._trainers.check(job, data, path, model, code)):
-                    raise Refused(
-                        f"a model of {machine.job.id} would not reach the job's metrics",
-                        why=not_reached(found, is_personal=False),
-                    )
+                model = await self._checked_export(machine.job, job, path, code)
             finally:
                 self._exported_job = None
                 await self._trainers.release(job.id)
+        return model
+
+    async def _checked_export(
+        self, submitted: Job, job: Job, parameters: Path, code: JobFiles | None, fallback: str = ""
+    ) -> Path:
+        """``job``: the one that was ``submitted``, with the id of its export."""
+        exported = await self._trainers.export(
+            job, parameters, self._data(submitted), code, (), fallback
+        )
+        model = await self._stored(exported.path)
+        if (data := self._data(submitted)) is None:
+            return model
+        verdict = await self._trainers.check(job, data, parameters, model, code)
+        if verdict.limits(fallback):
+            return await self._checked_export(submitted, job, parameters, code, verdict.fallback)
+        if verdict.difference:
+            raise Refused(
+                f"a model of {submitted.id} would not reach the job's metrics",
+                why=not_reached(verdict.difference, is_personal=False),
+            )
         return model
 
     async def _stored(self, exported: Path | None) -> Path:

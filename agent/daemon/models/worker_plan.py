@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from agent.bundles.code_bundle import HASH_SEED
 from agent.config.settings import RUN_THREADS_MAX, SiteSettings, UpstreamPart
 from agent.daemon.models.delayed_unloads import UNLOAD_AFTER_S
 from agent.drivers.processes.shared_memory import slot_bytes
@@ -15,7 +16,7 @@ from agent.serving.model_worker_assignment import worker_count
 from agent.serving.onnx.parallel_run_choice import quiet_runs
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.live_settings import live
-from agent.wire.model_kinds import ONNX
+from agent.wire.model_kinds import LOAD, ONNX
 from agent.wire.worker_settings import (
     CodeSettings,
     LanguageSettings,
@@ -98,6 +99,8 @@ class WorkerPlan:
         """
         kind = version.kind
         environment = {"GLIBC_TUNABLES": kind.tunables} if kind.tunables else {}
+        if kind is LOAD:
+            environment["PYTHONHASHSEED"] = HASH_SEED
         if kind.settings == "llama_server":
             if not self.llama_server.program:
                 raise NotFound(

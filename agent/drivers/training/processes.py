@@ -11,7 +11,6 @@ starts a new process.
 
 import asyncio
 import contextlib
-import math
 import os
 import shutil
 import stat
@@ -21,6 +20,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
+from agent.bundles.answer_checks import FALLBACKS, NAMES, PREDICT, TENSORS, AnswerForm, CheckedRows
 from agent.drivers.processes.files_passed_to_workers import opened
 from agent.drivers.processes.job_logs import JobLogs, append
 from agent.drivers.processes.unpacked_wheels import UnpackedWheels
@@ -46,8 +46,14 @@ from agent.foundation.valid_name_patterns import JOB_ID
 from agent.training import built_in_metrics
 from agent.training.budget.noise_shares import range_problem
 from agent.training.budget.plan import Plan, plan_for
-from agent.training.code_report_filter import ACROSS_ROWS, ROWS_UNCHECKED, START_DIFFERS
+from agent.training.code_report_filter import (
+    ACROSS_ROWS,
+    NO_EXAMPLE_HERE,
+    ROWS_UNCHECKED,
+    START_DIFFERS,
+)
 from agent.training.egress_policy import EgressPolicy, withhold
+from agent.training.export_verdict import Verdict, verdict_of
 from agent.training.safetensors_header import HEAD_BYTES_MAX, check_start
 from agent.training.trainer_messages import (
     SILENCE_S_MIN,
@@ -65,6 +71,7 @@ from agent.training.trainer_messages import (
     LocalData,
     OutOfMemory,
     Rank,
+    ServeRequest,
     TrainingTooLong,
     TrainProgress,
     TrainReply,
@@ -84,7 +91,7 @@ recipes would have it too."""
 EXPORT_S_MAX = 300.0
 """Typically 6 s on a desktop, forty times that on a busy small board."""
 FILE_BYTES_MAX = 9 << 30
-WORK = "work"
+WORK, SERVING = "work", "serving"
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +115,9 @@ class Exported:
     """Largest difference from PyTorch, as a share of the output's largest value."""
     mixes_rows: bool = False
     """As in ``Written``."""
+    answers: AnswerForm = ""
+    rows: CheckedRows = ""
+    """On which the export has checked the answers itself."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -323,31 +333,49 @@ class Trainers:
             return replace(reply, metrics=trainer.checked(reply.metrics))
 
     async def check(
-        self, job: Job, data: LocalData, parameters: Path, model: Path, code: JobFiles | None = None
-    ) -> str:
-        """Evaluate the exported ``model`` on this site's hold-out, as the job evaluates ``parameters``.
+        self,
+        job: Job,
+        data: LocalData | None,
+        parameters: Path,
+        model: Path,
+        code: JobFiles | None = None,
+    ) -> Verdict:
+        """Compare the exported ``model`` with what the job evaluates of ``parameters``, on this site's hold-out.
 
-        Returns:
-            How it differs, in words that other sites may see; empty if it agrees.
+        Without ``data``, its answers are compared on generated rows.
 
         Raises:
             AttemptFailed: it cannot be run, or the process failed.
         """
-        if job.privacy.is_enforced:  # as in ``evaluate``
-            return ""
-        async with self._warm_trainer(job, data, code) as trainer:
-            with opened(parameters) as first, opened(model) as second:
+        if data is not None and job.privacy.is_enforced:  # as in ``evaluate``
+            return Verdict()
+        given = [parameters, model]
+        if code is not None and job.publish_as != "language":
+            given.append(await self._serve(job, data, model, code))
+        holder = (
+            self._single_use_trainer(job, None, code)
+            if data is None
+            else self._warm_trainer(job, data, code)
+        )
+        async with holder as trainer:
+            with contextlib.ExitStack() as files:
+                descriptors = [files.enter_context(opened(one)) for one in given]
                 reply = await trainer.ask(
-                    CheckRequest(), [first, second], expect=CheckReply, timeout_s=EXPORT_S_MAX
+                    CheckRequest(), descriptors, expect=CheckReply, timeout_s=EXPORT_S_MAX
                 )
-        if reply.agrees:
-            return ""
-        if not reply.figure:
-            return "other outputs than the model that was evaluated"
-        name, figure = reply.figure[0]
-        if name not in built_in_metrics.NAMES:
+        if reply.figure and reply.figure[0][0] not in built_in_metrics.NAMES:
             trainer.checked(reply.figure)
-        return f"{name} {dict(reply.of_file).get(name, math.nan):.4g} instead of {figure:.4g}"
+        return verdict_of(reply)
+
+    async def _serve(self, job: Job, data: LocalData | None, model: Path, code: JobFiles) -> Path:
+        """Return the file with what requests get. Its process has a folder of its own, without what training has left."""
+        request = ServeRequest("served")
+        async with self._single_use_trainer(
+            job, data, code, is_loaded=False, folder=SERVING
+        ) as trainer:
+            with opened(model) as descriptor:
+                await trainer.ask(request, [descriptor], expect=Written, timeout_s=EXPORT_S_MAX)
+        return self._result(job, request.file, SERVING)
 
     async def report(self, job: Job) -> DataReport | None:
         """Return how the job's code has used the data so far, also if it has failed; None if its trainer has ended."""
@@ -402,6 +430,7 @@ class Trainers:
         """
         if start is not None:
             await asyncio.to_thread(_check_start, start, job)
+        needs_example = bool(code and job.publish and not job.publish_as) and data is None
         data = _for_result(job, data)
         holder = (
             self._single_use_trainer(job, data, code)
@@ -409,7 +438,7 @@ class Trainers:
             else self._warm_trainer(job, data, code)
         )
         async with holder as trainer:
-            request = InitialiseRequest("initial.safetensors")
+            request = InitialiseRequest("initial.safetensors", needs_example)
             with contextlib.ExitStack() as files:
                 given = [] if start is None else [files.enter_context(opened(start))]
                 try:
@@ -417,6 +446,8 @@ class Trainers:
                 except AttemptFailed as error:
                     if error.summary == START_DIFFERS:  # also with a recipe, no other try helps
                         error.cause = "code"
+                    if error.summary == NO_EXAMPLE_HERE:  # a site with data takes over
+                        error.cause = "site"
                     raise
         return self._result(job, request.file)
 
@@ -427,16 +458,19 @@ class Trainers:
         data: LocalData | None = None,
         code: JobFiles | None = None,
         columns: tuple[ColumnInfo, ...] = (),
+        fallback: str = "",
     ) -> Exported:
         """Export parameters as an ONNX model, checked against PyTorch, in a separate process.
 
         ``data``: own code may need a sample for the input's shape; recipes do not read it. ``code``: as for ``warm``.
-        ``columns``: as in ``ExportRequest``.
+        ``columns``, ``fallback``: as in ``ExportRequest``.
+
+        An export without data checks its answers on generated rows, because no site may be able to tell of its own.
 
         Raises:
             AttemptFailed: they belong to another model, or the outputs differ.
         """
-        request = ExportRequest("model.onnx", columns=columns)
+        request = ExportRequest("model.onnx", columns=columns, fallback=fallback)
         data = _for_result(job, data) if code else None
         async with self._single_use_trainer(job, data, code) as trainer:
             with opened(parameters) as descriptor:
@@ -447,7 +481,17 @@ class Trainers:
                 except OutOfMemory as error:
                     what = "there is too little memory to export the model to ONNX"
                     raise OutOfMemory(what, why=error.what, summary=what) from None
-        return Exported(self._result(job, request.file), reply.error_max, reply.mixes_rows)
+        answers = reply.answers if reply.answers in (PREDICT, NAMES, *FALLBACKS) else ""
+        made = Exported(self._result(job, request.file), reply.error_max, reply.mixes_rows, answers)
+        if data is not None or answers in ("", TENSORS):
+            return made
+        verdict = await self.check(job, None, parameters, made.path, code)
+        if verdict.limits(fallback):
+            made = await self.export(job, parameters, data, code, columns, verdict.fallback)
+        elif verdict.difference:
+            what = f"the exported model gives {verdict.difference}"
+            raise AttemptFailed(what, summary=what, cause="code")
+        return replace(made, rows=verdict.rows)
 
     async def export_folder(
         self, job: Job, parameters: Path, data: LocalData | None, code: JobFiles

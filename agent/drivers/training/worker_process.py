@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import BinaryIO, Protocol, Self, TypeVar
 
+from agent.bundles.code_bundle import HASH_SEED
 from agent.drivers.processes.blocking_channel import Frame, pair
 from agent.drivers.processes.hang_detection import hang_of
 from agent.drivers.processes.job_logs import shorten
@@ -352,6 +353,7 @@ def _environment(folder: Path, threads: int) -> Mapping[str, str]:
     return {
         "PYTHONPATH": str(SOURCE_ROOT),
         "PYTHONDONTWRITEBYTECODE": "1",
+        "PYTHONHASHSEED": HASH_SEED,
         "LC_ALL": "C.UTF-8",
         "HOME": str(folder),
         "TMPDIR": str(folder),

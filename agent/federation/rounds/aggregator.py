@@ -47,6 +47,7 @@ from agent.federation.rounds.evaluation import (
     Evaluator,
     SiteEvaluation,
     SiteEvaluations,
+    fallback_of,
     judged,
     of_only_round,
 )
@@ -82,9 +83,11 @@ from agent.federation.state.events import (
 from agent.federation.state.history import RoundHistory
 from agent.federation.state.job_register import Committed, Outcome, Register
 from agent.federation.state.job_register_transitions import (
+    NO_FINDINGS,
     Above,
     Change,
     Contributions,
+    Findings,
     JobValue,
     LeftOut,
     Metrics,
@@ -210,6 +213,8 @@ class Aggregator:
         self._chosen_at = NEVER
         self._exported: tuple[Digest, int] | None = None
         self._not_exported_because = ""
+        self._fallback, self._of_export = "", NO_FINDINGS
+        """What the sites have limited the export to, and what it says of itself."""
         # What is to be committed.
         self._change: Change | None = None
         self._keepers: int | None = None
@@ -239,6 +244,7 @@ class Aggregator:
         self._value, self.gave_up_because = value, ""
         self.close()
         self._result, self._exported, self._not_exported_because = None, None, ""
+        self._fallback = ""
         self._is_alone = False
         self._waiting_for, self._token, self._work = "", -1, None
         self._failures = self._resignations = 0
@@ -339,8 +345,16 @@ class Aggregator:
                 check.begin(tuple(evaluation.replies), notice, now)
                 self._waiting_for = check.waiting_for
             return
+        if self._result is not None and (
+            fallback := fallback_of(check.replies.values(), self._fallback)
+        ):
+            self._fallback, self._exported = fallback, None
+            check.stop()
+            self._export(self._result, now)
+            return
         (metrics, findings), reason = evaluation.combined(), self._not_exported_because
         if digest is not None:
+            findings = replace(findings, answers=self._of_export.answers, rows=self._of_export.rows)
             findings, why = judged(check.replies.values(), findings)
             if why:
                 digest, size, reason = None, 0, f"no model was published: {why}"
@@ -722,7 +736,7 @@ class Aggregator:
                 case "export":
                     assert self._result is not None, "chosen by ``_export``"
                     self.phase, columns = "exporting", self._cohort.columns(value.round)
-                    effect = Export(token, self._job, self._result, columns)
+                    effect = Export(token, self._job, self._result, columns, self._fallback)
         self._outbox.emit(effect, Progressed())
 
     def _ranges_ended(self, ended: RangesEnded, now: float) -> None:
@@ -744,7 +758,7 @@ class Aggregator:
 
     def work_done(
         self, token: int, digest: Digest, size: int, now: float, carried: Digest | None = None,
-        outliers: tuple[Digest, ...] = (),
+        outliers: tuple[Digest, ...] = (), of_export: Findings = NO_FINDINGS,
     ) -> bool:  # fmt: skip
         """Replicate a result, then commit it; return False if it is not wanted."""
         if token != self._token:
@@ -757,7 +771,7 @@ class Aggregator:
         if self.phase == "initialising":
             self._secure((digest,), initialise(digest, self.epoch, operation), now)
         elif self.phase == "exporting":
-            self._exported = digest, size
+            self._exported, self._of_export = (digest, size), of_export
             self._finish(now)
         elif self.phase == "averaging":
             self._counted = tuple(

@@ -5,7 +5,8 @@ last round, so the aggregator names them in a ``Notice``. A site answers at once
 done. Sites of older versions ignore the field.
 
 Before a model is published, the same sites are asked again, now about the exported file. Each evaluates it and says
-whether it reaches that site's metrics.
+whether it reaches that site's metrics, and whether requests get the answers that were evaluated. If only the names of a model
+without ``predict`` are wrong, it is exported again without them.
 """
 
 from collections.abc import Callable, Collection
@@ -13,6 +14,7 @@ from dataclasses import dataclass, replace
 from heapq import heappop, heappush
 from typing import Annotated
 
+from agent.bundles.answer_checks import FALLBACKS, GENERATED, HELD_OUT
 from agent.federation.rounds.sum_contribution import SumContribution
 from agent.federation.rounds.sum_outcome import SumOutcome
 from agent.federation.state.effect_queue import JobEnv
@@ -36,6 +38,7 @@ from agent.federation.state.metric_averaging import (
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.built_in_metrics import CountsPool, metrics_from
+from agent.training.export_verdict import OTHER_ANSWERS
 from agent.training.secure_sums.agreement import OwnVector, is_signed_key
 from agent.wire.catalog_documents import Job
 from agent.wire.membership_records import Site
@@ -58,13 +61,14 @@ SENT_MAX = 16
 """As ``agent.wire.mesh_calls.Metrics``."""
 DIFFERENCE_CHARS_MAX = 100
 """So that the remedy fits into the register's reason."""
-MODELS_MAX = 8
-"""Files that a site evaluates for one job: one for each aggregator. Nobody has approved what they compute."""
+MODELS_MAX = 12
+"""Files that a site evaluates for one job: up to three for each aggregator. Nobody has approved what they compute."""
 PERSONAL = (
     "the sites evaluated with tensors that share leaves out, such as personal layers or BatchNorm statistics;"
     " add them to share, or freeze their layers with requires_grad_(False)"
 )
 NOT_PERSONAL = "look for what the model takes from a site's data without sharing it, and for what evaluate changes in it"
+NOT_PREDICTED = "predict must answer each row by itself, without random numbers or anything that load or train has left; atoll job logs names the row"
 _UNDER_WAY = NoticeReply(participates=True, is_evaluating=True)
 
 
@@ -164,8 +168,11 @@ class Evaluator:
         if isinstance(event, Checked):
             if self._asked is not None and self._asked[1] == event.model:
                 is_secret = self._sums is not None and event.verdict == "differs"
+                is_secret &= not event.reason.startswith(OTHER_ANSWERS)
                 reason = "other metrics" if is_secret else event.reason[:400]
-                self._reply = NoticeReply(True, reason, verdict=event.verdict)
+                self._reply = NoticeReply(
+                    True, reason, verdict=event.verdict, fallback=event.fallback, rows=event.rows
+                )
         elif self._sums is not None:
             if event.key:
                 self._sums.keep(OwnVector(self._sums.open_round, event.parameters, event.key, 1))
@@ -321,6 +328,15 @@ class EvaluationRequests:
             self._pauses_s[site] = min(2 * self._pauses_s[site], PAUSE_MAX_S)
 
 
+def fallback_of(replies: Collection[NoticeReply], before: str) -> str:
+    """Return what the next export must be limited to; empty if the sites ask for no less than ``before``, or refute the file itself."""
+    wanted = {one.fallback for one in replies if one.verdict == "differs"}
+    if not wanted or not wanted <= {*FALLBACKS[1:]}:
+        return ""
+    least = max(wanted, key=FALLBACKS.index)
+    return least if FALLBACKS.index(least) > FALLBACKS.index(before) else ""
+
+
 def judged(replies: Collection[NoticeReply], findings: Findings) -> tuple[Findings, str]:
     """Return ``findings`` with the sites' verdicts on the exported file, and why it is not published; empty if it is.
 
@@ -328,7 +344,15 @@ def judged(replies: Collection[NoticeReply], findings: Findings) -> tuple[Findin
     """
     agreed = sum(one.verdict == "agrees" for one in replies)
     differences = [one.reason for one in replies if one.verdict == "differs"]
-    findings = replace(findings, checked_by=agreed, refuted_by=len(differences))
+    checked = [one.rows for one in replies if one.verdict == "agrees"]
+    rows = next((one for one in (HELD_OUT, GENERATED) if one in checked), findings.rows)
+    findings = replace(
+        findings,
+        checked_by=agreed,
+        refuted_by=len(differences),
+        rows=rows,
+        answered_by=checked.count(rows) if rows else 0,
+    )
     if differences:
         where = f"at {len(differences)} of {len(differences) + agreed} sites"
         return findings, f"{where}, {not_reached(differences[0], is_personal=findings.is_personal)}"
@@ -343,5 +367,7 @@ def judged(replies: Collection[NoticeReply], findings: Findings) -> tuple[Findin
 
 def not_reached(difference: str, *, is_personal: bool) -> str:
     """Explain that the exported model is not the one that was evaluated, and what to do."""
-    what = f"the exported model gives {difference[:DIFFERENCE_CHARS_MAX]} on the held-out data"
-    return f"{what}; {PERSONAL if is_personal else NOT_PERSONAL}"
+    what = f"the exported model gives {difference[:DIFFERENCE_CHARS_MAX]}"
+    if difference.startswith(OTHER_ANSWERS):
+        return f"{what}; {PERSONAL if is_personal else NOT_PREDICTED}"
+    return f"{what} on the held-out data; {PERSONAL if is_personal else NOT_PERSONAL}"

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 from typing import Literal
 
+from agent.bundles.answer_checks import AnswerForm, CheckedRows
 from agent.bundles.error_summary import Cause
 from agent.federation.state.job_register_transitions import Evaluation, JobValue
 from agent.foundation.database_write_requests import Write
@@ -133,6 +134,9 @@ class Checked:
     verdict: Verdict
     reason: str = ""
     """How it differs, or why it has failed; other sites may see it."""
+    fallback: AnswerForm = ""
+    rows: CheckedRows = ""
+    """Both as in ``NoticeReply``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,6 +153,10 @@ class WorkDone:
     """State of the job's outer optimizer for the next round (a blob)."""
     outliers: tuple[Digest, ...] = ()
     """The updates that a robust rule found far from most others."""
+    answers: AnswerForm = ""
+    """Of an export."""
+    rows: CheckedRows = ""
+    """On which an export has checked them itself."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -467,6 +475,8 @@ class Export:
     parameters: Digest
     columns: tuple[ColumnInfo, ...] = ()
     """Those that the sites have trained on, which this site need not have; empty: not known."""
+    fallback: AnswerForm = ""
+    """What the model is limited to, because sites have refuted the names of an earlier export."""
 
 
 @dataclass(frozen=True, slots=True)

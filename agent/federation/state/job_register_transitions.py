@@ -14,6 +14,7 @@ from itertools import accumulate
 from math import inf, sqrt
 from typing import Annotated, Final, Literal
 
+from agent.bundles.answer_checks import AnswerForm, CheckedRows
 from agent.distribution.manifest import build, digest_of, encode
 from agent.election.committee_reconfiguration import CommitteeRoster, Members, released, replaced
 from agent.election.proposer import Refusal
@@ -86,6 +87,12 @@ class Findings:
     """Sites at which the exported file has reached them."""
     refuted_by: Counter = 0
     """Sites at which it has not."""
+    answers: AnswerForm = omitted("")
+    """What the published model takes and gives."""
+    rows: CheckedRows = omitted("")
+    """On which its answers were those of the evaluation."""
+    answered_by: Counter = omitted(0)
+    """Sites at which they were, on such rows."""
 
 
 NO_FINDINGS: Final = Findings()

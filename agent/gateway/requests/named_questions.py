@@ -1,18 +1,19 @@
-"""Makes the tensors for a request with rows, a text or an image, if need be with the code of the model's job."""
+"""Answers a request with rows, a text or an image, if need be with the code of the model's job."""
 
 from dataclasses import replace
 
 from agent.foundation.errors import Busy
-from agent.gateway.core.inference_dataclasses import InferenceRequest
+from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import OK, error_message, error_of
+from agent.serving.form_data import FormField
 from agent.serving.named.model_names import load_version
-from agent.serving.named.questions import Question
+from agent.serving.named.questions import Message, Question
 from agent.serving.plain_input_conversion import form_request
-from agent.serving.plain_output_conversion import plain_response
+from agent.serving.plain_output_conversion import Converted, plain_response
 
 DIGEST_CHARS_SHOWN = 12
 
@@ -25,24 +26,47 @@ class NamedQuestions:
     ) -> None:
         self._state, self._inference, self._metadata = state, inference, server_metadata
 
-    async def request(self, question: Question, asked: InferenceRequest) -> tuple[bytes, int]:
-        """Return the protocol's request for the model, and the length of its JSON part.
+    async def answer(
+        self, question: Question, asked: InferenceRequest
+    ) -> tuple[InferenceResponse, Converted | None]:
+        """Return the model's last response, and the answer; None if that response is an error.
 
         Raises:
             Busy: no site runs the code; the text says what to approve.
             AtollError: as for any request.
         """
-        if not question.needs_code:
-            return question.request()
+        # Another version may want other numbers for the same row.
+        asked.is_default = False
+        steps, answered = question.steps(), None
+        try:
+            step = next(steps)
+            while True:
+                if not isinstance(step, Message):
+                    of_code, reply = await self._ask_code(question, asked, step)
+                    answered, step = answered or of_code, steps.send(reply)
+                    continue
+                asked.header, asked.body = str(step.json_bytes), step.body
+                answered = await self._inference.answer(asked)
+                if answered.status != OK:
+                    return answered, None
+                asked = replace(asked, idempotency_key=None)  # a further call has another body
+                step = steps.send(Message(answered.body, answered.json_bytes))
+        except StopIteration as end:
+            assert answered is not None, "the steps begin with a request"
+            return answered, end.value
+
+    async def _ask_code(
+        self, question: Question, asked: InferenceRequest, fields: list[FormField]
+    ) -> tuple[InferenceResponse, bytes]:
         routing = self._routing(question, asked)
         signature = await self._metadata.tensors(routing, asked.id)
-        body, json_bytes = form_request(question.for_code(), signature)
+        body, json_bytes = form_request(fields, signature)
         answered = await self._inference.answer(
             replace(asked, routing=routing, header=str(json_bytes), body=body, idempotency_key=None)
         )
         if answered.status != OK:
             raise error_of(answered.status, error_message(answered.body))
-        return question.request(plain_response(answered.body, answered.json_bytes, signature).body)
+        return answered, plain_response(answered.body, answered.json_bytes, signature).body
 
     def _routing(self, question: Question, asked: InferenceRequest) -> RoutingRequest:
         """Route to the version with the code, under the labels and policies of the request."""

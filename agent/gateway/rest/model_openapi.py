@@ -47,8 +47,8 @@ def _add_names(names: ModelNames, request: Schema, response: Schema) -> None:
     types = [one.type for one in names.columns]
     if types in ([IMAGE], [TEXT]):
         request[_FILES["image"] if types == [IMAGE] else "text/plain"] = {}
-    if names.prediction is not None:
-        answers = one_or_several(answer_schema(names.prediction))
+    if (answer := answer_schema(names)) is not None:
+        answers = one_or_several(answer)
         response[JSON]["schema"] = {"anyOf": [*answers, response[JSON]["schema"]]}
 
 

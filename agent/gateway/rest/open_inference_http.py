@@ -420,28 +420,25 @@ class Endpoints:
         async with self._bodies.body(request, asked.application, deadline=asked.deadline) as body:
             asked.priority = priority_of(headers, None, b"")
             content_type = headers.get(CONTENT_TYPE, "")
-            if (question := read_question(body, content_type, signature)) is None:
-                converted, json_bytes = infer_request(body, content_type, signature)
+            plain = None
+            if (question := read_question(body, content_type, signature)) is not None:
+                answered, plain = await self._named.answer(question, asked)
             else:
-                asked.is_default = False  # another version may want other numbers for the same row
-                converted, json_bytes = await self._named.request(question, asked)
-            asked.header, asked.body = str(json_bytes), converted
-            if kinds_of(signature).is_stream:
-                return await self._stream(request, asked, events(signature), outcome)
-            if asked.model.kind.hears_long and is_transcriber(signature):
-                asked.text_until = text_until(self._state, headers)
-                answered = await last_answer(self._inference, asked)
-            else:
-                answered = await self._inference.answer(asked)
+                asked.body, json_bytes = infer_request(body, content_type, signature)
+                asked.header = str(json_bytes)
+                if kinds_of(signature).is_stream:
+                    return await self._stream(request, asked, events(signature), outcome)
+                if asked.model.kind.hears_long and is_transcriber(signature):
+                    asked.text_until = text_until(self._state, headers)
+                    answered = await last_answer(self._inference, asked)
+                else:
+                    answered = await self._inference.answer(asked)
         outcome.answered(answered)
         response = _response(answered)
         if answered.status == OK:
-            if question is None:
-                plain = plain_response(
-                    answered.body, answered.json_bytes, signature, headers.get(ACCEPT, "")
-                )
-            else:
-                plain = question.response(answered.body, answered.json_bytes)
+            plain = plain or plain_response(
+                answered.body, answered.json_bytes, signature, headers.get(ACCEPT, "")
+            )
             response.body, response.headers[CONTENT_TYPE] = plain.body, plain.content_type
             response.headers.popall(HEADER_NAME, None)
         return response

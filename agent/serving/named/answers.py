@@ -1,14 +1,70 @@
-"""Names the numbers of a model's output: the probabilities of classes, or values in the units of their columns."""
+"""Makes the answer for a row: from what the job's ``predict`` returns, or from the scores of a model without one."""
 
 import math
 from collections.abc import Sequence
 from typing import Any
 
 from agent.foundation.errors import AtollError, UsageError
-from agent.serving.named.model_names import Prediction
+from agent.serving.named.model_names import Entry, Prediction
 
 DIGITS = 7
 """Those of float32."""
+UNFIT = "the model's output does not fit the names in its file"
+
+
+def predicted_answer(entries: Sequence[Entry], values: Sequence[Any]) -> dict[str, Any]:
+    """Return the answer for one row; ``values``: its part of each entry, as in JSON.
+
+    Raises:
+        UsageError: the model has no answer for it.
+        AtollError: the values are not what the entries say.
+    """
+    answer: dict[str, Any] = {}
+    try:
+        for entry, value in zip(entries, values, strict=True):
+            inner = answer
+            for name in entry.path[:-1]:
+                inner = inner.setdefault(name, {})
+            inner[entry.path[-1]] = _named(entry, _finite(value))
+    except (AttributeError, LookupError, TypeError, ValueError):
+        raise AtollError(UNFIT) from None
+    # A classifier answers in one form, with or without ``predict``.
+    is_classifier = len(entries) == 1 and entries[0].is_probabilities
+    return answer.popitem()[1] if is_classifier else answer
+
+
+def _named(entry: Entry, value: Any) -> Any:
+    if not entry.classes:
+        return value
+    if entry.is_probabilities:
+        scores = value if isinstance(value, list) else [value]
+        return named_answer(Prediction(0, entry.classes), scores)
+    if isinstance(value, list):
+        return [_named(entry, one) for one in value]
+    number = entry.classes.index(value) if isinstance(value, str) else value
+    if number < 0:
+        raise IndexError(number)
+    return entry.classes[number]
+
+
+def _finite(value: Any) -> Any:
+    """Return the value with its floats rounded; raises ``UsageError`` if one is not finite."""
+    if isinstance(value, list) and {*map(type, value)} <= {bool, int}:
+        return value  # a mask may have a million
+    if isinstance(value, list):
+        return [_finite(one) for one in value]
+    if isinstance(value, dict):
+        return {name: _finite(one) for name, one in value.items()}
+    if isinstance(value, float) and not math.isfinite(value):
+        raise _not_a_number()
+    return _rounded(value) if isinstance(value, float) else value
+
+
+def _not_a_number() -> UsageError:
+    return UsageError(
+        "the model's answer is not a number",
+        why="a value is probably far outside of what it was trained on",
+    )
 
 
 def named_answer(prediction: Prediction, scores: Sequence[float]) -> dict[str, Any]:
@@ -20,10 +76,7 @@ def named_answer(prediction: Prediction, scores: Sequence[float]) -> dict[str, A
     """
     # A logit of minus infinity rules out its class.
     if not all(one < math.inf for one in scores) or max(scores, default=0) == -math.inf:
-        raise UsageError(
-            "the model's answer is not a number",
-            why="a value is probably far outside of what it was trained on",
-        )
+        raise _not_a_number()
     classes = prediction.classes
     if classes and len(classes) == (2 if len(scores) == 1 else len(scores)):
         found = _probabilities(scores, is_logits=prediction.is_logits)
@@ -32,7 +85,7 @@ def named_answer(prediction: Prediction, scores: Sequence[float]) -> dict[str, A
             "probabilities": dict(zip(classes, map(_rounded, found), strict=True)),
         }
     if len(prediction.values) != len(scores):
-        raise AtollError("the model's output does not fit the names in its file")
+        raise AtollError(UNFIT)
     pairs = zip(prediction.values, scores, strict=True)
     return {one.column: _rounded(one.scale * score + one.offset) for one, score in pairs}
 

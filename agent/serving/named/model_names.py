@@ -18,6 +18,7 @@ NOTE_BYTES_MAX: Final = 36_000
 KNOWN_MAX: Final = 256
 """Notes that are kept after they were read; more than the trained models in use at a site."""
 NUMBER, INTEGER, DATE, CLASS, TEXT, IMAGE = "number", "integer", "date", "class", "text", "image"
+NEEDS_UPGRADE: Final = "its job has a function predict, which this site can serve after an upgrade"
 
 Cell: TypeAlias = float | str
 """As the table has it: a class is its number, a date its days since 1970, and a missing number NaN."""
@@ -76,6 +77,21 @@ class Prediction:
     """False: the scores are probabilities."""
     values: tuple[Term, ...] = ()
     """For each element, the column that it predicts; scale and offset lead to that column's unit."""
+    target: str = ""
+    """The column that has the ``classes``."""
+    units: tuple[Term, ...] = ()
+    """As ``values``, but for the targets that the job evaluates with. Only the check of the answers needs this and ``target``."""
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """One part of what a job's ``predict`` returns."""
+
+    path: tuple[str, ...]
+    """Its name, after those of the dicts that it is in."""
+    classes: tuple[str, ...] = ()
+    """If there are some, it has their numbers or names, or their probabilities."""
+    is_probabilities: bool = False
 
 
 @dataclass(frozen=True)
@@ -93,10 +109,16 @@ class ModelNames:
     """Columns that the code reads and the model does not need, such as the target, each with a made-up cell."""
     tensors_only: str = ""
     """Why it has no columns."""
+    entries: tuple[Entry, ...] = ()
+    """What the job's ``predict`` returns. With ``terms``, the file computes it, and has an output for each."""
+    layout: str = ""
+    """If ``predict`` runs as code: how the file's outputs are nested in what it gets from the model, as JSON."""
 
     def written(self) -> str:
         """Return the note's text."""
-        return orjson.dumps(self, _without_defaults, orjson.OPT_PASSTHROUGH_DATACLASS).decode()
+        # Versions that do not know ``entries`` must not answer without them.
+        note = {"tensors_only": NEEDS_UPGRADE, "predict": self} if self.entries else self
+        return orjson.dumps(note, _without_defaults, orjson.OPT_PASSTHROUGH_DATACLASS).decode()
 
 
 def fits(note: str) -> bool:
@@ -114,6 +136,7 @@ def read_names(note: str) -> ModelNames | None:
     """Read a note, which any pushed file may have; None if it is something else."""
     try:
         found = orjson.loads(note)
+        found = found.get("predict", found)
         names = ModelNames(
             tuple(map(_column, found.get("columns", ()))),
             _prediction(found["prediction"]) if "prediction" in found else None,
@@ -121,6 +144,8 @@ def read_names(note: str) -> ModelNames | None:
             str(found.get("code", "")),
             tuple((_column(one), cell) for one, cell in found.get("unused", ())),
             str(found.get("tensors_only", "")),
+            tuple(map(_entry, found.get("entries", ()))),
+            str(found.get("layout", "")),
         )
     except (AttributeError, LookupError, TypeError, ValueError):
         return None
@@ -173,7 +198,13 @@ def _prediction(found: Any) -> Prediction:
     return Prediction(
         int(found["output"]), tuple(map(str, found.get("classes", ()))),
         bool(found.get("is_logits")), tuple(map(_term, found.get("values", ()))),
+        str(found.get("target", "")), tuple(map(_term, found.get("units", ()))),
     )  # fmt: skip
+
+
+def _entry(found: Any) -> Entry:
+    path, classes = (tuple(map(str, found.get(key, ()))) for key in ("path", "classes"))
+    return Entry(path, classes, bool(found.get("is_probabilities")))
 
 
 def _is_consistent(names: ModelNames) -> bool:
@@ -183,4 +214,5 @@ def _is_consistent(names: ModelNames) -> bool:
         all(one.type in (NUMBER, INTEGER, DATE, CLASS, TEXT, IMAGE) for one in names.columns)
         and all(sizes.get(one.column) == len(one.by_class) for one in terms)
         and (not names.columns or bool(names.terms) != bool(names.code))
+        and all(one.path for one in names.entries)
     )

@@ -4,11 +4,12 @@ Rule: numbers in lists, alone or under the names of the model's inputs, are tens
 """
 
 import re
+import struct
 from array import array
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from math import prod
-from typing import Any, Final
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import orjson
 
@@ -24,7 +25,7 @@ from agent.serving.form_data import (
 )
 from agent.serving.json_with_nan import read_json
 from agent.serving.model_signature import Signature
-from agent.serving.named.answers import named_answer
+from agent.serving.named.answers import UNFIT, named_answer, predicted_answer
 from agent.serving.named.model_names import IMAGE, TEXT, ModelNames, names_of
 from agent.serving.named.rows import Row, RowReader
 from agent.serving.plain_input_conversion import JSON_BYTES_MAX, parsed_json
@@ -39,6 +40,23 @@ ARRAY_CODES: Final = {
 _NUMBERS: Final = re.compile(rb'\s*(?:\{\s*"([^"\\]{1,200})"\s*:\s*)?\[[\s\[]{0,200}[-\d]')
 """How most tensors begin; it spares them being parsed twice."""
 _NO_JSON: Final = object()
+CALLS_MAX: Final = 64
+"""Calls of the model by a ``predict`` that runs as code, for one row. It begins again after each, so its time grows with their square."""
+COUNT: Final = struct.Struct("<I")
+"""Begins that code's reply: the rows of the model's inputs that follow, or 0 before the JSON of its answer."""
+LENGTHS: Final = struct.Struct("<II")
+"""Begins each response of the model that the code gets: the length of its JSON part, and its whole length."""
+
+
+class Message(NamedTuple):
+    """A request or response of the Open Inference Protocol."""
+
+    body: bytes
+    json_bytes: int | None
+
+
+Steps: TypeAlias = Generator[list[FormField] | Message, Any, Converted]
+"""Yields a form for the version with the job's code and is sent its bytes, or a request for the model and is sent the response."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,8 +74,39 @@ class Question:
         """Whether the job's code has to compute the model's inputs."""
         return bool(self.names.code)
 
-    def for_code(self) -> list[FormField]:
-        """Return the inputs of the version that runs it (``agent.workers.job_load``)."""
+    def steps(self) -> Steps:
+        """Lead to the answer. The gateway, the accuracy gate and the check before publishing all take this way.
+
+        Raises:
+            AtollError: as ``request`` and ``response``.
+        """
+        if not (self.needs_code and self.names.entries):
+            prepared = (yield self.for_code()) if self.needs_code else b""
+            return self.response(*(yield self.request(prepared)))
+        answered = b""
+        for _ in range(CALLS_MAX + 1):
+            reply = yield self.for_code(answered)
+            count, rest = int.from_bytes(reply[: COUNT.size], "little"), reply[COUNT.size :]
+            if not count:
+                return Converted(JSON, rest)
+            body, json_bytes = yield self.request(rest, count)
+            answered += LENGTHS.pack(json_bytes or len(body), len(body)) + body
+        raise AtollError(f"predict calls the model more than {CALLS_MAX} times for a row")
+
+    def answer(
+        self, ask_code: Callable[[list[FormField]], bytes], ask_model: Callable[[Message], Message]
+    ) -> Any:
+        """Take the ``steps`` with functions that block, and return the answer as a value of JSON."""
+        steps, reply = self.steps(), None
+        try:
+            while True:
+                step = steps.send(reply)
+                reply = ask_model(step) if isinstance(step, Message) else ask_code(step)
+        except StopIteration as end:
+            return read_json(end.value.body)
+
+    def for_code(self, answered: bytes = b"") -> list[FormField]:
+        """Return the inputs of the version that runs the code; ``answered``: the model's responses to its calls so far."""
         files = [cell for cell in self.rows[0].values() if isinstance(cell, bytes)]
         rows = [
             {name: cell for name, cell in row.items() if not isinstance(cell, bytes)}
@@ -69,18 +118,23 @@ class Question:
                 (one.name, one.datatype.name, one.shape[1:]) for one in self.signature.inputs
             ],
             "rows": rows,
+            "is_list": self.is_list,
         }
-        return [FormField("task", orjson.dumps(task)), *(FormField("image", one) for one in files)]
+        fields = [
+            FormField("task", orjson.dumps(task)),
+            *(FormField("image", one) for one in files),
+        ]
+        return [*fields, FormField("answered", answered)] if answered else fields
 
-    def request(self, from_code: bytes = b"") -> tuple[bytes, int]:
-        """Return the protocol's request and the length of its JSON part; ``from_code``: the bytes of all inputs.
+    def request(self, from_code: bytes = b"", count: int = 0) -> Message:
+        """Return the protocol's request; ``from_code``: the bytes of all inputs, ``count``: their rows if ``predict`` made them.
 
         Raises:
             UsageError: a value is too large for the model's input.
         """
         inputs, prediction = [], self.names.prediction
         for spec in self.signature.inputs:
-            shape = (len(self.rows), *spec.shape[1:])
+            shape = (count or len(self.rows), *spec.shape[1:])
             size = {"binary_data_size": prod(shape) * spec.datatype.element_bytes}
             inputs.append(
                 {
@@ -93,10 +147,9 @@ class Question:
         outputs = self.signature.outputs
         if prediction is not None:
             outputs = outputs[prediction.output : prediction.output + 1]
-        header = orjson.dumps(
-            {"inputs": inputs, "outputs": [{"name": one.name} for one in outputs]}
-        )
-        return header + (from_code if self.needs_code else self._computed()), len(header)
+        wanted = [{"name": one.name, "parameters": {"binary_data": bool(count)}} for one in outputs]
+        header = orjson.dumps({"inputs": inputs, "outputs": wanted})
+        return Message(header + (from_code if self.needs_code else self._computed()), len(header))
 
     def _computed(self) -> bytes:
         parts = []
@@ -118,9 +171,16 @@ class Question:
             AtollError: as ``plain_response`` and ``named_answer``.
         """
         plain = plain_response(body, json_bytes, self.signature)
-        if self.names.prediction is None:
+        if entries := self.names.entries:
+            found = read_json(plain.body)
+            outputs = [*found.values()] if isinstance(found, dict) else [found]
+            if any(not isinstance(one, list) or len(one) != len(self.rows) for one in outputs):
+                raise AtollError(UNFIT)
+            answers = [predicted_answer(entries, row) for row in zip(*outputs, strict=True)]
+        elif (prediction := self.names.prediction) is not None:
+            answers = [named_answer(prediction, _flat(one)) for one in read_json(plain.body)]
+        else:
             return plain
-        answers = [named_answer(self.names.prediction, _flat(one)) for one in read_json(plain.body)]
         return Converted(JSON, orjson.dumps(answers if self.is_list else answers[0]))
 
 

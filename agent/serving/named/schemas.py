@@ -10,7 +10,6 @@ from agent.serving.named.model_names import (
     NUMBER,
     Column,
     ModelNames,
-    Prediction,
 )
 
 _CELLS: Final[dict[str, dict[str, Any]]] = {
@@ -25,12 +24,27 @@ def row_schema(names: ModelNames, *, is_form: bool = False) -> dict[str, Any]:
     return _object({one.name: _cell(one, is_form=is_form) for one in names.columns})
 
 
-def answer_schema(prediction: Prediction) -> dict[str, Any]:
-    """Describe the answer for one row."""
-    if not prediction.classes:
-        return _object({one.column: _CELLS[NUMBER] for one in prediction.values})
-    probabilities = _object(dict.fromkeys(prediction.classes, _CELLS[NUMBER]))
-    return _object({"class": {"enum": prediction.classes}, "probabilities": probabilities})
+def answer_schema(names: ModelNames) -> dict[str, Any] | None:
+    """Describe the answer for one row; None if it is the model's outputs as they are."""
+    if len(entries := names.entries) == 1 and entries[0].is_probabilities:
+        return _classified(entries[0].classes)
+    if entries:
+        return _object(
+            {
+                one.path[0]: _classified(one.classes) if one.is_probabilities else {}
+                for one in entries
+            }
+        )
+    if (prediction := names.prediction) is None:
+        return None
+    if prediction.classes:
+        return _classified(prediction.classes)
+    return _object({one.column: _CELLS[NUMBER] for one in prediction.values})
+
+
+def _classified(classes: tuple[str, ...]) -> dict[str, Any]:
+    probabilities = _object(dict.fromkeys(classes, _CELLS[NUMBER]))
+    return _object({"class": {"enum": classes}, "probabilities": probabilities})
 
 
 def one_or_several(schema: dict[str, Any]) -> list[dict[str, Any]]:

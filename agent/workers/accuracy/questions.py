@@ -9,12 +9,12 @@ import numpy as np
 from numpy.typing import NDArray
 
 from agent.foundation.errors import AtollError
-from agent.serving.json_with_nan import read_json
+from agent.serving.form_data import FormField
 from agent.serving.language.model_interface import REQUEST
 from agent.serving.language.tasks import GENERATE
 from agent.serving.model_signature import FREE, LANGUAGE, PLATFORM, TensorSpec
 from agent.serving.named.model_names import CLASS, TEXT, names_of
-from agent.serving.named.questions import read_question
+from agent.serving.named.questions import Message, read_question
 from agent.serving.plain_input_conversion import form_request, is_binary
 from agent.serving.plain_output_conversion import JSON, plain_response
 from agent.workers.accuracy.answers import CLASS_KEYS, Prediction, prediction_in
@@ -87,6 +87,11 @@ def _for_trained(models: Sequence[ModelLink], rows: HeldOutRows, columns: list[s
     _check_inputs(rows, columns)
     model = models[0]
 
+    def ask_code(fields: list[FormField]) -> bytes:
+        load = models[1]
+        (answer,) = load.infer(*form_request(fields, load.signature))
+        return plain_response(*answer, load.signature).body
+
     def ask(row: int) -> Prediction:
         if len(columns) == 1 and rows.is_image(columns[0]):
             body, content_type = rows.file(columns[0], row), FILE
@@ -97,17 +102,14 @@ def _for_trained(models: Sequence[ModelLink], rows: HeldOutRows, columns: list[s
         try:
             question = read_question(body, content_type, model.signature)
             assert question is not None, "a row by names is no tensor"
-            prepared = b""
-            if question.needs_code:
-                load = models[1]
-                (answer,) = load.infer(*form_request(question.for_code(), load.signature))
-                prepared = plain_response(*answer, load.signature).body
-            (answer,) = model.infer(*question.request(prepared))
-            found = read_json(question.response(*answer).body)
+            found = question.answer(ask_code, lambda request: Message(*model.infer(*request)[0]))
         except Unmeasurable:
             raise
         except AtollError as error:
             raise RowFailed(str(error)) from None
+        if question.names.entries:
+            one = found[0] if isinstance(found, list) else found
+            return prediction_in({key.casefold(): one[key] for key in one}.get(rows.target, one))
         return prediction_in(found) if question.names.prediction else _class_in(model, [found])
 
     return ask

@@ -1,7 +1,16 @@
 """The table that a job's code gets: a site's samples by column."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Mapping, Sequence
+from collections.abc import (
+    Callable,
+    Collection,
+    ItemsView,
+    Iterable,
+    Iterator,
+    KeysView,
+    Mapping,
+    Sequence,
+)
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -140,9 +149,10 @@ class ColumnTable(Mapping[str, Column]):
             targets = torch.as_tensor(self[LABEL]).tolist()
         return ImageDataset(images, self.count, targets, transform)
 
-    def take(self, rows: Sequence[int]) -> "ColumnTable":
+    def take(self, rows: Sequence[int], without: Collection[str] = ()) -> "ColumnTable":
         """Return a table of some rows, as if they were held out; it shares no tensor and no ``reads`` with this one."""
-        columns = {name: rows_of(one, rows) for name, one in self._columns.items()}
+        kept = {name: one for name, one in self._columns.items() if name not in without}
+        columns = {name: rows_of(one, rows) for name, one in kept.items()}
         return ColumnTable(columns, len(rows), self.infos)
 
     @property

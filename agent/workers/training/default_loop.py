@@ -8,7 +8,7 @@ first step (1.5 s, 130 MiB).
 """
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from itertools import chain
 from typing import Any
@@ -101,10 +101,7 @@ def evaluate(model: nn.Module, data: object, batch: int = EVALUATION_BATCH) -> C
     Raises:
         AttemptFailed: the data are not ``(inputs, targets)``, or no loss can be computed.
     """
-    count, device = count_of(data), device_of(model)
-    size = batch if is_dataset(data) else EVALUATION_BATCH
-    pairs = (pairs_of(data, slice(at, at + size)) for at in range(0, count, size))
-    blocks = ((prediction(model(scaled(some.to(device)))).cpu(), wanted) for some, wanted in pairs)
+    blocks = scored(model, data, batch)
     try:
         if (first := next(blocks, None)) is None:
             return count_classes(())
@@ -113,6 +110,14 @@ def evaluate(model: nn.Module, data: object, batch: int = EVALUATION_BATCH) -> C
     except AttemptFailed:
         check_complete(data)
         raise
+
+
+def scored(model: nn.Module, data: object, batch: int) -> Iterator[tuple[Tensor, Tensor]]:
+    """Return the model's outputs and the targets, for some rows at a time; arguments and errors as for ``evaluate``."""
+    count, device = count_of(data), device_of(model)
+    size = batch if is_dataset(data) else EVALUATION_BATCH
+    pairs = (pairs_of(data, slice(at, at + size)) for at in range(0, count, size))
+    return ((prediction(model(scaled(some.to(device)))).cpu(), wanted) for some, wanted in pairs)
 
 
 def check_complete(data: object) -> None:

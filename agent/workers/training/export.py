@@ -13,7 +13,7 @@ import logging
 import math
 import warnings
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 import torch
 from torch import Tensor, nn
@@ -83,6 +83,19 @@ class OnnxModel:
             return 0.0
         error = (found - right)[is_other].abs().max() / right.nan_to_num(0, 0, 0).abs().max()
         return math.inf if error.isnan() else float(error)
+
+
+class Exported(NamedTuple):
+    """An ONNX file, and what ``Written`` says about it."""
+
+    content: bytes
+    error_max: float
+    mixes_rows: bool
+
+
+def export_checked(model: nn.Module, inputs: Inputs, output: str) -> Exported:
+    """Export the model and try whether it mixes rows; arguments and errors as for ``to_onnx``."""
+    return Exported(*to_onnx(model, inputs, output), mixes_rows(model, inputs))
 
 
 def to_onnx(model: nn.Module, inputs: Inputs, output: str) -> tuple[bytes, float]:

@@ -1,10 +1,11 @@
-"""Runs the source of a job: plain PyTorch with ``Model``, ``load``, ``train``, ``evaluate`` and ``example``.
+"""Runs the source of a job: plain PyTorch with ``Model``, ``load``, ``train``, ``evaluate``, ``predict`` and ``example``.
 
 It may do and raise anything. An exception ends only the request: its text and traceback are printed into the job's
 log at this site, and ``CodeFault`` tells where it happened.
 """
 
 import inspect
+import os
 import sys
 import traceback
 from collections.abc import Callable, Iterator
@@ -18,7 +19,7 @@ from torch import nn
 
 from agent.bundles.code_bundle import CHECKPOINT, ROUND, CodeBundle, Words, keyword_arguments
 from agent.foundation.errors import AtollError
-from agent.training.code_report_filter import NEEDS_DATA, NO_MODEL
+from agent.training.code_report_filter import NEEDS_DATA, NO_ANSWERS, NO_MODEL
 from agent.training.trainer_messages import AttemptFailed
 from agent.workers.bundles.bundle_module import BundleModule
 from agent.workers.bundles.torchvision_import import NO_OPERATORS, OPERATOR_CHECKS
@@ -52,6 +53,17 @@ class JobCode:
         return found if callable(found) and not isinstance(found, nn.Module) else None
 
     @property
+    def predict(self) -> Callable[..., Any]:
+        """The function of a bundle with ``has_predict``.
+
+        Raises:
+            AttemptFailed: the name is something else.
+        """
+        if (found := self.function("predict")) is None:
+            raise AttemptFailed("predict is no function", summary=NO_ANSWERS)
+        return found
+
+    @property
     def variables(self) -> list[object]:
         """The values of the main file's names."""
         return [*self._module.names.values()]
@@ -80,7 +92,7 @@ class JobCode:
         return model
 
     @contextmanager
-    def reported(self) -> Iterator[None]:
+    def reported(self, *, is_logged: bool = True) -> Iterator[None]:
         """Log an exception of the code in this block, and raise it as ``AttemptFailed`` or ``MemoryError``."""
         try:
             yield
@@ -93,7 +105,8 @@ class JobCode:
             if any(one.name in OPERATOR_CHECKS for one in trace):
                 error.add_note(NO_OPERATORS)
             with suppress(OSError, MemoryError):  # the log may be full
-                self._module.print_exception(error)
+                if is_logged:
+                    self._module.print_exception(error)
             if is_out_of_memory(error):
                 raise MemoryError(str(error)) from None
             fault = self._module.fault(error)
@@ -103,7 +116,7 @@ class JobCode:
             raise AttemptFailed(
                 f"the job's code failed{where}",
                 why="; ".join([f"{fault.kind}: {error}", *getattr(error, "__notes__", ())]),
-                mend="see `atoll job logs`",
+                mend="see `atoll job logs`" if is_logged else "",
                 fault=fault,
             ) from None
 
@@ -143,12 +156,15 @@ def as_served(bundle: CodeBundle, source: Path) -> Iterator[JobCode]:
     Raises:
         AttemptFailed: it failed.
     """
-    _forget_modules(source)
+    _forget_modules(source.parent)
+    home = str(Path.home())
     with TemporaryDirectory(dir=source.parent, ignore_cleanup_errors=True) as folder, chdir(folder):
         sys.path.insert(0, folder)
+        os.environ["HOME"] = folder  # training may have left files in the job's
         try:
             yield JobCode(bundle, Path(folder))
         finally:
+            os.environ["HOME"] = home
             sys.path.remove(folder)
             _forget_modules(Path(folder))
 

@@ -70,9 +70,8 @@ def compared(figures: Metrics, of_file: Metrics) -> CheckReply:
     """Judge an exported file by its metrics, beside those of the model."""
     if (name := differing(figures, of_file)) is None:
         return CheckReply(bool(figures))
-    return CheckReply(
-        False, *(tuple(one for one in some if one[0] == name) for some in (figures, of_file))
-    )
+    own, other = (tuple(one for one in some if one[0] == name) for some in (figures, of_file))
+    return CheckReply(False, own, other)
 
 
 def _has_rows(value: object) -> bool:

@@ -17,7 +17,7 @@ def named_tensors(output: object, name: str = "output") -> list[tuple[str, Tenso
 
     Other values are left out, such as None or the cache of a transformer.
     """
-    return list(_tensors(output, "" if _named_parts(output) is not None else name))
+    return list(_tensors(output, "" if named_parts(output) is not None else name))
 
 
 def prediction(output: object) -> Tensor:
@@ -43,14 +43,15 @@ def _tensors(value: object, name: str) -> Iterator[tuple[str, Tensor]]:
     if isinstance(value, Tensor):
         yield name, value
         return
-    parts = _named_parts(value)
+    parts = named_parts(value)
     if parts is None:
         parts = dict(enumerate(value)) if isinstance(value, tuple | list) else {}
     for key, part in parts.items():
         yield from _tensors(part, f"{name}_{key}" if name else str(key))
 
 
-def _named_parts(value: object) -> Mapping[object, object] | None:
+def named_parts(value: object) -> Mapping[object, object] | None:
+    """Return the parts of a dict, dataclass or named tuple; None for anything else."""
     if isinstance(value, Mapping):
         return value
     if is_dataclass(value):

@@ -8,25 +8,24 @@ A job's own code may do anything in this process. So the control process checks 
 (``agent.drivers.training.trainer_client``).
 """
 
+import mmap
 import os
 import shutil
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import nullcontext
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import torch
-from torch import Tensor, distributed, nn
+from torch import distributed, nn
 from torch.nn.parameter import is_lazy
 
 from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, parse_bundle
 from agent.drivers.processes.blocking_channel import BlockingChannel
 from agent.foundation.errors import Malformed, UsageError
-from agent.serving.named.model_names import NOTE
-from agent.serving.onnx.metadata_props import encoded_notes
 from agent.training.built_in_metrics import all_metrics
 from agent.training.code_report_filter import (
     BASE_DIFFERS,
@@ -34,8 +33,9 @@ from agent.training.code_report_filter import (
     DIVERGED,
     EXPORTED_WITHOUT_DATA,
     NEEDS_DATA,
-    NO_EXAMPLE,
+    NO_EXAMPLE_HERE,
     NO_SHAPE,
+    NOT_RUN,
     OWN_LOOP,
     ROWS_TOGETHER,
 )
@@ -59,6 +59,7 @@ from agent.training.trainer_messages import (
     PrepareReply,
     PrepareRequest,
     Rank,
+    ServeRequest,
     ShardRequest,
     TrainerReady,
     TrainProgress,
@@ -69,6 +70,7 @@ from agent.training.trainer_messages import (
 )
 from agent.wire.catalog_documents import Job
 from agent.wire.data_report import COLUMNS_MAX, ColumnInfo
+from agent.wire.mesh_calls import MetricCounts
 from agent.workers.aggregation.parameter_files import (
     FILE_BYTES_MAX,
     Parameters,
@@ -81,34 +83,43 @@ from agent.workers.aggregation.training_request_loop import serve_requests
 from agent.workers.bundles.package_path import add_packages
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.data_use import DataUse, read_for_job
-from agent.workers.data.samples import first_inputs
 from agent.workers.sandbox.freed_memory_wiping import overwritten
 from agent.workers.sandbox.gpu_files import gpu_devices
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 from agent.workers.sandbox.sandbox import confine, confine_further, refuse_cuda_socket
 from agent.workers.sandbox.system_call_filter import DENIED, UNCOUNTED
 from agent.workers.training import checkpoints, scaffold
+from agent.workers.training.answers.answer_numbers import unpacked
+from agent.workers.training.answers.predict_evaluation import Predictor, evaluate_with_predict
+from agent.workers.training.answers.verdict import Judge, names_to_check
 from agent.workers.training.base_model import BaseModel
 from agent.workers.training.data_parallel import Processes
 from agent.workers.training.dataloader_patch import load_without_workers
-from agent.workers.training.default_loop import check_complete, evaluate, scaled, train_locally
-from agent.workers.training.export import Inputs, call, mixes_rows, named_inputs, to_onnx
+from agent.workers.training.default_loop import check_complete, evaluate, train_locally
+from agent.workers.training.export import call, export_checked
 from agent.workers.training.export_check import ExportCheck
+from agent.workers.training.exporter import Exporter
 from agent.workers.training.fedprox import proximal_term
 from agent.workers.training.hugging_face.base_files import link_weights, write_vocabularies
 from agent.workers.training.hugging_face.fine_tuned import (
     FineTuned,
+    explained,
     published_kind,
     transformers_model,
 )
 from agent.workers.training.job_code import JobCode, site_arguments, takes_table
 from agent.workers.training.load_check import check_load
 from agent.workers.training.metrics_validation import compared, differing, results
-from agent.workers.training.naming.name_search import find_names
-from agent.workers.training.naming.row_tables import Sample, kept_rows, made_up_sample, real_sample
+from agent.workers.training.naming.row_tables import (
+    Sample,
+    kept_rows,
+    made_up_sample,
+    real_sample,
+    table_of,
+)
 from agent.workers.training.private.dp_sgd import PrivateData, train_privately, unchanged
 from agent.workers.training.private.model_check import check_model
-from agent.workers.training.private.row_counts import count_rows
+from agent.workers.training.private.row_counts import count_predicted_rows, count_rows
 from agent.workers.training.private.shard_files import read_shard, rows_of_shard, write_shard
 from agent.workers.training.recipes import shipped as recipes
 from agent.workers.training.recipes.trees.columns import bundle_of as bundle_of_trees
@@ -184,6 +195,8 @@ class Trainer:
         """Samples to train on, and those held out."""
         self._kept: ColumnTable | None = None
         """A few rows as they were before ``load``, for the names of the exported model."""
+        self._held_out: ColumnTable | None = None
+        """The held-out rows as they were before ``load``, for ``predict``."""
         self._use = DataUse()
         self._loaded: tuple[Any, Any] = (None, None)
         """What the job's code has made of the tables."""
@@ -220,7 +233,9 @@ class Trainer:
                 return self._check_load()
             case ShardRequest(number, key, file), []:
                 return self._write_shard(number, key, file)
-            case InitialiseRequest(file=file), [*start]:
+            case InitialiseRequest(file, needs_example), [*start]:
+                if needs_example and not self._loaded_code().function("example"):
+                    raise AttemptFailed(NO_EXAMPLE_HERE, summary=NO_EXAMPLE_HERE)
                 return self._initialise(file, start)
             case TrainRequest() as train, [base, *carried]:
                 return self._train(train, base, carried)
@@ -228,13 +243,12 @@ class Trainer:
                 return self._evaluate_result(read(parameters))
             case CheckRequest(), [parameters, exported]:
                 return self._check(read(parameters), exported)
-            case ExportRequest(file=file, as_folder=True), [parameters]:
-                self._fine_tuned(self._model(read(parameters), before=0)).write_archive(
-                    self._place(file)
-                )
-                return Written()
-            case ExportRequest(file=file, columns=columns), [parameters]:
-                return self._export(file, parameters, columns)
+            case CheckRequest(), [parameters, exported, served]:
+                return self._check_answers(read(parameters), exported, served)
+            case ServeRequest(file), [exported]:
+                return self._serve(exported, file)
+            case ExportRequest() as export, [parameters]:
+                return self._export(export, read(parameters))
             case _:
                 raise AssertionError(
                     f"{type(message).__name__} with {len(descriptors)} descriptors"
@@ -271,6 +285,9 @@ class Trainer:
                 )
             self._data, self._use = prepare.data, DataUse(self._tables)
             self._kept = kept_rows(self._tables[0]) if prepare.job.code else None
+            if self._bundle.has_predict:
+                self._held_out = self._tables[1].take(range(self._tables[1].count))
+                self._held_out.reads = self._tables[1].reads
         self._job, self._share, self._secret = prepare.job, self._bundle.share, prepare.secret
         if trees:
             tables = self._tables or ()
@@ -306,9 +323,10 @@ class Trainer:
                     _explain_classes(self._tables[0], [one.column for one in self._bundle.classes])
                     raise
         self._code = code
-        reply = self._described(
-            self._initial_for_privacy() if job.privacy.epsilon else self._initial()[0]
-        )
+        model = self._initial_for_privacy() if job.privacy.epsilon else self._initial()[0]
+        reply = self._described(model)
+        if job.code and job.publish and not (job.publish_as or reply.kind):
+            self._try_input(model)
         if self._unused:
             print(f"the model lacks these tensors of the base: {', '.join(self._unused)}")  # noqa: T201 - into the job's log
         if self._tables and job.code and code.builder and not takes_table(code.builder):
@@ -348,10 +366,44 @@ class Trainer:
         has_folder = (
             bool(bundle and bundle.has_base_folder) and transformers_model(model) is not None
         )
-        kind = published_kind(model) if has_folder else ""
+        kind = published_kind(model) if has_folder and not self._has_predict else ""
         if job.publish and (job.publish_as or kind):
             self._fine_tuned(model).check_publishable(job.publish_as or kind)
         return LoadReply(has_folder, kind)
+
+    def _try_input(self, model: nn.Module) -> None:
+        """Fail before the first round if the export will have no input that the model takes."""
+        has_rows = self._kept is not None and not self._prepared_job().privacy.epsilon
+        if self._has_predict and has_rows:
+            self._exporter(model).described()
+        elif not self._has_predict and (has_rows or self._loaded_code().function("example")):
+            self._exporter(model).try_example()
+
+    @property
+    def _has_predict(self) -> bool:
+        return self._bundle is not None and self._bundle.has_predict
+
+    def _exporter(self, model: nn.Module, columns: Sequence[ColumnInfo] = ()) -> Exporter:
+        """``columns``: those that the sites have reported; this site's rows count only if they have all of them."""
+        assert self._bundle is not None, "prepared together with the job"
+        own, bundle, kept, data = self._use.columns, self._bundle, self._kept, self._data
+        has_all = {one.name for one in columns[:COLUMNS_MAX]} <= {one.name for one in own}
+
+        def sample(shape: Sequence[int]) -> Sample:
+            if kept and data and has_all:
+                return real_sample(kept, bundle, is_folder=Path(data.path).is_dir())
+            return made_up_sample(columns, bundle, shape)
+
+        loaded = self._loaded[::-1] if self._tables else ()
+        return Exporter(
+            model,
+            self._loaded_code(),
+            bundle,
+            self._source,
+            self._prepared_job().code,
+            loaded,
+            sample,
+        )
 
     def _fine_tuned(self, model: nn.Module) -> FineTuned:
         assert self._bundle is not None, "prepared together with the job"
@@ -402,7 +454,7 @@ class Trainer:
         code = self._loaded_code()
         if self._tables is None and code.function("example") is None:
             raise AttemptFailed(NEEDS_DATA, summary=NEEDS_DATA)
-        inputs = self._example(model, NO_SHAPE)
+        inputs = self._exporter(model).example(NO_SHAPE)
         seed_everything("initial", self._prepared_job().seed)
         with code.reported(), torch.no_grad():
             call(model.eval(), inputs)  # BatchNorm does not count it
@@ -520,15 +572,33 @@ class Trainer:
         if self._tables is None:
             raise UsageError("this trainer was given no data")
         own, batch = code.function("evaluate"), self._prepared_job().batch
-        model.eval().to(self._device(own))
+        model.eval().to(self._device(None if self._has_predict else own))
         self._seed("evaluate", round_)
         with code.reported(), torch.no_grad():
             if self._prepared_job().privacy.is_dp_sgd:
                 with unchanged(model):  # it is trained next, and leaves
-                    return EvaluateReply((), count_rows(model, held_out, own))
+                    return EvaluateReply((), self._count_privately(model))
+            if self._bundle is not None and self._held_out is not None:
+                return EvaluateReply(
+                    *evaluate_with_predict(
+                        model, code, self._bundle, self._held_out, held_out, batch
+                    )
+                )
             return EvaluateReply(
                 *(results(own(model, held_out)) if own else evaluate(model, held_out, batch))
             )
+
+    def _count_privately(self, model: nn.Module) -> MetricCounts | None:
+        code, bundle = self._loaded_code(), self._bundle
+        if bundle is None or self._held_out is None:
+            return count_rows(model, self._loaded[1], code.function("evaluate"))
+        with suppress(Exception):  # no row may decide whether there are counts
+            made_up = made_up_sample(self._use.columns, bundle, self._exporter(model).input_shape())
+            predictor = Predictor(
+                code.predict, bundle, model, table_of(made_up.columns, made_up.rows)
+            )
+            return count_predicted_rows(model, predictor, self._held_out)
+        return None
 
     def _evaluate_result(self, parameters: Parameters) -> EvaluateReply:
         """Evaluate parameters, and find out whether others would get the same without what stays here."""
@@ -556,11 +626,50 @@ class Trainer:
             of_file = self._evaluate(model)
         if not check.has_answered:
             with self._loaded_code().reported():
-                check.compare(self._example(model, rows=CHECKED_ROWS))
+                check.compare(self._exporter(model).example(rows=CHECKED_ROWS))
         if check.is_equal or not check.has_answered:
             return CheckReply(check.is_equal)
         del check, model
         return compared(*map(all_metrics, (self._evaluate(self._model(parameters)), of_file)))
+
+    def _serve(self, exported: int, file: str) -> Written:
+        """Answer rows as a serving site would. No code of the job has run in this process, and ``load`` has changed no row."""
+        from agent.workers.training.answers.served_rows import served_rows  # noqa: PLC0415 - it loads ONNX Runtime
+
+        assert self._bundle is not None, "prepared together with the job"
+        self._seal(self._linked_images())
+        torch.set_num_threads(self._threads)
+        is_pipeline, held_out = (
+            bool(self._prepared_job().publish_as),
+            self._tables and self._tables[1],
+        )
+        with explained(NOT_RUN):
+            content = served_rows(
+                _mapped(exported), held_out, self._bundle, self._source, is_pipeline=is_pipeline
+            )
+        self._place(file).write_bytes(content)
+        return Written()
+
+    def _check_answers(self, parameters: Parameters, exported: int, served: int) -> CheckReply:
+        """Check the file, and then whether requests get from it what the job has evaluated."""
+        job, code = self._prepared_job(), self._loaded_code()
+        assert self._bundle is not None, "prepared together with the job"
+        if (
+            self._tables
+            and not self._has_predict
+            and not (found := self._check(parameters, exported)).agrees
+        ):
+            return found
+        if (names := names_to_check(_mapped(exported), is_pipeline=bool(job.publish_as))) is None:
+            return CheckReply(agrees=True)
+        self._seed("evaluate", 0)
+        judge = Judge(self._model(parameters), code, names, *unpacked(mapped(served)), job.batch)
+        if self._tables is None:
+            judge.load_as_in_training()
+        with code.reported():
+            if self._has_predict:
+                return judge.with_predict(self._bundle, self._held_out)
+            return judge.without_predict(self._loaded[1])
 
     def _seed(self, *step: object) -> int:
         """Seed a step that sees this site's data, because the code may protect them with noise."""
@@ -579,66 +688,23 @@ class Trainer:
             self._reported_at = now
             self._on_progress(TrainProgress(done, self._tables[0].count if self._tables else 1))
 
-    def _export(self, file: str, descriptor: int, columns: Sequence[ColumnInfo]) -> Written:
-        parameters = read(descriptor)
+    def _export(self, request: ExportRequest, parameters: Parameters) -> Written:
+        job, file = self._prepared_job(), self._place(request.file)
         model = self._model(parameters, before=0)  # others may get it: without what stays here
-        if kind := self._prepared_job().publish_as:
-            from agent.workers.training.hugging_face.publishing import write_published  # noqa: PLC0415 - it loads ONNX
-
-            write_published(self._fine_tuned(model), kind, self._place(file))
-            return Written()
-        if self._prepared_job().code:
-            inputs, output = self._example(model), "output"
-        else:
-            table = recipes.table_for(parameters.label, self._prepared_job().recipe, None)
-            load = self._loaded_code().function("load")
-            assert load is not None, "every recipe has one"
-            inputs, output = {"image": load(table)[0].float()}, "logits"
-        content, error_max = to_onnx(model, inputs, output)
-        written = Written(error_max, mixes_rows(model, inputs))
-        with self._place(file).open("wb") as out:
-            out.write(content)
-            if self._prepared_job().code:
-                out.write(encoded_notes({NOTE: self._names(model, inputs, columns)}))
-        return written
-
-    def _names(self, model: nn.Module, inputs: Inputs, columns: Sequence[ColumnInfo]) -> str:
-        """Return the note with the model's columns and classes; ``columns``: those that the sites have reported."""
-        bundle, code = self._bundle, self._loaded_code()
-        assert bundle is not None, "prepared together with the job"
-
-        def sample() -> Sample:
-            own = {one.name for one in self._use.columns}
-            if self._kept and self._data and all(one.name in own for one in columns[:COLUMNS_MAX]):
-                return real_sample(self._kept, bundle, is_folder=Path(self._data.path).is_dir())
-            return made_up_sample(columns, bundle, next(iter(inputs.values())).shape)
-
-        digest = self._prepared_job().code
-        return find_names(model, inputs, code, bundle, self._source, sample, digest).written()
-
-    def _example(self, model: nn.Module, missing: str = NO_EXAMPLE, rows: int = 1) -> Inputs:
-        """Return an input for the model: from the code's ``example``, or else the first held-out ``rows``.
-
-        Raises:
-            AttemptFailed: there is none; the text is ``missing``.
-        """
-        code = self._loaded_code()
-        with code.reported():
-            if (example := code.function("example")) is not None:
-                found = example()
-            else:
-                first = first_inputs(self._loaded[1], rows)
-                match self._loaded[1] if first is None else (first, None):
-                    case (Tensor() as inputs, _) if len(inputs):
-                        is_raw = code.function("train") and code.function("evaluate")
-                        found = inputs[:rows] if is_raw else scaled(inputs[:rows])
-                    case (tuple() as inputs, _) if all(map(_has_rows, inputs)):
-                        found = tuple(one[:rows] for one in inputs)
-                    case (Mapping() as inputs, _) if all(map(_has_rows, inputs.values())):
-                        found = {name: one[:rows] for name, one in inputs.items()}
-                    case _:
-                        raise AttemptFailed(missing, summary=missing)
-            return named_inputs(model, found)
+        exporter = self._exporter(model, request.columns)
+        if request.as_folder or job.publish_as:
+            kind = "" if request.as_folder else job.publish_as
+            return exporter.write_fine_tuned(self._fine_tuned(model), kind, file, request.fallback)
+        if job.code:
+            return exporter.write(file, request.fallback)
+        table, load = (
+            recipes.table_for(parameters.label, job.recipe, None),
+            self._loaded_code().function("load"),
+        )
+        assert load is not None, "every recipe has one"
+        made = export_checked(model, {"image": load(table)[0].float()}, "logits")
+        file.write_bytes(made.content)
+        return Written(made.error_max, made.mixes_rows)
 
     def _write(self, parameters: Parameters, file: str) -> Written:
         if self._is_first:
@@ -669,8 +735,8 @@ def _explain_classes(table: ColumnTable, declared: Sequence[str]) -> None:
         print(f"read as text, because classes in the job file does not name it: {texts}")  # noqa: T201 - into the log
 
 
-def _has_rows(value: object) -> bool:
-    return isinstance(value, Tensor) and value.dim() > 0 and len(value) > 0
+def _mapped(descriptor: int) -> mmap.mmap:
+    return mmap.mmap(descriptor, 0, prot=mmap.PROT_READ)
 
 
 def _bundle(descriptor: int) -> CodeBundle:

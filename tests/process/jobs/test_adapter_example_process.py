@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from preloaded import preloaded
 
-from agent.cli.jobs.base_model_checks import check_base
+from agent.cli.jobs.checks_without_data import check_without_data
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.federation.job_spec import parse_job_spec
 from agent.foundation.errors import UsageError
@@ -46,4 +46,4 @@ def test_one_percent_of_a_transformer_travels(tmp_path: Path) -> None:
     job = example / "job.toml"
     spec = parse_job_spec(parse_toml(job.read_text().replace('"last.*"', '"lost.*"'), "job.toml"))
     with pytest.raises(UsageError, match=r"'last\.weight' of the model is neither in the base nor"):
-        check_base(spec, make_bundle(spec, job), example / "base.safetensors")
+        check_without_data(spec, make_bundle(spec, job), example / "base.safetensors")

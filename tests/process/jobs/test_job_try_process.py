@@ -29,7 +29,7 @@ def try_job(*words: object, ok: bool = True) -> str:
     ("name", "data", "more", "metric", "least"),
     [
         ("breast_cancer", "patients.csv", (), "auc", 0.97),
-        ("diabetes", "clinic.sqlite", ("--query", SELECTED), "-mae", -0.56),
+        ("diabetes", "clinic.sqlite", ("--query", SELECTED), "-mae", -56),
         ("text", "texts.jsonl", (), "accuracy", 0.85),
         ("images", "scans", (), "accuracy", 0.9),
     ],

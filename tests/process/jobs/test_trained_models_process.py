@@ -141,11 +141,14 @@ def test_a_table_answers_by_names_at_a_site_that_runs_no_code(
     assert reference > 0.8
     assert accuracy >= reference - 0.01
 
-    tensor = json.dumps(prepared(numbers, smoking)[:1].tolist())
+    row = next(at for at, one in enumerate(new) if None not in one.values())
+    cells = new[row] | {"smoking": SMOKING.index(new[row]["smoking"])}
+    tensor = json.dumps([[cells[name] for name in sorted([*NUMBERS, "smoking"])]])
     status, scores = curl(shop, "risk/ask", "-d", tensor)
-    assert (status, torch.tensor(scores).softmax(1)[0].tolist()) == (
-        200, pytest.approx([*answers[0]["probabilities"].values()], abs=0.05),
-    )  # fmt: skip
+    assert (status, scores[0]) == (
+        200,
+        pytest.approx([*answers[row]["probabilities"].values()], abs=1e-5),
+    )
     assert curl(sites[3], "risk/ask", "-d", tensor) == (200, scores)
     status, told = curl(shop, "risk/ask", "-d", '{"age": 61, "bni": 27.5}')
     assert (status, "did you mean 'bmi'?" in told["error"]) == (400, True)
@@ -166,6 +169,36 @@ def test_a_table_answers_by_names_at_a_site_that_runs_no_code(
         "0.1 serves it",
         sites,
     )
+
+
+CHANGE = """
+import torch
+def model():
+    return torch.nn.Linear(1, 1)
+def load(table):
+    return table["bmi"].nan_to_num(25)[:, None] / 25, table["age"], table["platelets"].nan_to_num(0)
+def train(model, data):
+    pass
+def evaluate(model, data):
+    return {"values": data[1] + model(data[0])[:, 0], "targets": data[2]}
+"""
+
+
+def test_names_that_the_sites_refute_are_not_published(sites: list[Daemon], work: Path) -> None:
+    """The code has no example either, and sites without data may be elected first."""
+    (work / "change.py").write_text(CHANGE)
+    (work / "change.toml").write_text(
+        'name = "change"\ncode = "change.py"\ndataset = "visits"\npublish = "change"\nrounds = 1'
+    )
+    submitted = trained(sites, work / "change.toml")
+    shown = sites[0].cli("job", "show", submitted["id"]).stdout
+    assert "RAW OUTPUTS" in shown
+    assert "define predict" in shown
+    assert "for all held-out rows of 2 sites" in shown
+    status, answer = wait_for(
+        lambda: (found := curl(sites[2], "change/ask", "-d", '{"bmi": 30}'))[0] == 200 and found
+    )
+    assert (status, torch.tensor(answer).shape) == (200, (1, 1))
 
 
 def test_photos_are_answered_where_the_code_is_approved(sites: list[Daemon], work: Path) -> None:

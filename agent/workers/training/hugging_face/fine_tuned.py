@@ -30,6 +30,8 @@ ERROR_MAX = 2e-3
 """Allowed difference after merging, as a share of the largest output. Sums in another order make about 1e-5."""
 HALF_ERROR_MAX = 3e-2
 """The same if the job computes in half precision, which has also rounded constants of the model."""
+UNNAMED = "LABEL_"
+"""What transformers puts before the number of a class without a name."""
 _COPIED = ("preprocessor_config.json", "processor_config.json")
 """Files of the base that neither the model nor the tokenizer saves."""
 
@@ -59,6 +61,12 @@ class FineTuned:
         self.model, self.inner = model, transformers_model(model)
         self._bundle, self._base, self._variables = bundle, source / FOLDER, [*variables]
         is_half = any(one.dtype in (torch.float16, torch.bfloat16) for one in model.parameters())
+        self.classes: tuple[str, ...] = ()
+        """The job's, in the order of a classifier's outputs; empty: not known."""
+        self.is_unnamed = False
+        """A classifier's labels become numbers, also if the code has named them."""
+        self.tokens_max = 0
+        """Where the code cuts texts off; 0: where its tokenizer does."""
         self.error_max = HALF_ERROR_MAX if is_half else ERROR_MAX
 
     def check_publishable(self, kind: str) -> None:
@@ -144,7 +152,9 @@ class FineTuned:
         with explained(NOT_MERGED):
             if obstacle := self._obstacle():
                 raise ValueError(obstacle)
-            self._name_classes()
+            if labels := self.labels():
+                self.inner.config.id2label = dict(enumerate(labels))
+                self.inner.config.label2id = {name: at for at, name in enumerate(labels)}
             if with_adapter and self.model is not self.inner:
                 wrapper: Any = self.model
                 wrapper.save_pretrained(folder / "adapter")
@@ -173,6 +183,7 @@ class FineTuned:
 
     def _save_rest(self, folder: Path) -> None:
         if (tokenizer := self.tokenizer()) is not None:
+            tokenizer.model_max_length = self.tokens_max or tokenizer.model_max_length
             tokenizer.save_pretrained(folder)
         # ``from_config`` does not read the base's settings for generating, which name the tokens that end an answer.
         settings = getattr(self.inner, "generation_config", None)
@@ -181,18 +192,24 @@ class FineTuned:
             if (self._base / name).is_file():
                 shutil.copyfile(self._base / name, folder / name)
 
-    def _name_classes(self) -> None:
-        """Give a classifier the job's ``classes``, unless the code has named them: the base's names are for another task."""
+    def labels(self) -> tuple[str, ...]:
+        """Return the labels of a classifier: those that the code has given it, or else ``classes``; empty for another model.
+
+        If the job has classes, the base's labels are for another task.
+        """
         config = self.inner.config
         if "Classification" not in type(self.inner).__name__:
-            return
-        fitting = {one.names for one in self._bundle.classes if len(one.names) == config.num_labels}
-        names = {str(at): name for at, name in config.id2label.items()}
+            return ()
+        numbers = tuple(f"{UNNAMED}{at}" for at in range(config.num_labels))
+        names = tuple(str(config.id2label[at]) for at in range(config.num_labels))
         of_base = json.loads((self._base / "config.json").read_bytes()).get("id2label")
-        is_named = names not in (of_base, {at: f"LABEL_{at}" for at in names})
-        if len(fitting) == 1 and not is_named:
-            config.id2label = dict(enumerate(fitting.pop()))
-            config.label2id = {name: at for at, name in config.id2label.items()}
+        is_inherited = {
+            str(at): name for at, name in enumerate(names)
+        } == of_base or names == numbers
+        if self.is_unnamed:
+            return numbers
+        has_classes = any(len(one.names) >= len(names) for one in self._bundle.classes)
+        return (self.classes or numbers) if is_inherited and has_classes else names
 
     def _outputs(self, model: nn.Module) -> list[Tensor]:
         """Return what it makes of a few tokens; nothing if it does not read text."""

@@ -5,8 +5,10 @@ import json
 import logging
 import tempfile
 import warnings
+from collections.abc import Mapping
 from contextlib import redirect_stdout
 from pathlib import Path
+from types import MappingProxyType
 from typing import Any
 
 from agent.serving.language.decoder_notes import TokenizerFiles, decoder_notes
@@ -18,8 +20,10 @@ from agent.workers.convert.graph_writer import DATA
 from agent.workers.training.hugging_face.fine_tuned import FineTuned, explained
 
 
-def write_published(model: FineTuned, kind: str, file: Path) -> None:
-    """Write the file that sites serve.
+def write_published(
+    model: FineTuned, kind: str, file: Path, notes: Mapping[str, str] = MappingProxyType({})
+) -> None:
+    """Write the file that sites serve, with further ``notes``.
 
     Raises:
         AttemptFailed: the model cannot be merged or converted, or sites would not tokenize as transformers does.
@@ -29,7 +33,7 @@ def write_published(model: FineTuned, kind: str, file: Path) -> None:
         model.save(merged)
         with explained(NOT_EXPORTED):
             graph = (_generator if kind == "language" else _classifier)(merged, converted)
-        append_graph(converted / DATA, graph)
+        append_graph(converted / DATA, graph + encoded_notes(notes))
         (converted / DATA).replace(file)
 
 

@@ -1,4 +1,4 @@
-"""Finds the names of a trained model, or the reason why it has none."""
+"""Proposes the names of a model without ``predict``, or finds the reason why it has none."""
 
 import io
 import math
@@ -61,6 +61,7 @@ OTHER_SHAPE = (
 OTHER_VALUES = "what the model gets for a row depends on other rows, or on random numbers"
 TEXT_TARGET = "the target is a column of text; list it under classes in the job file"
 NO_BASE = "serving sites lack the vocabulary and weights of the base, so put a tokenizer into the folder of the code"
+DIFFERS = "a site's rows got other outputs as requests than in the evaluation"
 TOO_MANY = "it has too many columns or classes"
 TOO_SLOW = f"trying load on single rows takes more than {CPU_S_MAX:g} s"
 
@@ -96,7 +97,10 @@ def find_names(
             torch.no_grad(), ExitStack() as stack,
         ):  # fmt: skip
             warnings.simplefilter("ignore")
-            anew = partial(stack.enter_context, as_served(bundle, source))
+
+            def anew() -> JobCode:
+                return stack.enter_context(as_served(bundle, source))
+
             return _Search(model, example, sample(), trained, anew).names(digest.hex())
     except Unproven as error:
         reason = str(error)
@@ -142,8 +146,9 @@ class _Search:
         """The rows that the code takes, with the model's inputs."""
         self._check(batch)
         self._row = self._known[0][0]
-        output = self._output(self._row)
-        self._targets = Targets(self._code, self._table, model, output, self._row)
+        self._targets = Targets(self._code, self._table, model, self._output(self._row), self._row)
+        self._unfitted = Preprocessing(imported_anew().function, tuple(example))
+        """It never gets a site's row, so no number that it gives depends on one."""
 
     def names(self, digest: str) -> ModelNames:
         """Return the note, with terms if they can be proven and are few enough."""
@@ -155,16 +160,19 @@ class _Search:
         fillers = {one.name: filler(one) for one in self._columns if one not in needed}
         if not needed or not all(self._gives(row | fillers, found) for row, found in self._known):
             raise Unproven(NOT_ALONE)
-        base = self._row | {
-            one.name: filler(one) for one in self._columns if one.type not in (TEXT, IMAGE)
-        }
+        base = {one.name: self._made_up(one) for one in self._columns}
         columns = tuple(replace(one, may_be_missing=self._may_be_missing(one)) for one in needed)
         unused = tuple(
             (replace(one, type=INTEGER, classes=()) if one.classes else one, fillers[one.name])
             for one in self._columns
             if one.name in fillers
         )
-        prediction = self._targets.prediction(targets, base, [row for row, _ in self._known])
+        prediction = self._targets.prediction(targets)
+        if prediction is not None and prediction.values:  # these have numbers
+            output = self._output(self._row)
+            prediction = Targets(self._unfitted, self._table, self._model, output, base).prediction(
+                targets
+            )
         found = [ModelNames(columns, prediction, code=digest, unused=unused)]
         not_linear = watch.not_linear | watch.escaped
         if not any(one.type in (TEXT, IMAGE) or one.name in not_linear for one in columns) and (
@@ -181,13 +189,18 @@ class _Search:
             raise _TimeIsUp
         return table_of(self._columns, [row])
 
-    def _inputs(self, row: Row) -> dict[str, Tensor] | None:
+    def _made_up(self, column: Column) -> object:
+        if column.type == IMAGE:
+            return torch.zeros_like(self._row[column.name])
+        return "a good day 7" if column.type == TEXT else filler(column)
+
+    def _inputs(self, row: Row, code: Preprocessing | None = None) -> dict[str, Tensor] | None:
         with suppress(Exception):  # of the job's code, which need not take made-up rows
-            return self._code.of_row(self._table(row))
+            return (code or self._code).of_row(self._table(row))
         return None
 
-    def _values(self, row: Row) -> Tensor | None:
-        found = self._inputs(row)
+    def _values(self, row: Row, code: Preprocessing | None = None) -> Tensor | None:
+        found = self._inputs(row, code)
         return None if found is None else self._flat(found, 0)
 
     def _flat(self, batch: Inputs, at: int) -> Tensor:
@@ -283,7 +296,8 @@ class _Search:
         """Return the terms of each input; none if they do not give what the code does."""
         if (
             len(self._batch[0]) > TERMS_MAX
-            or (terms := fit_terms(columns, base, self._values)) is None
+            or (terms := fit_terms(columns, base, partial(self._values, code=self._unfitted)))
+            is None
         ):
             return {}
         random = Random(1)  # noqa: S311 - not a secret

@@ -1,6 +1,7 @@
-"""Finds out which column a model predicts, and how its output leads to that column's classes or values.
+"""Proposes which column a model without ``predict`` predicts, and how its output leads to that column's classes or values.
 
-The job's ``evaluate`` runs with made-up outputs of the model, and shows what it takes them for.
+The job's ``evaluate`` runs with made-up outputs of the model, and shows what it takes them for. Code that returns only metrics of
+its own shows nothing, and gets no proposal.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -12,10 +13,10 @@ import torch
 from torch import Tensor, nn
 from torch.utils.data import Dataset
 
-from agent.serving.named.model_names import CLASS, INTEGER, NUMBER, Column, Prediction
+from agent.serving.named.model_names import INTEGER, NUMBER, Column, Prediction
 from agent.training.trainer_messages import AttemptFailed
 from agent.workers.data.column_table import ColumnTable
-from agent.workers.training.metrics_validation import OUTPUTS
+from agent.workers.training.metrics_validation import OUTPUTS, as_logits
 from agent.workers.training.model_outputs import named_tensors, prediction
 from agent.workers.training.naming.linear_terms import (
     STEP,
@@ -56,6 +57,8 @@ class Targets:
             self._scores = prediction(output).clone()
             tensors = [one for _, one in named_tensors(output)]
             self._place = [one is prediction(output) for one in tensors].index(True)
+        for _, one in named_tensors(output):  # nothing of that row may reach the note
+            one.data = torch.zeros_like(one)
         found = self._evaluated(row, self._scores)
         self._kind = next((one for one in OUTPUTS if one in found and "targets" in found), "")
         """What the code's own ``evaluate`` returns for the built-in metrics; empty: nothing."""
@@ -65,83 +68,60 @@ class Targets:
         found = self._raw(row)
         return None if found is None else found.detach().cpu().double().flatten()
 
-    def prediction(
-        self, targets: Sequence[Column], base: Row, rows: Sequence[Row]
-    ) -> Prediction | None:
-        """Return what the output means; None if that cannot be shown.
-
-        ``targets``: the columns that they come from. ``base``: a row with made-up numbers. ``rows``: real ones.
-        """
-        raw = self._raw(self._row)
+    def prediction(self, targets: Sequence[Column]) -> Prediction | None:
+        """Return what the output seems to mean; ``targets``: the columns that they come from."""
+        raw, kind = self._raw(self._row), self._kind
         if raw is None or self._place < 0 or len(self._scores) != 1 or not targets:
             return None
-        kind = self._kind
         if self._code.evaluate is None:
             kind = "values" if raw.is_floating_point() else "logits"
         if kind == "values":
-            return self._values(targets, base, rows)
-        if not kind and targets[0].type != CLASS:
-            return None  # several outputs for a number may be its quantiles
-        if len(targets) > 1 or raw.numel() != 1 or (is_logits := self._is_logits(kind)) is None:
+            return self._values(targets)
+        if not kind or len(targets) > 1:
             return None
-        classes = self._classes(targets[0], max(2, self._scores.numel()))
-        return Prediction(self._place, classes, is_logits) if classes else None
+        classes = class_order(targets[0], max(2, self._scores.numel()), self._row, self.of)
+        return (
+            Prediction(self._place, classes, self._is_logits(), target=targets[0].name)
+            if classes
+            else None
+        )
 
-    def _classes(self, column: Column, count: int) -> tuple[str, ...]:
-        """Return the class for each number that the targets have; none unless that is exactly one."""
-        cells = dict(enumerate(column.classes))
-        if column.type in (NUMBER, INTEGER):  # classes that the data has as numbers
-            cells = {number: str(number) for number in range(-1, count + 2)}
-        found: list[list[str]] = [[] for _ in range(count)]
-        for cell, name in cells.items():
-            target = self.of(self._row | {column.name: cell})
-            if target is not None and target.numel() == 1 and float(target) in range(count):
-                found[int(target)].append(name)
-        return tuple(one[0] for one in found) if all(len(one) == 1 for one in found) else ()
-
-    def _is_logits(self, kind: str) -> bool | None:
-        """Whether the scores are logits or probabilities; None if they are something else, or it is not known."""
-        is_single = self._scores.numel() == 1
+    def _is_logits(self) -> bool:
+        """Whether the model's scores are logits, and not probabilities."""
         if not self._kind:
-            if is_single:
-                return None  # it may have been trained as a logit, a probability or a value
-            are_shares = (self._scores >= 0).all() and is_close(self._scores.sum(), torch.ones(()))
-            return not are_shares
-        generator = torch.Generator().manual_seed(1)
-        scores = torch.rand(self._scores.shape, generator=generator) + 0.1
-        scores /= 2 if is_single else scores.sum()
-        found = self._returned(scores)
-        if found is None:
-            return None
-        for is_logits in (True, False):
-            wanted = _probabilities(scores, is_logits=is_logits)
-            given = _probabilities(found, is_logits=kind == "logits")
-            if given.shape == wanted.shape and torch.allclose(given, wanted, 1e-3, 0):
-                return is_logits
-        return None
+            return not are_probabilities(self._scores)
+        shares = torch.full_like(self._scores, 0.2 / self._scores.numel())
+        shares.view(-1)[0] += 0.8 * (self._scores.numel() > 1)
+        found = self._returned(shares)
+        wanted = as_logits(shares.reshape(1, -1), "probabilities").softmax(1)
+        with suppress(AttemptFailed, RuntimeError):
+            return found is None or not is_close(
+                as_logits(found[None], self._kind).softmax(1), wanted
+            )
+        return True
 
-    def _values(
-        self, targets: Sequence[Column], base: Row, rows: Sequence[Row]
-    ) -> Prediction | None:
+    def _values(self, targets: Sequence[Column]) -> Prediction | None:
         if any(one.type not in (NUMBER, INTEGER) for one in targets):
             return None
-        terms, random = fit_terms(targets, base, self.of), Random(1)  # noqa: S311 - not a secret
-        trials = [base | made_up_numbers(targets, random) for _ in range(TRIALS)]
-        if terms is None or not confirms(terms, [*trials, *rows], self.of):
+        terms, random = fit_terms(targets, self._row, self.of), Random(1)  # noqa: S311 - not a secret
+        trials = [self._row | made_up_numbers(targets, random) for _ in range(TRIALS)]
+        if terms is None or not confirms(terms, trials, self.of):
             return None
         names = {one.column for one in terms if one.column and one.scale}
         if not len(names) == len(terms) == self._scores.numel():
             return None
         zeros = torch.zeros_like(self._scores)
-        some = torch.linspace(-0.7, 2.3, zeros.numel()).reshape(zeros.shape)
-        start, far, found = map(self._returned, (zeros, zeros + STEP, some))
-        if start is None or far is None or found is None or len(start) != len(terms):
+        start, far = map(self._returned, (zeros, zeros + STEP))
+        if (
+            start is None
+            or far is None
+            or len(start) != len(terms)
+            or not (far - start).isfinite().all()
+        ):
             return None
-        scales = (far - start) / STEP
-        if not is_close(scales * some.flatten() + start, found):
-            return None
-        values = map(inverted, terms, scales.tolist(), start.tolist())
-        return Prediction(self._place, values=tuple(values))
+        values = map(inverted, terms, ((far - start) / STEP).tolist(), start.tolist())
+        units = (inverted(one, 1, 0) for one in terms)
+        return Prediction(self._place, values=tuple(values), units=tuple(units))
 
     def _returned(self, scores: Tensor) -> Tensor | None:
         """Return what the built-in metrics get if the model gives these scores."""
@@ -175,8 +155,21 @@ def _targets_in(loaded: Any) -> Any:
     return loaded["labels"] if isinstance(loaded, Mapping) else loaded[1:][-1]
 
 
-def _probabilities(scores: Tensor, *, is_logits: bool) -> Tensor:
-    scores = scores.double().flatten()
-    if len(scores) == 1:
-        scores = torch.cat([torch.zeros(1) if is_logits else 1 - scores, scores])
-    return scores.softmax(0) if is_logits else scores
+def class_order(
+    column: Column, count: int, row: Row, targets_of: Callable[[Row], Tensor | None]
+) -> tuple[str, ...]:
+    """Return the class for each of the ``count`` numbers that targets have; none unless that is exactly one."""
+    cells = dict(enumerate(column.classes))
+    if column.type in (NUMBER, INTEGER):  # classes that the data has as numbers
+        cells = {number: str(number) for number in range(-1, count + 2)}
+    found: list[list[str]] = [[] for _ in range(count)]
+    for cell, name in cells.items():
+        target = targets_of(row | {column.name: cell})
+        if target is not None and target.numel() == 1 and float(target) in range(count):
+            found[int(target)].append(name)
+    return tuple(one[0] for one in found) if all(len(one) == 1 for one in found) else ()
+
+
+def are_probabilities(scores: Tensor) -> bool:
+    """Whether each row of scores is what a softmax gives."""
+    return bool((scores >= 0).all()) and is_close(scores.sum(-1), torch.ones(()))

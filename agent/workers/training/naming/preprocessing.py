@@ -1,7 +1,7 @@
 """Runs a job's code from a table up to the first call of the model, and takes the model's inputs from that call."""
 
 import inspect
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -29,23 +29,26 @@ class Preprocessing:
         self._inputs = inputs
         self._stand_in = nn.Linear(1, 1).eval()  # code may ask a parameter for its device
 
-    def of_table(self, table: ColumnTable, model: nn.Module) -> dict[str, Tensor] | None:
-        """Return the first batch that ``model`` gets; None if it gets none. Raises what the code does."""
+    def first_call(self, model: nn.Module, data: object) -> dict[str, Any] | None:
+        """Return the arguments with which ``evaluate`` first calls the model; None if it does not. Raises what the code does."""
         names = (
             self._inputs if model is self._stand_in else inspect.signature(model.forward).parameters
         )
         try:
             with replaced_forward(model, _stop), torch.no_grad():
-                (self.evaluate or default_loop.evaluate)(model, self.load(table))
+                (self.evaluate or default_loop.evaluate)(model, data)
         except _Called as called:
             args, kwargs = called.args
-            given: Mapping[str, Any] = dict(zip(names, args, strict=False)) | kwargs
-            found = {name: given.get(name) for name in self._inputs}
-            batch = {
-                name: one for name, one in found.items() if isinstance(one, Tensor) and one.dim()
-            }
-            return batch if len(batch) == len(found) and all(map(len, batch.values())) else None
+            return {**dict(zip(names, args, strict=False)), **kwargs}
         return None
+
+    def of_table(self, table: ColumnTable, model: nn.Module) -> dict[str, Tensor] | None:
+        """Return the first batch that ``model`` gets; None if it gets none. Raises what the code does."""
+        with torch.no_grad():
+            given = self.first_call(model, self.load(table)) or {}
+        found = {name: given.get(name) for name in self._inputs}
+        batch = {name: one for name, one in found.items() if isinstance(one, Tensor) and one.dim()}
+        return batch if len(batch) == len(found) and all(map(len, batch.values())) else None
 
     def of_row(self, table: ColumnTable) -> dict[str, Tensor] | None:
         """As ``of_table`` for a table of one row, and without the model, which a serving site does not build."""

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from io import BytesIO
+from math import isqrt, prod
 from random import Random
 from typing import Any, TypeAlias
 
@@ -21,7 +22,7 @@ from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 Row: TypeAlias = dict[str, Any]
 """A ``Cell`` for each column, or the pixels of an image."""
 
-ROWS, IMAGE_ROWS = 16, 4
+ROWS, MADE_UP_ROWS, IMAGE_ROWS = 16, 64, 4
 COLUMNS_KEPT_MAX = 2000
 """The names of more do not fit into the note."""
 IMAGE_BYTES_MAX = 4 << 20
@@ -104,23 +105,40 @@ def made_up_sample(infos: Sequence[ColumnInfo], bundle: CodeBundle, shape: Seque
     if any(one.kind not in _TYPES or one.name == "path" for one in infos):
         raise Unproven(NOT_SENT)
     columns = [_column(one, bundle, is_folder=False) for one in infos]
-    size = tuple(shape[-2:]) if len(shape) > 2 else (SIDE, SIDE)  # noqa: PLR2004 - rows, height, width
-    random, rows = Random(1), []  # noqa: S311 - not a secret
-    for number in range(IMAGE_ROWS if any(one.type == IMAGE for one in columns) else ROWS):
-        row: Row = {one.name: number % (len(one.classes) or 2) + random.random() * (one.type in (NUMBER, DATE)) for one in columns}  # fmt: skip
-        for one in columns:
-            if one.type == TEXT:
-                row[one.name] = " ".join(
-                    random.choices(("the", "a", "good", "Bad", "day", "7"), k=number + 1)
-                )
-            elif one.type == IMAGE:
-                channels = {"idx": (), "grey": (1,)}.get(one.form.removesuffix("16"), (3,))
-                dtype = torch.uint16 if one.form.endswith("16") else torch.uint8
-                row[one.name] = torch.randint(256, (*channels, *size)).to(dtype)
-        rows.append(row)
     is_unnamed = all(one.type == TEXT for one in columns)
     unfit = {one.name: MAY_BE_CELLS for one in infos if is_unnamed and not one.is_named}
-    return Sample(columns, rows, unfit)
+    return Sample(columns, made_up_rows(columns, shape, 2)[:ROWS], unfit)
+
+
+def made_up_rows(columns: Sequence[Column], shape: Sequence[int], largest: int) -> list[Row]:
+    """Return the same rows in every process, with numbers from 0 to ``largest``; ``shape``: of the model's first input."""
+    random, generator = Random(largest), torch.Generator().manual_seed(largest)  # noqa: S311 - not a secret
+
+    def cell(column: Column, number: int) -> Any:
+        if column.type == TEXT:
+            return " ".join(random.choices(("the", "a", "good", "Bad", "day", "7"), k=number + 1))
+        if column.type == IMAGE:
+            channels = {"idx": (), "grey": (1,)}.get(column.form.removesuffix("16"), (3,))
+            dtype = torch.uint16 if column.form.endswith("16") else torch.uint8
+            planes = (1,) if column.form == "rgb16" else channels  # only grey has 16 bits
+            pixels = torch.randint(
+                256, (*planes, *_image_size(shape, channels)), generator=generator
+            )
+            return pixels.expand(*channels, -1, -1).contiguous().to(dtype)
+        if column.classes:
+            return number if number < len(column.classes) else random.randrange(len(column.classes))
+        return random.randrange(largest) + random.random() * (column.type != INTEGER)
+
+    count = IMAGE_ROWS if any(one.type == IMAGE for one in columns) else MADE_UP_ROWS
+    return [{one.name: cell(one, number) for one in columns} for number in range(count)]
+
+
+def _image_size(shape: Sequence[int], channels: Sequence[int]) -> Sequence[int]:
+    """Return the height and width that an input of this shape suggests."""
+    if len(shape) > 2:  # noqa: PLR2004 - rows, height, width
+        return shape[-2:]
+    side = isqrt(pixels := max(0, prod(shape[1:])) // prod(channels))
+    return (side, side) if side > 1 and side * side == pixels else (SIDE, SIDE)
 
 
 def made_up_numbers(columns: Sequence[Column], random: Random) -> Row:

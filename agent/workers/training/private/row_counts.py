@@ -14,7 +14,10 @@ from torch.utils.data import TensorDataset
 
 from agent.bundles.code_bundle import CLASSES_MAX
 from agent.wire.mesh_calls import MetricCounts
+from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.samples import is_dataset
+from agent.workers.training.answers.model_call import calling
+from agent.workers.training.answers.predict_evaluation import Predictor
 from agent.workers.training.default_loop import count_of, device_of, pairs_of, scaled
 from agent.workers.training.metric_counting import count_classes
 from agent.workers.training.metrics_validation import as_logits
@@ -49,12 +52,30 @@ def count_rows(
     with suppress(Exception):
         scores, kind, target = answer(*blank)
         classes = max(2, scores.numel()) if kind != "values" and target.numel() == 1 else 0
+    return _counted(lambda row: answer(*pairs_of(data, slice(row, row + 1))), count, classes)
+
+
+def count_predicted_rows(
+    model: nn.Module, predictor: Predictor, table: ColumnTable
+) -> MetricCounts | None:
+    """As ``count_rows``, for the first answer of ``predict`` that is a class; ``predictor`` was tried on made-up rows."""
+    entry = next((one for one in predictor.entries if one.classes), None)
+
+    def answer(row: int) -> Answer:
+        returned = predictor.returned(calling(model), table, [row])
+        ((logits, target),) = predictor.scored(returned, table, [row], [entry] if entry else [])
+        return logits, "logits", target
+
+    return _counted(answer, table.count, len(entry.classes)) if entry and table.count else None
+
+
+def _counted(answer: Callable[[int], Answer], count: int, classes: int) -> MetricCounts | None:
     if not classes:
         return None
     rows = []
     for row in range(count):
         with suppress(Exception):
-            scores, kind, target = answer(*pairs_of(data, slice(row, row + 1)))
+            scores, kind, target = answer(row)
             logits = as_logits(scores.reshape(1, -1), kind).view(1, classes).float()
             if (
                 logits.isfinite().all()

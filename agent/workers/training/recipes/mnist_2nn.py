@@ -16,3 +16,8 @@ def model(table: Mapping[str, Tensor]) -> nn.Module:
 def load(table: Mapping[str, Tensor]) -> tuple[Tensor, Tensor]:
     """Return the images as rows of pixels, and their digits."""
     return table["image"].flatten(1), table["label"]
+
+
+def predict(model: nn.Module, inputs: Mapping[str, Tensor]) -> dict[str, Tensor]:
+    """Return the probabilities of the digits; it counts where this file is a job's own code, as in the demo."""
+    return {"label": model(inputs["image"].flatten(1) / 255).softmax(1)}

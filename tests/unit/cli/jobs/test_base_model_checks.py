@@ -9,7 +9,8 @@ from safetensors.numpy import load, save_file
 
 from agent.bundles.code_bundle import CodeBundle, SourceFile, parse_bundle
 from agent.bundles.missing_packages import lacking
-from agent.cli.jobs.base_model_checks import check_base, prepared_base
+from agent.cli.jobs.base_model_checks import prepared_base
+from agent.cli.jobs.checks_without_data import check_without_data
 from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import UsageError
 from agent.wire.messagepack_codec import unpack
@@ -97,7 +98,10 @@ def test_a_machine_that_cannot_build_the_model_must_be_told_what_is_published(tm
     spec = replace(SPEC, needs=("no-such-package",), publish="m")
     code = replace(CODE, has_base_folder=True)
     with pytest.raises(UsageError, match=r"lacks no-such-package.*publish_as"):
-        check_base(spec, code, tmp_path)
+        check_without_data(spec, code, tmp_path)
     for kind in ("language", ""):
-        assert check_base(replace(spec, publish_as=kind), code, tmp_path, has_kind=True) == kind
-    assert check_base(spec, CODE, tmp_path) == ""
+        assert (
+            check_without_data(replace(spec, publish_as=kind), code, tmp_path, has_kind=True)
+            == kind
+        )
+    assert check_without_data(spec, CODE, tmp_path) == ""

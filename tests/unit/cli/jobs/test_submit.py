@@ -51,7 +51,7 @@ def test_nothing_is_uploaded_while_the_source_has_a_mistake(atoll, canned, found
 
 
 def test_the_base_is_uploaded_too(atoll, canned, founded, job, monkeypatch):
-    monkeypatch.setattr("agent.cli.jobs.submit.check_base", lambda *_, **__: "")
+    monkeypatch.setattr("agent.cli.jobs.submit.check_without_data", lambda *_, **__: "")
     header = b'{"a":{"dtype":"F32","shape":[1],"data_offsets":[0,4]}}'
     file = len(header).to_bytes(8, "little") + header + bytes(4)
     (job.parent / "model.safetensors").write_bytes(file)

@@ -31,6 +31,7 @@ from agent.site.site_events_and_effects import (
 )
 from agent.training.budget.plan import plan_for
 from agent.training.egress_policy import withhold
+from agent.training.export_verdict import Verdict
 from agent.training.trainer_messages import AttemptFailed, UpdatesRejected
 from agent.wire.catalog_documents import Privacy
 from agent.wire.membership_records import Endpoint
@@ -303,8 +304,8 @@ async def test_only_the_event_for_the_operator_has_the_withheld_text_of_an_error
 async def test_the_verdict_on_an_export_has_no_metric_under_secure_sums(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def check(*_: object) -> str:
-        return "accuracy 0.5 instead of 0.875"
+    async def check(*_: object) -> Verdict:
+        return Verdict("accuracy 0.5 instead of 0.875")
 
     monkeypatch.setattr(rig.trainers, "check", check, raising=False)
     blob = await rig.blobs.put_bytes(b"parameters")

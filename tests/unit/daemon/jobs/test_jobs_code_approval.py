@@ -36,7 +36,7 @@ async def test_a_bundle_is_found_by_its_first_digits(admin):
     found = await admin(digest).bundle(digest.hex()[:6])
     assert found == {
         "digest": digest.hex(), "main": "a.py", "needs": ["numpy"], "classes": {},
-        "arguments": '{"n": 1}', "share": [], "processes": 1, "time_column": "", "group_column": "", "types": {}, "wheels": [],
+        "arguments": '{"n": 1}', "share": [], "processes": 1, "time_column": "", "group_column": "", "types": {}, "wheels": [], "predict": False,
         "files": [{"path": "a.py", "content": base64.b64encode(b"x = 1\n").decode()}],
     }  # fmt: skip
 

@@ -137,7 +137,11 @@ async def test_a_whole_site_is_clipped_and_gets_noise_and_its_code_decides_nothi
     assert await site.trainers.evaluate(site.job, site.data, site.base, site.code) == EvaluateReply(
         ()
     )
-    assert await site.trainers.check(site.job, site.data, site.base, site.base, site.code) == ""
+    assert await site.trainers.check(site.job, site.data, site.base, site.base, site.code) == (
+        "",
+        "",
+        "",
+    )
     assert [one.name for one in (await site.trainers.report(site.job)).columns] == ["other", "row"]
 
 

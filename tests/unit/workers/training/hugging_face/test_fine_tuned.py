@@ -159,7 +159,9 @@ def test_the_folder_has_the_classes_of_the_job_and_the_tokenizer_of_the_code(sou
         model = AutoModelForSequenceClassification.from_pretrained(
             sources["bert"] / "base", **given
         )
-        FineTuned(model, bundle, sources["bert"], (own, 1)).save(tmp_path)
+        fine_tuned = FineTuned(model, bundle, sources["bert"], (own, 1))
+        fine_tuned.classes = ("ham", "spam")
+        fine_tuned.save(tmp_path)
         assert json.loads((tmp_path / "config.json").read_text())["id2label"]["1"] == wanted
     assert transformers.AutoTokenizer.from_pretrained(tmp_path).model_max_length == 9
 

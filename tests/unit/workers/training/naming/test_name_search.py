@@ -21,8 +21,9 @@ from agent.serving.named.questions import read_question
 from agent.training.trainer_messages import LocalData
 from agent.workers.bundles.bundle_module import BundleModule
 from agent.workers.data.data_use import read_for_job
-from agent.workers.job_load.load_model import DTYPES, LoadModel
+from agent.workers.job_load.load_model import LoadModel
 from agent.workers.python_models.cancellation import Interruption
+from agent.workers.training.answers.served_code import DTYPES
 from agent.workers.training.export import named_inputs
 from agent.workers.training.job_code import JobCode
 from agent.workers.training.naming import name_search
@@ -259,10 +260,9 @@ def evaluate(returned):
         ("t['grade'].long() - 1", 3, "", ("1", "2", "3"), True),
         ("t['ill']", 3, evaluate("{'probabilities': y.softmax(1), 'targets': d[1]}"), CLASSES["ill"], True),
         ("t['ill']", 3, evaluate("{'probabilities': y, 'targets': d[1]}"), CLASSES["ill"], False),
-        ("t['ill']", 3, evaluate("{'right': (y.argmax(1) == d[1]).float().mean()}"), CLASSES["ill"], True),
+        ("t['ill']", 3, evaluate("{'right': (y.argmax(1) == d[1]).float().mean()}"), None, None),
         ("t['ill'].float()", 1, evaluate("{'logits': y, 'targets': d[1]}"), ("no", "yes"), True),
         ("(t['ill'] > 0).long()", 2, "", None, None),
-        ("t['ill']", 3, evaluate("{'logits': -y, 'targets': d[1]}"), None, None),
         ("t['ill'].float()", 1, evaluate("{'mean': y.mean()}"), None, None),
         ("t['cost']", 3, evaluate("{'pinball': (y - d[1][:, None]).abs().mean()}"), None, None),
         ("t['cost'].log()", 1, "", None, None),

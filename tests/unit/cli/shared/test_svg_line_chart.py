@@ -1,10 +1,10 @@
-"""``agent.cli.jobs.svg_line_chart``: charts that a browser draws, with ends and words where they belong."""
+"""``agent.cli.shared.svg_line_chart``: charts that a browser draws, with ends and words where they belong."""
 
 from xml.etree import ElementTree as ET
 
 import pytest
 
-from agent.cli.jobs.svg_line_chart import HEIGHT, WIDTH, Chart, svg
+from agent.cli.shared.svg_line_chart import HEIGHT, WIDTH, Chart, svg
 
 SVG = "{http://www.w3.org/2000/svg}"
 

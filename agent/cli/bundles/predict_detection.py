@@ -1,0 +1,81 @@
+"""Decides whether a function ``predict`` in a job's code gives the model's answers.
+
+Code may have a function of that name for its own use, which takes tensors and must keep working. So the function counts
+only if it looks as the manual has it and the code does not use it, or if the job file says so.
+"""
+
+import ast
+import sys
+from collections.abc import Sequence
+
+from agent.bundles.code_bundle import SourceFile
+from agent.foundation.errors import UsageError
+
+NAME = "predict"
+SIGNATURES = (["model", "inputs"], ["model", "table"])
+
+
+def has_predict(main: SourceFile, files: Sequence[SourceFile], wanted: bool | None) -> bool:  # noqa: FBT001 - a key of the job file
+    """Return whether it does, and tell the author about one that is passed over; ``wanted``: what the job file says.
+
+    Raises:
+        UsageError: the job file wants a function that the main file lacks.
+    """
+    body = ast.parse(main.content).body
+    function = next(
+        (one for one in body if isinstance(one, ast.FunctionDef) and one.name == NAME), None
+    )
+    is_defined = function is not None or any(map(_binds_name, body))
+    if wanted and not is_defined:
+        raise UsageError(
+            f"the job file has predict = true, and {main.path} has no such function",
+            mend="define predict(model, inputs), or leave out the key",
+        )
+    if wanted is not None or not is_defined:
+        return bool(wanted)
+    if doubt := _doubt(function, files):
+        print(
+            f"atoll: predict does not give the model's answers, because {doubt}. If it takes the model and a table of rows,"
+            " write predict = true into the job file; predict = false ends this message",
+            file=sys.stderr,
+        )
+    return not doubt
+
+
+def _binds_name(statement: ast.stmt) -> bool:
+    if isinstance(statement, ast.ImportFrom):
+        return any((one.asname or one.name) == NAME for one in statement.names)
+    return isinstance(statement, ast.Assign) and any(
+        _is_name(one, NAME) for one in statement.targets
+    )
+
+
+def _doubt(function: ast.FunctionDef | None, files: Sequence[SourceFile]) -> str:
+    """Return why it may be a function for the code's own use; empty if nothing says so."""
+    if function is None:
+        return "the main file imports or assigns it"
+    arguments = [one.arg for one in function.args.args]
+    if arguments not in SIGNATURES:
+        return "its arguments are not (model, inputs)"
+    trees = (ast.parse(one.content) for one in files if one.path.endswith(".py"))
+    if any(_is_name(node, NAME) for tree in trees for node in ast.walk(tree)):
+        return "the code calls it"
+    if any(_is_used_as_tensor(node, arguments[1]) for node in ast.walk(function)):
+        return f"it uses {arguments[1]} as a tensor, and would get a table with the raw columns"
+    return ""
+
+
+def _is_used_as_tensor(node: ast.AST, name: str) -> bool:
+    """Whether the node passes the variable to the model, or asks it for something that a table lacks."""
+    if isinstance(node, ast.Call) and _is_name(node.func, "model"):
+        return any(_is_name(one, name) for one in node.args)
+    of_tables = ("count", "dataset", "get", "is_training", "items", "keys", "values")
+    return (
+        isinstance(node, ast.Attribute)
+        and _is_name(node.value, name)
+        and node.attr not in of_tables
+    )
+
+
+def _is_name(node: ast.AST, name: str) -> bool:
+    return isinstance(node, ast.Name) and node.id == name

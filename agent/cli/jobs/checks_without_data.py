@@ -1,0 +1,72 @@
+"""Finds the mistakes of a job that show without data, before it is signed: the code runs once in the sandbox of a site."""
+
+import asyncio
+import tempfile
+from dataclasses import replace
+from pathlib import Path
+
+from agent.bundles.code_bundle import CodeBundle, words
+from agent.bundles.missing_packages import lacking
+from agent.drivers.system.installed_packages import version_of
+from agent.drivers.training.processes import Trainers
+from agent.drivers.training.trainer_client import JobFiles
+from agent.federation.job_spec import JobSpec
+from agent.foundation.errors import UsageError
+from agent.foundation.ids import ID_BYTES, Digest, JobId
+from agent.training.trainer_messages import AttemptFailed
+
+LOGS = "; see `atoll job logs`"
+"""End of a trainer's message; there is no such log before the job is submitted."""
+OF_MACHINE = ("ModuleNotFoundError", "ImportError")
+"""Errors of the code that sites need not have, because they may have other packages."""
+
+
+def check_without_data(
+    spec: JobSpec, code: CodeBundle, base: Path | None, *, has_kind: bool = False
+) -> str:
+    """Build the model with its base, and export it if the job publishes it and has an ``example``; return the job's ``publish_as``.
+
+    A machine that lacks PyTorch or a package that the code needs leaves this to the sites, and so does a model whose shape
+    depends on the data. ``has_kind``: the job file has ``publish_as``, perhaps an empty one.
+
+    Raises:
+        UsageError: the job would fail at every site, or could not publish its result.
+    """
+    missing = lacking(("torch", "onnxscript", *spec.needs), version_of)
+    why = f"this machine lacks {missing}" if missing else ""
+    if not why:
+        with tempfile.TemporaryDirectory(prefix="atoll-submit-") as scratch:
+            files = JobFiles(Path(scratch, "code"), base)
+            files.code.write_bytes(replace(code, wheels=()).packed())
+            try:
+                kind = asyncio.run(_build(spec, code, files, Path(scratch, "jobs")))
+            except AttemptFailed as error:
+                why = str(error).removesuffix(LOGS)
+                if error.cause == "code" and not any(one in why for one in OF_MACHINE):
+                    raise UsageError(why) from None
+            else:
+                return spec.publish_as or kind
+    if code.has_base_folder and spec.publish and not has_kind and not code.has_predict:
+        raise UsageError(
+            "the model cannot be built here, so it is not known what the job publishes",
+            why=why,
+            mend='correct that, or write publish_as into the job file: "language", "pipeline" for a text classifier, or "" for ONNX',
+        )
+    return spec.publish_as
+
+
+async def _build(spec: JobSpec, code: CodeBundle, files: JobFiles, folder: Path) -> str:
+    digest = Digest(bytes(ID_BYTES))  # it only names the parameters
+    job = spec.with_code(digest).job(identifier=JobId("site-1"), committee=())
+    trainers = Trainers(jobs_dir=folder)
+    try:
+        kind = (await trainers.build(job, files)).kind
+        if spec.publish and not (kind or code.has_predict) and "example" in words(code):
+            try:
+                await trainers.export(job, await trainers.initialise(job, None, files), None, files)
+            except AttemptFailed as error:
+                if error.cause != "site":  # the word is no function
+                    raise
+        return kind
+    finally:
+        await trainers.close()

@@ -1,0 +1,37 @@
+"""What can be known without data refuses a job at its submission."""
+
+import tomllib
+
+import pytest
+
+from agent.cli.jobs.checks_without_data import check_without_data
+from agent.cli.jobs.code_bundling import make_bundle
+from agent.federation.job_spec import parse_job_spec
+from agent.foundation.errors import UsageError
+
+pytestmark = pytest.mark.process
+
+MODEL = "import torch\ndef model():\n    return torch.nn.Linear(2, 2)\n"
+
+
+def check(folder, source, more=""):
+    text = f'name = "a"\ncode = "a.py"\ndataset = "d"\npublish = "a"\n{more}'
+    (folder / "a.py").write_text(source)
+    spec = parse_job_spec(tomllib.loads(text), text)
+    return check_without_data(spec, make_bundle(spec, folder / "job.toml"), None)
+
+
+@pytest.mark.parametrize(
+    ("source", "more", "told"),
+    [
+        (f"{MODEL}def example():\n    return torch.zeros(1, 3)", "", "shapes cannot be multiplied"),
+        (MODEL, "[privacy]\nepsilon = 3.0", "define example"),
+    ],
+)
+def test_a_job_that_could_not_publish_is_refused(tmp_path, source, more, told) -> None:
+    with pytest.raises(UsageError, match=told):
+        check(tmp_path, source, more)
+
+
+def test_a_package_that_only_the_sites_have_is_left_to_them(tmp_path) -> None:
+    assert check(tmp_path, f"import known_at_the_sites\n{MODEL}") == ""
