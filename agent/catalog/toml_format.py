@@ -263,7 +263,7 @@ _JOB_KEYS_ADDED = (
     "is_paused", "begin_by_s", "end_by_s", "code", "best", "proximal", "round_s_max", "base",
     "precision", "wheels", "has_seed_zero", "sites_per_round", "publish_as",
     "patience", "evaluate_only", "start", "start_job", "privacy", "robust_rule", "bad_sites_max", "update_bits",
-    "trees",
+    "trees", "submitted_ms",
 )  # fmt: skip
 """Omitted if they have their default, because programs compare the output of `atoll get` with earlier ones."""
 Policies = Annotated[Mapping[str, PolicyTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_NAME)]

@@ -81,6 +81,7 @@ HARMLESS: Mapping[str, tuple[str, ...]] = {
 FILE_ONLY = _keys({
     "site": "name state_dir runtime_dir",
     "fleet": "labels delegate paths",
+    "upgrades": "needs_consent consent",
     "serving.llama_server": "program",
     "upstreams.*": "key_variable",
     "alerts.receivers.*": "url_variable key_variable",

@@ -10,7 +10,7 @@ from typing import Any
 from agent.config.settings import SiteSettings
 
 LIVE = (
-    "alerts", "datasets", "fleet", "log", "review", "storage", "upstreams",
+    "alerts", "datasets", "fleet", "log", "review", "storage", "upgrades", "upstreams",
     "serving.blob_bytes_per_s", "serving.code.allowed", "serving.queue_max_s", "serving.server_name",
     "serving.sessions_bytes", "serving.shares", "serving.text_max_s",
     "page.viewers", "tracing.share", "training.code", "training.enabled", "training.memory_bytes",

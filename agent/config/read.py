@@ -97,6 +97,7 @@ def problems_together(settings: SiteSettings) -> Iterator[Problem]:
             f"listen.mesh_host {listen.mesh_host!r} cannot be announced; write the address"
             " at which other sites reach this one, or 'auto'",
         )
+    yield from _problems_of_upgrades(settings)
     yield from problems_of_fleet(settings)
     yield from _problems_of_network(settings)
     yield from _problems_of_page(settings)
@@ -111,6 +112,13 @@ def problems_together(settings: SiteSettings) -> Iterator[Problem]:
             ("site", "runtime_dir" if settings.site.runtime_dir else "state_dir"),
             f"the admin socket {settings.admin_socket} is {socket_bytes} bytes long; Linux allows"
             f" {SOCKET_PATH_BYTES_MAX}: set a shorter site.runtime_dir",
+        )
+
+
+def _problems_of_upgrades(settings: SiteSettings) -> Iterator[Problem]:
+    if settings.upgrades.consent and not settings.upgrades.needs_consent:
+        yield Problem(
+            ("upgrades", "consent"), "upgrades.consent does nothing without needs_consent = true"
         )
 
 

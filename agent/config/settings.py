@@ -5,6 +5,7 @@ means is in ``example.toml``. Sizes are in bytes, times in seconds; ``0`` means 
 unlimited where it says so there.
 """
 
+import re
 import shutil
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -77,6 +78,12 @@ UPSTREAM_REQUESTS_MAX = 64
 """Each takes four open files in the gateway, which may have 1,024 outside systemd."""
 
 
+def _is_consent(text: str) -> str | None:
+    if re.fullmatch(r"([^:\s]+:([0-9a-f]{64}|back))?", text):
+        return None
+    return "names no package; write the line that `atoll upgrade digest FILE` prints"
+
+
 @dataclass(frozen=True, slots=True)
 class SitePart:
     """``[site]``: who this site is and where it keeps its state."""
@@ -93,6 +100,19 @@ class FleetPart:
     labels: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_NAME)] = ()
     delegate: Annotated[tuple[str, ...], LengthLimit(256)] = ()
     paths: Annotated[tuple[Path, ...], LengthLimit(64), Each(absolute_path)] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class UpgradesPart:
+    """``[upgrades]``: whether an admin's signature is enough to replace the agent here."""
+
+    needs_consent: bool = False
+    consent: Annotated[str, _is_consent] = ""
+
+    @property
+    def only(self) -> str | None:
+        """The one change of version that may be made; empty: none; None: any that an admin has signed."""
+        return self.consent if self.needs_consent else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -400,6 +420,7 @@ class SiteSettings:
 
     site: SitePart = field(default_factory=SitePart)
     fleet: FleetPart = field(default_factory=FleetPart)
+    upgrades: UpgradesPart = field(default_factory=UpgradesPart)
     listen: ListenPart = field(default_factory=ListenPart)
     network: NetworkPart = field(default_factory=NetworkPart)
     relay: RelayPart = field(default_factory=RelayPart)

@@ -19,7 +19,7 @@ from agent.daemon.core.capabilities import capabilities
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.lifecycle import Lifecycle
-from agent.daemon.core.privacy_ledgers import PrivacyLedgers, signed_s
+from agent.daemon.core.privacy_ledgers import PrivacyLedgers
 from agent.daemon.core.startup_state_loading import raise_boot_epoch, restore
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.enrolment.copied_state import CopiedState, take_new_identity
@@ -38,6 +38,7 @@ from agent.drivers.system.clock import monotonic_s, wall, wall_s
 from agent.foundation.errors import ConfigError
 from agent.identity.known_identities import KnownIdentities, SiteSigner
 from agent.membership.settings import Settings as SwimSettings
+from agent.site.jobs import submitted_s
 from agent.site.mesh.duplicate_identities import make_mark
 from agent.site.site import Site
 from agent.site.site_events_and_effects import SiteEvent
@@ -68,7 +69,8 @@ async def open_core(
     lifecycle.close_later(store.close)
     hardware = await asyncio.to_thread(detected_hardware, settings.hardware)
     trust = await open_trust(store, keys)
-    boot_epoch = await raise_boot_epoch(store, keys.site)
+    has_joined_again = bool(keys.identity.claims.replaces)
+    boot_epoch = await raise_boot_epoch(store, keys.site, has_joined_again=has_joined_again)
     blobs = BlobStore(
         settings.blobs_dir, reserve_bytes=settings.storage.blob_reserve_bytes,
         bytes_max=settings.storage.blob_bytes_max,
@@ -106,8 +108,8 @@ async def open_core(
     lifecycle.close_later(close_gossip)
     datasets = dict(settings.datasets)
     ledgers = PrivacyLedgers(
-        store, site.site_jobs, datasets, SystemRandom(), partial(signed_s, site.catalog),
-        has_joined_again=bool(site.identity.claims.replaces),
+        store, site.site_jobs, datasets, SystemRandom(), partial(submitted_s, site.catalog),
+        has_joined_again=has_joined_again,
     )  # fmt: skip
     await ledgers.load()
     effect_runner = EffectRunner(

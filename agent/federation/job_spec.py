@@ -281,9 +281,11 @@ class JobSpec:
     def dated(self, job: Job, now_s: float) -> Job:
         """``job``, submitted at ``now_s`` (Unix time), with the dates by which it begins and ends."""
         end_by_s = int(now_s + self.end_within_days * DAY_S) if self.end_within_days else 0
-        return replace(
+        job = replace(
             job, begin_by_s=int(now_s + self.begin_within_days * DAY_S), end_by_s=end_by_s
         )
+        is_private = job.privacy.secure_sum or job.privacy.epsilon
+        return replace(job, submitted_ms=int(now_s * 1000)) if is_private else job
 
 
 def _digest(key: str, text: str) -> bytes:

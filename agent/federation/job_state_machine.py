@@ -134,6 +134,8 @@ class Restored:
     barred_because: str = ""
     """Why this site may not vote; empty if it may."""
     sums: StoredSums | None = None
+    first: Job | None = None
+    """The document whose terms this site keeps, if a later one has others."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,7 +187,7 @@ class JobMachine:
         is_held = context.is_held
         self.whole = WholeJobLink(job, place.parent, outbox, is_held) if place.parent else None
         """What a region's machine knows of the whole job; None for the whole job's machine."""
-        self.sums = SumContribution(env, boot_epoch, self._sources, self._refresh)
+        self.sums = SumContribution(env, boot_epoch, self._sources, self._refresh, self._gave_up_on)
         sums = self.sums if job.privacy.secure_sum else None
         self.participant: Participant | RegionDelegate
         if region is not None:
@@ -970,6 +972,11 @@ class JobMachine:
             return ENDED_HERE
         return PAUSED if self.job.is_paused else self._context.refusal(self.job)
 
+    def _gave_up_on(self) -> Digest | None:
+        """See ``NoticeReply``."""
+        own = self.participant.gave_up_on if isinstance(self.participant, Participant) else None
+        return self._evaluator.gave_up_on or own
+
     def _noticed(self, call: int, sender: SiteId, notice: mesh_calls.Notice, now: float) -> None:
         reason = self._refusal()
         if notice.epoch and notice.evaluate is None:  # without an epoch, an operator only asks
@@ -981,6 +988,8 @@ class JobMachine:
         reply = mesh_calls.NoticeReply(not reason, reason, awaits_approval=awaits_approval)
         if not reason and (progress := self.participant.progress) is not None:
             reply = replace(reply, samples=progress.samples, done=progress.done)
+        if not notice.epoch and self.job.privacy.secure_sum:
+            reply = replace(reply, gave_up_on=self._gave_up_on())
         if notice.evaluate is not None and not reason:
             is_known = self.value is not None and self.value.parameters == notice.evaluate
             if notice.model is not None and self.value is not None:

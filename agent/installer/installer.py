@@ -185,7 +185,7 @@ class Installer:
             )
             checked = check_order(
                 order, root=root, site=self._site_name(root), journal=journal, present=present,
-                machine=platform.machine(), wall_s=wall_s(),
+                machine=platform.machine(), wall_s=wall_s(), only=self._settings.upgrades.only,
             )  # fmt: skip
             if isinstance(checked, Package):
                 self._unpack(checked)

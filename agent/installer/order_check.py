@@ -2,7 +2,8 @@
 
 All that counts is signed by an admin, whom the cluster's root certificate vouches for, and that certificate is in a
 file of root's own. A signature counts once: an older document may have been withdrawn. No version makes way for an
-older one, unless that is the one that it has replaced on this machine.
+older one, unless that is the one that it has replaced on this machine. If the settings, which are root's too, ask for
+consent, even an admin's signature is not enough.
 """
 
 import re
@@ -13,7 +14,7 @@ from agent.foundation.errors import Refused
 from agent.foundation.ids import Digest
 from agent.identity.release_signature import check_release
 from agent.identity.trust_log_entries import RemoveAdmin, read_entry
-from agent.upgrades.release_rollout import is_newer, release_id
+from agent.upgrades.release_rollout import is_newer, release_id, why_no_consent
 from agent.upgrades.version_switch import BackOrdered, may_give_up
 from agent.wire.catalog_documents import Release
 from agent.wire.installer_messages import REMOVED_MAX, InstallerOrder, Journal, Phase
@@ -34,7 +35,7 @@ class Package:
 
 def check_order(
     order: InstallerOrder, *, root: bytes, site: str, journal: Journal, present: str, machine: str,
-    wall_s: float,
+    wall_s: float, only: str | None = None,
 ) -> Package | BackOrdered | None:  # fmt: skip
     """Return what to do; None if the order has been carried out already.
 
@@ -46,6 +47,7 @@ def check_order(
         present: the version that is installed.
         machine: the type of this machine.
         wall_s: Unix time.
+        only: ``UpgradesPart.only``, from root's file.
 
     Raises:
         Refused: it is not signed as it must be, or not allowed.
@@ -77,11 +79,13 @@ def check_order(
                 why="`atoll upgrade` did not install it, or a package has removed the former one",
                 mend="install the package of the former version by hand",
             )
+        _require_consent(release.version, None, only)
         return BackOrdered(attempt, signed_ms, "")
     _require_newer(release.version, present)
     for build in release.builds:
         if build.machine == machine:
             digest = Digest(build.manifest)
+            _require_consent(release.version, digest, only)
             return Package(release, signed_ms, digest, parse(digest, order.manifest))
     raise Refused(
         f"version {release.version} has no package for {machine}",
@@ -110,6 +114,13 @@ def remember_removed(journal: Journal, order: InstallerOrder) -> Journal:
     found = [one.admin for one in actions if isinstance(one, RemoveAdmin)]
     known = tuple(dict.fromkeys([*journal.all_removed, *found]))
     return replace(journal, removed=known[:REMOVED_MAX], further_removed=known[REMOVED_MAX:])
+
+
+def _require_consent(version: str, package: Digest | None, only: str | None) -> None:
+    if why := why_no_consent(version, package, only):
+        raise Refused(
+            "this site keeps upgrades to itself", why=why, mend="then: atoll upgrade resume --again"
+        )
 
 
 def _require_newer(wanted: str, present: str) -> None:

@@ -635,7 +635,11 @@ class Fleet:
     # --- calls -----------------------------------------------------------------------------------
     def _ask(self, site: JobSite, effect: job_events.Ask) -> None:
         self.asks += 1
-        if isinstance(effect.message, Notice) and not effect.message.has_ended:
+        if (
+            isinstance(effect.message, Notice)
+            and effect.message.epoch
+            and not effect.message.has_ended
+        ):
             book = self.books[JobId(effect.message.job)]
             book.invitations.add((effect.message.epoch, site.id))
             book.asked.add((effect.site, effect.message.round + 1))

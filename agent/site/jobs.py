@@ -11,16 +11,17 @@ from fnmatch import fnmatchcase
 from random import Random
 from types import MappingProxyType
 
+from agent.catalog.catalog import Catalog
 from agent.election.committee_selection import Seat, choose_substitute
 from agent.federation.job_state_machine import JobMachine, Restored
-from agent.federation.rounds.sum_contribution import SUM_KEY
+from agent.federation.rounds.sum_contribution import FORGOTTEN_SUMS, SUM_KEY
 from agent.federation.state import effect_queue, tombstone
 from agent.federation.state import events as job_events
 from agent.federation.state.effect_queue import LivingSites
 from agent.federation.state.events import JobEffect, JobEvent
 from agent.federation.state.region import RegionContext, RegionPlace, region_of, regional
 from agent.federation.state.tombstone import Tombstone
-from agent.foundation.database_write_requests import Delete, Write
+from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import NotFound
 from agent.foundation.ids import Digest, JobId, SiteId, short
 from agent.foundation.signer_interface import Signer
@@ -33,10 +34,12 @@ from agent.site.code_permission import CodePermission
 from agent.site.mesh.blocked_port_detection import Reachability
 from agent.site.restored_state import JOBS_KEPT, SiteCapabilities
 from agent.site.unreachable_reason_codes import NO_ANSWER
+from agent.training.job_terms import terms_digest, with_terms
 from agent.training.privacy_floor import PrivacyFloor, floor_refusal
 from agent.training.trees_permission import trees_refusal
-from agent.wire.catalog_documents import Job
+from agent.wire.catalog_documents import Job, Key
 from agent.wire.membership_records import Feature, SiteRecord
+from agent.wire.messagepack_codec import pack
 from agent.wire.residency_matching import is_within, stays_within
 
 JOBS_MAX = 10_000
@@ -45,6 +48,17 @@ MISSED_MAX = 64
 """Calls about unknown jobs that are remembered; a job's document is a few seconds behind such a call."""
 NEW_JOB_S = 30.0
 """A job whose document is older when it arrives may be over already."""
+TERMS_KEY = "job_terms "
+"""Start of the key of the ``meta`` row with ``Restored.first``; the job's id follows."""
+
+
+def submitted_s(catalog: Catalog, job: JobId) -> float:
+    """The Unix time of a job's submission, or of its last signature if an older site has drafted it; 0: no such job."""
+    entry = catalog.get(Key("job", job))
+    if entry is None or not isinstance(entry.body, Job):
+        return 0.0
+    signed_ms = entry.document.stamp.wall_ms
+    return min(entry.body.submitted_ms or signed_ms, signed_ms) / 1000
 
 
 def without_data(dataset: str, known: Collection[str]) -> str:
@@ -79,8 +93,11 @@ class SiteJobContext:
         unix_s: Callable[[float], float],
         code: CodePermission,
         signer: Signer,
+        catalog: Catalog,
+        lost_s: float,
     ) -> None:
-        """``held`` is the site's own set of complete blobs, which it keeps up to date."""
+        """``held`` is the site's own set of complete blobs, which it keeps up to date. ``lost_s``: see ``StoredState``."""
+        self._catalog, self.lost_s = catalog, lost_s
         self.code, self._signer = code, signer
         self._unix_s = unix_s
         self._me, self._identity = identity.site, identity
@@ -137,7 +154,8 @@ class SiteJobContext:
             }
             what = names.get(missing[0], "the job's packages")
             reason = f"this site still fetches {what}"
-        return reason or ("this site is draining" if self.is_draining else self.resting_because)
+        reason = reason or ("this site is draining" if self.is_draining else self.resting_because)
+        return reason or self._loss_refusal(job)
 
     def permissions(self, job: Job) -> set[str]:
         """What the operator allows the job here: ``training``, ``data`` and ``code``."""
@@ -167,6 +185,10 @@ class SiteJobContext:
         floor = self.settings.dataset_floors.get(job.dataset, PrivacyFloor())
         columns = self.settings.dataset_trees.get(job.dataset, ())
         return trees_refusal(job, columns) or floor_refusal(job, floor)
+
+    def _loss_refusal(self, job: Job) -> str:
+        at_s = submitted_s(self._catalog, job.id) or job.submitted_ms / 1000  # a draft
+        return FORGOTTEN_SUMS if job.privacy.secure_sum and at_s < self.lost_s else ""
 
     def _code_allowed(self, job: Job, without_data: str) -> str:
         """The data set's ``code``. DP-SGD keeps a budget only if the job's code lets it, so somebody must have read that."""
@@ -343,6 +365,8 @@ class SiteJobs:
             return
         if self.tombstone(job.id) is not None:
             return
+        if (first := self._stored.get(job.id, Restored()).first) is not None:
+            job = with_terms(job, first)
         committees = (job.committee, *(region.committee for region in job.regions))
         if not all(0 < len(one) == len(set(one)) for one in committees):
             return  # no Atoll writes such a job, but a submitter can sign one
@@ -355,6 +379,13 @@ class SiteJobs:
             place = RegionPlace(parent=job.id, is_over=whole.is_over)
             part = self._open(regional(job, own), within, now, place, is_new=is_new)
             self._regions[job.id] = part.job.id
+
+    def keep_terms(self, job: Job) -> Put | None:
+        """The row that keeps this site's terms across restarts, if the new document ``job`` has others."""
+        machine = self.machines.get(job.id)
+        if machine is None or terms_digest(machine.job) == terms_digest(job):
+            return None
+        return Put("meta", {"key": TERMS_KEY + job.id, "value": pack(machine.job)})
 
     def missed(self, job: JobId) -> None:
         """Note a call about a job that is not known yet; its machine will read the register at once."""
@@ -490,6 +521,7 @@ class SiteJobs:
         stone = tombstone.of(value, is_cancelled=machine.job.is_cancelled)
         self._tombstones[tombstone.key_of(job)] = stone
         writes = tombstone.writes(job, stone, 0 if value is None else value.round)
+        writes += (Delete("meta", (TERMS_KEY + job,)),)
         if machine.job.privacy.secure_sum:
             names = (job, self._regions.get(job))
             writes += tuple(Delete("meta", (SUM_KEY + one,)) for one in names if one is not None)

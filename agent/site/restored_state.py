@@ -10,6 +10,7 @@ from agent.catalog.rollout import RolloutState
 from agent.distribution.retention import UNNAMED_S
 from agent.federation.job_state_machine import Restored
 from agent.federation.state.tombstone import Tombstone
+from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import Digest, JobId
 from agent.site.model_load_overrides import ModelOverride
 from agent.site.transfer_hours import DAY_S
@@ -26,6 +27,13 @@ COORDINATE_KEY = "coordinate"
 VOTING_BARRED_KEY = "voting_barred"
 """The ``meta`` row that bars an identity from voting: its site id in hex, a date, and ``lost`` or
 ``copied``."""
+LOST_AT_KEY = "lost_at"
+"""The ``meta`` row with ``StoredState.lost_s``."""
+
+
+def lost_at(wall_s: float) -> Put:
+    """The row that says that this site may not know what it has done before ``wall_s``."""
+    return Put("meta", {"key": LOST_AT_KEY, "value": str(wall_s)})
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +71,8 @@ class StoredState:
     barred_because: str = ""
     """Why this identity must not vote, for instance because its database was lost with its
     promises."""
+    lost_s: float = 0.0
+    """Unix time at which it was last restored, damaged, found to run twice, or set up anew under its name; 0: never."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +128,8 @@ class SiteCapabilities:
     """Ended jobs whose rounds and updates are kept."""
     abilities: Abilities = Abilities()  # noqa: RUF009 - immutable
     program: Program = Program()
+    only_upgrade: str | None = None
+    """See ``UpgradesPart.only``."""
     sends_alerts: bool = False
     """Whether the operator gets messages from here."""
     listens: bool = True

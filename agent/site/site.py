@@ -92,6 +92,7 @@ from agent.site.site_events_and_effects import (
 )
 from agent.site.transfer_hours import TransferHours
 from agent.site.upgrade import SiteUpgrade
+from agent.training.job_terms import require_same_terms
 from agent.wire.catalog_documents import (
     BODIES,
     Body,
@@ -109,6 +110,7 @@ from agent.wire.catalog_documents import (
     Stamp,
     Submitter,
     UnknownDocument,
+    key_of,
 )
 from agent.wire.membership_records import Address, Endpoint, Feature, Passport, SiteRecord
 from agent.wire.mesh_calls import (
@@ -204,6 +206,8 @@ class Site:
             self._cluster_wall_s,
             self.code_permission,
             signer,
+            self.catalog,
+            stored.lost_s,
         )
         self.site_jobs = SiteJobs(
             me, boot_epoch, self._number, self._job_context, rng, stored.jobs,
@@ -473,9 +477,9 @@ class Site:
         """See ``MembersHost``."""
         self.site_blobs.members_changed(now)
 
-    def bar_from_voting(self, reason: str) -> None:
+    def bar_from_voting(self, reason: str, wall_s: float) -> None:
         """See ``MembersHost``."""
-        self._job_context.is_double = True
+        self._job_context.is_double, self._job_context.lost_s = True, wall_s
         self.site_jobs.bar(reason)
 
     def _number(self) -> int:
@@ -504,7 +508,7 @@ class Site:
             if isinstance(body, Job):
                 self.site_jobs.open(body, now)
         self.catalog_changed(now)
-        self.upgrade.schedule_check(now)
+        self.upgrade.allow(self.settings.only_upgrade, now)
         self._outbox = [e for e in self._outbox if not isinstance(e, Persist) or _is_unsaved(e)]
 
     # --- calls from members ----------------------------------------------------------------------
@@ -562,10 +566,14 @@ class Site:
 
     # --- the catalog -----------------------------------------------------------------------------
     def _submitted(self, documents: tuple[Document, ...], now: float) -> list[str]:
-        """Take an admin's documents, or none if one of them would change the content of a published version."""
+        """Take an admin's documents, or none if one of them would change a published version or a job's terms."""
         try:
             bodies = [cast("Body", BODIES.unpack(document.body)) for document in documents]
             require_same_content(bodies, self.versions.all_versions())
+            for body in bodies:
+                known = self.catalog.get(key_of(body))
+                if isinstance(body, Job) and known is not None and isinstance(known.body, Job):
+                    require_same_terms(body, known.body)
         except AtollError as error:
             return [str(error)] * len(documents)
         return self.take_documents(documents, now, is_submitted=True)
@@ -601,6 +609,10 @@ class Site:
         match body:
             case Job():
                 self.site_jobs.open(body, now, is_new=is_new)
+                if (row := self.site_jobs.keep_terms(body)) is not None:
+                    self._outbox.insert(0, Persist((row,)))  # on disk before the document is
+                    text = f"job {body.id} was signed again with other terms; this site keeps the first"
+                    self._outbox.append(Noted(text, is_warning=True))
                 if body.is_cancelled:
                     self._job_effects(self.site_jobs.step(body.id, job.Cancelled(), now), now)
                 else:
@@ -678,6 +690,7 @@ class Site:
         before = [context.permissions(one) for one in whole]
         self.settings = context.settings = settings
         self.code_permission.of_models = settings.code_of_models
+        self.upgrade.allow(settings.only_upgrade, now)
         self._reviews_changed(now)
         self.blob_retention.keep_unnamed_for(settings.unnamed_s)
         self._members.step(swim_events.LocalChanged(sends_alerts=settings.sends_alerts), now)

@@ -48,6 +48,7 @@ from agent.upgrades.release_rollout import (
     is_restarting,
     neighbours,
     release_id,
+    why_no_consent,
 )
 from agent.wire.catalog_documents import RELEASE, Build, Document, Key, Release
 from agent.wire.installer_messages import ORDER_S_MAX, Journal, Phase
@@ -106,6 +107,7 @@ class SiteUpgrade:
         self._catalog, self._swim, self._identities = catalog, swim, identities
         self._site_blobs, self._emit, self._update_record = site_blobs, emit, update_record
         self._transfers = transfers
+        self._only: str | None = None
         self._stored = _restored(stored)
         self.part: ReleasePart | None = None
         self._peers: dict[SiteId, RolloutPeer] = {}
@@ -180,6 +182,11 @@ class SiteUpgrade:
     def schedule_check(self, now: float) -> None:
         """Look soon, as something has changed."""
         self._check_at = min(self._check_at, now)
+
+    def allow(self, only: str | None, now: float) -> None:
+        """Take ``UpgradesPart.only``. The installer enforces it; without consent this site asks it for nothing, and holds up no wave."""
+        self._only = only
+        self.schedule_check(now)
 
     def installer_reported(self, journal: Journal, now: float) -> None:
         """The installer has written its journal."""
@@ -277,14 +284,17 @@ class SiteUpgrade:
         if release.is_withdrawn:
             if is_done:
                 return f"it has version {version}"
-            return self._program.why_fixed or self._why_no_way_back()
+            why = self._program.why_fixed or self._why_no_way_back()
+            return why or why_no_consent(release.version, None, self._only)
         if is_done:
             return ""
         if is_newer(version, release.version):
             return f"it has version {version}, which is newer"
-        if self._program.why_fixed:
-            return self._program.why_fixed
-        return "" if self._build(release) else f"there is no package for {self._program.machine}"
+        if (build := self._build(release)) is None:
+            return self._program.why_fixed or f"there is no package for {self._program.machine}"
+        return self._program.why_fixed or why_no_consent(
+            release.version, build.manifest, self._only
+        )
 
     def _why_no_way_back(self) -> str:
         """Why the installer would refuse to go back, which would stop all other sites; empty if it would not."""

@@ -63,6 +63,18 @@ def release_id(release: Release) -> bytes:
     return hashlib.sha256(b"atoll release\0" + pack(named)).digest()[:8]
 
 
+def consent_to(version: str, package: bytes | None) -> str:
+    """The value of ``upgrades.consent`` that allows this package; without one, that of going back from the version."""
+    return f"{version}:{'back' if package is None else package.hex()}"
+
+
+def why_no_consent(version: str, package: bytes | None, only: str | None) -> str:
+    """Why the site's operator does not allow this change; empty if they do. ``only``: see ``UpgradesPart``."""
+    if only in (None, needed := consent_to(version, package)):
+        return ""
+    return f'it waits for its operator, who can allow this with consent = "{needed}" in [upgrades]'
+
+
 class ReleasePart(SiteRollout):
     """This site's state machine for one release."""
 

@@ -365,6 +365,8 @@ class Job:
     """Bits of each value in a site's update."""
     trees: Trees | None = omitted(None)
     """The settings of that recipe."""
+    submitted_ms: Counter = omitted(0)
+    """With secure sums or epsilon: Unix time of the submission, which pausing does not change; 0: not known."""
 
     @property
     def is_protected(self) -> bool:

@@ -382,6 +382,8 @@ class NoticeReply:
     """With ``differs``: only the file's names are wrong, and an export that is limited to this would agree (``agent.bundles.answer_checks``)."""
     rows: Annotated[str, AtMost(16)] = omitted("")
     """On which the file's answers were checked. Older versions compare only its outputs."""
+    gave_up_on: BlobDigest | None = omitted(None)
+    """In a job with secure sums, if the notice has no epoch: the parameters for which this site will offer no key."""
 
 
 @dataclass(frozen=True, slots=True)

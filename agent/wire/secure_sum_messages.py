@@ -6,7 +6,7 @@ from typing import Annotated, Final
 
 from agent.wire.catalog_documents import RANGES_MAX, SUM_SITES_MAX, BlobDigest
 from agent.wire.membership_records import Counter, Site
-from agent.wire.messagepack_codec import AtMost, Length, Range
+from agent.wire.messagepack_codec import AtMost, Length, Range, omitted
 
 KEY_BYTES_MAX: Final = 1024
 """A public key, and the names of sixteen metrics."""
@@ -82,6 +82,8 @@ class MaskedVector:
     """Masked values that are too wide for ``parts``, and the sealed shares for all sites."""
     parts: Annotated[tuple[BlobDigest, ...], AtMost(RANGES_MAX)]
     """Empty if only metrics are summed."""
+    survivors_min: Annotated[int, Range(0, SUM_SITES_MAX)] = omitted(0)
+    """The site signs no fewer survivors; 0: as the cohort says. Older aggregators ignore it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +129,7 @@ class SumRefused:
 
     reason: Annotated[str, AtMost(200)]
     spent: Counter = 0
-    """If that is the reason: the round up to which it joins no other cohort."""
+    """If that is the reason: the last round in which it may have been in another sum."""
 
 
 SumCall = MaskWanted | SignatureWanted | SharesWanted

@@ -1,5 +1,6 @@
 """Simulated jobs with secure sums, under faults and lying aggregators; each mutant must break a rule."""
 
+import re
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
@@ -8,8 +9,10 @@ from random import Random
 import job_scenarios
 import pytest
 
+from agent.federation.committee_repair import CommitteeChange
 from agent.federation.rounds.aggregator import Aggregator
 from agent.federation.rounds.participant import Participant
+from agent.federation.rounds.participant_count import ParticipantCount
 from agent.federation.rounds.sum_collection import SumCollection
 from agent.federation.rounds.sum_contribution import SumContribution
 from agent.federation.state import events
@@ -22,7 +25,7 @@ from agent.simulation.job_site import JobSite
 from agent.simulation.job_world import JobReport, JobWorld, simulate
 from agent.simulation.secure_sums.liar import Lie
 from agent.training.secure_sums import agreement
-from agent.training.secure_sums.agreement import Pledge, SumMember
+from agent.training.secure_sums.agreement import SumMember
 from agent.wire.mesh_calls import Declined
 from agent.wire.secure_sum_messages import SumCohort
 from tests.effort import portion
@@ -124,12 +127,12 @@ class Stepwise(JobWorld):
             super()._perform(site, effect)
 
 
-def step_of(site: JobSite, effect: JobEffect) -> str:
-    """Names an effect of the first round's aggregator once the cohort is committed."""
+def step_of(site: JobSite, effect: JobEffect, rounds: int = 0) -> str:
+    """Names an effect of the aggregator after so many rounds, once the next cohort is committed."""
     machine = site.machine
     if machine is None or machine.aggregation is None or machine.value is None:
         return ""
-    if machine.value.round or machine.value.sum is None:
+    if machine.value.round != rounds or machine.value.sum is None:
         return ""
     what = effect.message if isinstance(effect, events.Ask) else effect
     return f"{'opening' if machine.value.sum.survivors else 'masking'} {type(what).__name__}"
@@ -284,26 +287,82 @@ def test_a_recovery_finishes_a_sum_that_may_have_been_opened() -> None:
     assert first.base != second.base
 
 
-def after_pledges(round_: int, rounds: int) -> JobReport:
-    """A job whose sites have joined a cohort of that round before, as after a recovery that has gone back."""
+@pytest.mark.parametrize("step", ["masking AddMasked", "opening Unmask"])
+@pytest.mark.parametrize("later_rounds", [0, 1])
+def test_a_recovery_that_goes_back_to_summed_parameters_ends_the_job(
+    monkeypatch: pytest.MonkeyPatch, step: str, later_rounds: int
+) -> None:
+    def lose_the_majority(world: Stepwise, site: JobSite, effect: JobEffect) -> None:
+        if step_of(site, effect, later_rounds) == step and not world.revoked:
+            members = [world.sites[world.index[one]] for one in world.job.committee]
+            kept = next(one for one in members if one is not site)
+            lost = [one for one in members if one is not kept]
+            lose(world, lost)
+            world.network.call_at(
+                world.network.now + 3.0, world._recover, {one.index for one in lost}
+            )
 
-    def pledge(_world: Stepwise, site: JobSite, _effect: JobEffect) -> None:
-        member = site.machine and site.machine.sums._member
-        if member and member.memory.pledge is None:
-            member.memory = replace(member.memory, pledge=Pledge(round_, b"lost", b"lost"))
+    def without_its_files(_: CommitteeChange, known: list[JobValue]) -> JobValue:
+        return max((one for one in known if one.sum is None), key=lambda one: one.progress)
 
-    return Stepwise(replace(SEVEN, rounds=rounds), pledge).run()
-
-
-def test_rounds_that_the_sites_have_spent_are_empty_and_the_job_goes_on() -> None:
-    report = after_pledges(3, rounds=4)
-    assert [len(one.entries) for one in rounds_of(report)] == [0, 0, 0, 7]
-    assert last_value(report.evidence).state == "finished"
+    monkeypatch.setattr(CommitteeChange, "_best", without_its_files)
+    report = Stepwise(replace(SEVEN, rounds=3), lose_the_majority).run()
+    failed = last_value(report.evidence)
+    assert (failed.state, failed.round, failed.recoveries) == ("failed", later_rounds, 1)
+    assert "a second one could be subtracted" in failed.reason
+    bases = [one.base for one in report.evidence.opened_for]
+    assert len(bases) == len(set(bases))
 
 
-def test_a_job_whose_rounds_are_all_spent_fails_and_publishes_nothing() -> None:
-    failed = last_value(after_pledges(2, rounds=2).evidence)
-    assert (failed.state, failed.round) == ("failed", 0)
+# --- the size of a cohort ------------------------------------------------------------------------
+NINE = replace(SEVEN, sites=9, rounds=1, publish="")
+
+
+def sizes_of_opened_sums(report: JobReport) -> list[int]:
+    return [len(one) for sets in report.evidence.opened_for.values() for one in sets]
+
+
+@pytest.mark.parametrize(("cohort", "survivors"), [(3, 3), (5, 5), (6, 4), (7, 5)])
+def test_an_aggregator_cannot_open_a_sum_of_fewer_than_the_threshold_of_all_sites(
+    monkeypatch: pytest.MonkeyPatch, cohort: int, survivors: int
+) -> None:
+    open_, add = SumCollection.open, SumCollection._add
+    monkeypatch.setattr(
+        SumCollection,
+        "open",
+        lambda self, value, keys, *more, **named: open_(self, value, keys[:cohort], *more, **named),
+    )
+    monkeypatch.setattr(
+        SumCollection, "_add", lambda self, done, now: add(self, done[:survivors], now)
+    )
+    report = simulate(1, NINE)
+    assert sizes_of_opened_sums(report) == []
+    assert last_value(report.evidence).state == "failed"
+    assert re.search("needs (at least )?6", last_value(report.evidence).reason)
+    monkeypatch.setattr(ParticipantCount, "survivors_min", lambda *_: 0)
+    assert survivors in sizes_of_opened_sums(simulate(1, NINE))
+
+
+def test_an_honest_aggregator_waits_for_the_threshold_beyond_its_deadline(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(Aggregator, "_is_worth_waiting", lambda *_: False)
+    report = simulate(1, replace(NINE, rounds=3, train_mean_s=5.0, patience_s=300.0))
+    assert report.violations == []
+    assert [6 <= len(one.entries) < 9 for one in rounds_of(report)] == [True] * 3
+
+
+def test_sites_that_cannot_train_do_not_raise_the_threshold() -> None:
+    class Failing(Stepwise):
+        def _perform(self, site: JobSite, effect: JobEffect) -> None:
+            if isinstance(effect, events.Train) and site.index >= 3:
+                ended = events.AttemptEnded(effect.round, "no", "no", is_final=True)
+                self.later(site, self.network.now, ended)
+            else:
+                super()._perform(site, effect)
+
+    report = Failing(replace(NINE, rounds=2), lambda *_: None).run()
+    assert [len(one.entries) for one in rounds_of(report)] == [3, 3]
 
 
 # --- lies ----------------------------------------------------------------------------------------
@@ -338,6 +397,9 @@ def test_a_site_without_a_safeguard_is_caught(
     monkeypatch: pytest.MonkeyPatch, owner: object, name: str, mutant: object, lie: Lie, saying: str
 ) -> None:
     monkeypatch.setattr(owner, name, mutant)
+    # These guard against some of the same lies.
+    monkeypatch.setattr(ParticipantCount, "survivors_min", lambda *_: 0)
+    monkeypatch.setattr(SumMember, "_repeated", lambda *_: None)
     assert any(saying in one for one in leaks(lie, 20))
 
 

@@ -18,11 +18,13 @@ from pathlib import Path
 from agent.cli.doctor.findings import Finding, fine, guarded, problem, read_findings
 from agent.cli.shared.argument_types import DEFAULT_CONFIG
 from agent.cli.shared.last_failure_file import read_failure
+from agent.cli.shared.output import abridged
 from agent.cli.shared.service_user import account_of, service_user
 from agent.cli.shared.unexpected_errors import INSTALL_AGAIN
 from agent.config.settings import SiteSettings
 from agent.drivers.system.installer_files import ROOT_CERTIFICATE, why_fixed
 from agent.drivers.system.python_command import module_command, without_python_settings
+from agent.training.privacy_floor import PrivacyFloor
 
 UNIT = "atoll.service"
 PROGRAMS = ("agent.daemon.run", "agent.gateway.__main__")
@@ -33,6 +35,7 @@ COMMAND_TIMEOUT_S = 5.0
 DOCTOR_TIMEOUT_S = 120.0
 """A small machine needs half a minute to load everything."""
 RESTARTS_MANY = 3
+FLOORS_SHOWN = 8
 JOURNAL_LINES = "3"
 
 
@@ -56,6 +59,8 @@ def service_findings(settings: SiteSettings, *, is_running: bool) -> Iterator[Fi
         yield guarded("service", partial(service, unit, is_running=is_running))
     if not why_fixed(Path(sys.prefix)):
         yield guarded("upgrades", partial(_upgrades, settings, DEFAULT_CONFIG))
+    if floors := [name for name, one in settings.datasets.items() if one.privacy != PrivacyFloor()]:
+        yield guarded("consent to upgrades", partial(_consent, settings, floors))
     if not is_running:
         yield guarded("last run", partial(_last_run, settings))
 
@@ -69,6 +74,21 @@ def _upgrades(settings: SiteSettings, config: Path) -> Finding:
             f"as root: install -m 644 {own} {known}",
         )
     return fine("the installer can verify who signed an upgrade")
+
+
+def _consent(settings: SiteSettings, floors: list[str]) -> Finding:
+    """Whether the privacy floors of these data sets hold against the cluster's admins."""
+    if settings.upgrades.needs_consent:
+        return fine("the installer takes only the package that this site's file names")
+    where = (
+        "here"
+        if not why_fixed(Path(sys.prefix))
+        else "once Atoll is installed from the Debian package"
+    )
+    return fine(
+        f"{where}, any admin can replace the agent, and so get around the privacy floor of {abridged(floors, FLOORS_SHOWN)}",
+        "set needs_consent = true in [upgrades], and run atoll reload: see docs/upgrade.md",
+    )
 
 
 def as_service_user(settings: SiteSettings, config: Path) -> tuple[list[Finding], bool]:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import Any
+from typing import Any, BinaryIO
 
 from agent.cli.shared.catalog_document_submission import load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
@@ -21,7 +21,7 @@ from agent.cli.upgrades.verified_release_lookup import newest_release
 from agent.distribution.manifest import build, digest_of, encode
 from agent.foundation.errors import NotFound, UsageError
 from agent.upgrades.release_archive import write_archive
-from agent.upgrades.release_rollout import is_newer, withdrawn
+from agent.upgrades.release_rollout import consent_to, is_newer, withdrawn
 from agent.wire.catalog_documents import ATTEMPT_BITS, RELEASE, WAIT_S_MAX, Build, Release, Rollout
 from agent.wire.limits import CHUNK_BYTES
 
@@ -33,6 +33,8 @@ def upgrade(args: argparse.Namespace) -> int:
     """Publish packages, or do what the word says."""
     words = {"status": status, "pause": pause, "resume": resume, "back": back}
     first, *others = args.files
+    if first == "digest":
+        return print_consent(args, others)
     if first in words:
         if others or args.sites:
             raise UsageError(
@@ -43,7 +45,8 @@ def upgrade(args: argparse.Namespace) -> int:
         return words[first](args)
     if first.isalpha() and not Path(first).exists():
         raise UsageError(
-            f"{first} is not a file", mend=f"name a Debian package, or one of {', '.join(words)}"
+            f"{first} is not a file",
+            mend=f"name a Debian package, or one of {', '.join(words)}, digest",
         )
     return publish(args)
 
@@ -61,7 +64,9 @@ def publish(args: argparse.Namespace) -> int:
     versions = set[str]()
     builds = []
     for name in args.files:
-        version, one = _upload(client, Path(name), present)
+        with TemporaryFile() as archive:
+            version, one = _pack(Path(name), archive, present)
+            client.upload("/1/blobs", archive, one.bytes)
         versions.add(version)
         builds.append(one)
     if len(versions) > 1 or len({one.machine for one in builds}) < len(builds):
@@ -100,13 +105,29 @@ def _require_known(client: AdminClient, sites: Sequence[str]) -> None:
         raise NotFound(f"no site is called {unknown[0]!r}", mend="atoll members lists them")
 
 
-def _upload(client: AdminClient, path: Path, present: str) -> tuple[str, Build]:
-    """Upload a package, unless it is older than the version ``present``."""
+def print_consent(args: argparse.Namespace, files: Sequence[str]) -> int:
+    """Print the setting with which a site allows exactly this package; no agent is asked."""
+    if len(files) != 1:
+        raise UsageError(
+            "`atoll upgrade digest` takes one file", mend="name the Debian package for this machine"
+        )
+    with TemporaryFile() as archive:
+        version, one = _pack(Path(files[0]), archive)
+    consent = consent_to(version, one.manifest)
+    if args.json:
+        print_json({"version": version, "consent": consent, **_shown(one)})
+    else:
+        print(f'consent = "{clean(consent)}"')
+    return 0
+
+
+def _pack(path: Path, archive: BinaryIO, present: str = "") -> tuple[str, Build]:
+    """Write a package as sites get it, unless it is older than the version ``present``."""
     try:
         file = path.open("rb")
     except OSError as error:
         raise unreadable(path, error) from None
-    with file, TemporaryFile() as archive:
+    with file:
         package = DebianPackage(path, file)
         # Signed, it would also replace the release that `atoll upgrade back` withdraws.
         if is_newer(present, package.version):
@@ -122,7 +143,6 @@ def _upload(client: AdminClient, path: Path, present: str) -> tuple[str, Build]:
         archive.seek(0)
         digest = digest_of(encode(build(iter(partial(archive.read, CHUNK_BYTES), b""))))
         archive.seek(0)
-        client.upload("/1/blobs", archive, length)
     return package.version, Build(package.machine, digest, length)
 
 

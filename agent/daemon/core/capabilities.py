@@ -38,7 +38,7 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
         package_version=version_of, wheel_tags=wheel_tags(),
         jobs_kept=settings.training.jobs_kept,
         transfer_hours=settings.membership.transfers if settings.membership.link == "metered" else "",
-        second_of_day=second_of_day, program=program,
+        second_of_day=second_of_day, program=program, only_upgrade=settings.upgrades.only,
         dataset_labels={name: part.residency for name, part in settings.datasets.items()},
         dataset_trees={name: ("*",) if part.code == "signers" else part.trees for name, part in settings.datasets.items()},
         dataset_floors={name: part.privacy for name, part in settings.datasets.items()},

@@ -12,7 +12,6 @@ from dataclasses import replace
 from random import Random
 from typing import Any
 
-from agent.catalog.catalog import Catalog
 from agent.config.settings import DatasetPart
 from agent.daemon.core.store_queries import read_meta, read_rows
 from agent.drivers.database.store import Store
@@ -30,7 +29,7 @@ from agent.training.budget.plan import Plan, metrics_noise
 from agent.training.data_statistics.request import StatisticsRequest
 from agent.training.privacy_floor import PrivacyFloor
 from agent.training.trainer_messages import AttemptFailed, EvaluateReply, Interrupted
-from agent.wire.catalog_documents import Job, Key
+from agent.wire.catalog_documents import Job
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.statistics_messages import DataSums
 
@@ -48,26 +47,20 @@ Pay = Callable[[Plan], Awaitable[None]]
 _log = logging.getLogger("atoll.privacy")
 
 
-def signed_s(catalog: Catalog, job: JobId) -> float:
-    """The Unix time of a job's document; 0 if there is none."""
-    entry = catalog.get(Key("job", job))
-    return 0.0 if entry is None else entry.document.stamp.wall_ms / 1000
-
-
 class PrivacyLedgers:
     """The ledgers of all data sets, by their names in the settings."""
 
     def __init__(
         self, store: Store, jobs: SiteJobs, datasets: Mapping[str, DatasetPart], rng: Random,
-        signed_s: Callable[[JobId], float], *, has_joined_again: bool = False,
+        submitted_s: Callable[[JobId], float], *, has_joined_again: bool = False,
     ) -> None:  # fmt: skip
         """``datasets`` is kept up to date by its owner. ``rng`` draws noise, so it must be the system's.
 
-        ``signed_s``: the Unix time of a job's document. ``has_joined_again``: the site replaces one of its name, whose
+        ``submitted_s``: the Unix time of a job's submission. ``has_joined_again``: the site replaces one of its name, whose
         ledgers it does not have.
         """
         self._store, self._jobs, self._datasets, self._rng = store, jobs, datasets, rng
-        self._signed_s, self._has_joined_again = signed_s, has_joined_again
+        self._submitted_s, self._has_joined_again = submitted_s, has_joined_again
         self._closed_s: dict[str, float] = {}
         self._accounts: defaultdict[str, dict[str, Account]] = defaultdict(dict)
         self._stored_loss, self._barred_because = "", jobs.barred_because
@@ -136,8 +129,8 @@ class PrivacyLedgers:
         """
         job = replace(job, id=self._jobs.whole_of(job).id)
         closed_s = self._closed_s.get(job.dataset) if job.privacy.epsilon else None
-        if closed_s is not None and self._signed_s(job.id) < closed_s:
-            # On disk, because pausing the job gives its document a new time.
+        if closed_s is not None and self._submitted_s(job.id) < closed_s:
+            # On disk, because pausing a job of an older site gives it a new time.
             await self._change(job.dataset, lambda ledger: [ledger.close(job)])
         return job
 

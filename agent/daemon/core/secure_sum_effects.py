@@ -42,7 +42,7 @@ class SecureSumEffects:
         # A job that only evaluates sums no parameters, and its aggregator refuses any.
         update = None if effect.job.evaluate_only else trained.update
         key = await asyncio.to_thread(
-            self._trainers.sums.secrets.keep, effect.job.id, effect.round, effect.base,
+            self._trainers.sums.secrets.keep, effect.job, effect.round, effect.base,
             trained.metrics, trained.counts, update,
         )  # fmt: skip
         timing = tuple(one for one in trained.metrics if one[0] == "train_s")
@@ -55,7 +55,7 @@ class SecureSumEffects:
         if not found.metrics and found.counts is None:
             return found
         key = await asyncio.to_thread(
-            self._trainers.sums.secrets.keep, effect.job.id, effect.round, effect.parameters,
+            self._trainers.sums.secrets.keep, effect.job, effect.round, effect.parameters,
             found.metrics, found.counts, None,
         )  # fmt: skip
         return replace(found, metrics=(), counts=None, key=key)

@@ -8,6 +8,7 @@ import json
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Iterable
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, TypeVar
 
@@ -31,11 +32,18 @@ from agent.foundation.errors import AtollError, Malformed
 from agent.foundation.ids import BOOT_EPOCH_JUMP, Digest, JobId, SiteId
 from agent.membership.coordinates import Coordinate
 from agent.site.code_permission import APPROVED_KEY, REFUSED_KEY
+from agent.site.jobs import TERMS_KEY
 from agent.site.mesh.duplicate_identities import COPIED, DUPLICATE, MEND
 from agent.site.model_load_overrides import ModelOverride
-from agent.site.restored_state import COORDINATE_KEY, VOTING_BARRED_KEY, StoredState
+from agent.site.restored_state import (
+    COORDINATE_KEY,
+    LOST_AT_KEY,
+    VOTING_BARRED_KEY,
+    StoredState,
+    lost_at,
+)
 from agent.site.upgrade import MEMORY_KEY as UPGRADE_KEY
-from agent.wire.catalog_documents import RANGES_MAX, Document, Key, Stamp
+from agent.wire.catalog_documents import RANGES_MAX, Document, Job, Key, Stamp
 from agent.wire.data_report import DataReport
 from agent.wire.membership_records import Gate, Passport, Signed, Stage
 from agent.wire.mesh_calls import Introduction, MetricCounts, UpdateParts
@@ -54,11 +62,11 @@ CUT_BYTES_MAX = 64 * RANGES_MAX
 _log = logging.getLogger("atoll.daemon")
 
 
-async def raise_boot_epoch(store: Store, me: SiteId) -> int:
+async def raise_boot_epoch(store: Store, me: SiteId, *, has_joined_again: bool = False) -> int:
     """Store and return a boot epoch that was never used before; below 2**32.
 
     If the database was damaged, the same transaction bars ``me`` from voting for ever, because its
-    promises may be lost. A new identity in the same folder may vote.
+    promises may be lost. A new identity in the same folder may vote. ``has_joined_again``: the site replaces one of its name.
     """
     last = int(await read_meta(store, BOOT_EPOCH) or 0)
     jump = BOOT_EPOCH_JUMP if store.findings else 1
@@ -69,6 +77,8 @@ async def raise_boot_epoch(store: Store, me: SiteId) -> int:
         )
         writes.append(Put("meta", {"key": LOSS_KEY, "value": last + jump}))
         writes.append(Delete("meta", (FINDING,)))
+    if store.findings or (has_joined_again and not last):
+        writes.append(lost_at(wall_s()))
     await store.commit(writes)
     return last + jump
 
@@ -78,7 +88,7 @@ async def mark_restored(store: Store, me: SiteId, made_at: float) -> None:
 
     ``me`` is barred from voting, and its boot epoch gets beyond any that was used, also by an earlier restoration
     of the same backup: no site starts once a second. Tokens for new sites are deleted, as they may have been used.
-    The privacy ledgers wait for the operator's confirmation.
+    The privacy ledgers wait for the operator's confirmation, and earlier jobs with secure sums get nothing more.
 
     Args:
         store: of the backup.
@@ -94,6 +104,7 @@ async def mark_restored(store: Store, me: SiteId, made_at: float) -> None:
             Put("meta", {"key": BOOT_EPOCH, "value": epoch}),
             Put("meta", {"key": VOTING_BARRED_KEY, "value": barred}),
             Put("meta", {"key": LOSS_KEY, "value": epoch}),
+            lost_at(wall_s()),
             *(Delete("tokens", (one,)) for one in tokens),
         ]
     )
@@ -124,6 +135,16 @@ async def barred_because(store: Store, me: SiteId) -> str:
     )
 
 
+async def _lost_s(store: Store) -> float:
+    """See ``StoredState``. Earlier releases have noted only the day."""
+    if (known := await read_meta(store, LOST_AT_KEY)) is not None:
+        return float(known)
+    if (barred := await read_meta(store, VOTING_BARRED_KEY)) is None:
+        return 0.0
+    day = datetime.fromisoformat(str(barred).split(" ")[1]).replace(tzinfo=UTC)
+    return min((day + timedelta(days=1)).timestamp(), wall_s())
+
+
 async def token_seeds(store: Store) -> tuple[tuple[str, int], ...]:
     """Addresses (host, mesh port) from the join token, stored by ``atoll join``."""
     text = str(await read_meta(store, JOIN_SEEDS) or "")
@@ -143,6 +164,7 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
     rows["counts"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{COUNTS_KEY}%")
     rows["reports"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{DATA_KEY}%")
     rows["sums"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{SUM_KEY}%")
+    rows["terms"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{TERMS_KEY}%")
     peers = _decoded(
         rows["peers"],
         lambda row: Introduction(
@@ -165,6 +187,7 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
         coordinate=await _coordinate(store),
         upgrade=bytes(await read_meta(store, UPGRADE_KEY) or b""),
         barred_because=await barred_because(store, me),
+        lost_s=await _lost_s(store),
         approved_code=await _decided_code(store, APPROVED_KEY),
         refused_code=frozenset(await _decided_code(store, REFUSED_KEY)),
     )
@@ -216,12 +239,13 @@ def _jobs(
     counts = {row["key"].removeprefix(COUNTS_KEY): row["value"] for row in rows["counts"]}
     reports = {row["key"].removeprefix(DATA_KEY): row["value"] for row in rows["reports"]}
     sums = {row["key"].removeprefix(SUM_KEY): row["value"] for row in rows["sums"]}
+    firsts = {one.id: one for one in _decoded(rows["terms"], lambda row: unpack(Job, row["value"]))}
     rounds: defaultdict[str, dict[int, Digest]] = defaultdict(dict)
     for row in rows["rounds"]:
         if row["contributions"] in held:
             rounds[row["job"]][row["round"]] = Digest(row["contributions"])
     found: dict[JobId, Restored] = {}
-    for name in sorted({*values, *registers, *updates}):
+    for name in sorted({*values, *registers, *updates, *firsts}):
         value = _decoded([values[name]] if name in values else [], _value)
         last = value[0] if value else None
         counted = read_back(rounds.get(name, {}), last, partial(_counted, name, blobs))
@@ -234,6 +258,7 @@ def _jobs(
             else None,
             counted,
             sums=next(iter(_decoded([sums[name]] if name in sums else [], _sums)), None),
+            first=firsts.get(JobId(name)),
         )
     return found
 

@@ -27,8 +27,8 @@ CHANGE_TIMEOUT_S = 20.0
 """A change needs six round trips and the transfer of the parameters; after that the operator may
 retry."""
 SECOND_SUM = (
-    "if the lost sites had opened a secure sum that is unknown here, the job now sums the same parameters again, and"
-    " the difference shows the metrics of the missing sites; see docs/secure-sums.md, or cancel the job"
+    "if the job has gone back to parameters for which its sites were in a secure sum, it fails, because a second sum"
+    " could be subtracted from the first; then submit it again"
 )
 
 

@@ -22,6 +22,7 @@ from agent.federation.rounds.evaluation import (
     SiteEvaluations,
     not_reached,
 )
+from agent.federation.rounds.sum_contribution import FORGOTTEN_SUMS
 from agent.federation.state.effect_queue import sources
 from agent.federation.state.events import Observed
 from agent.federation.state.job_register_transitions import NO_FINDINGS, JobValue
@@ -184,7 +185,8 @@ class AdminJobResults:
         if machine.job.code:
             site_jobs, whole = self._driver.site.site_jobs, replace(machine.job, start=b"")
             # Other files than the code are fetched below.
-            if why := site_jobs.refusal(replace(whole, base=b"", wheels=b"")):
+            why = site_jobs.refusal(replace(whole, base=b"", wheels=b""))
+            if why not in ("", FORGOTTEN_SUMS):  # an export is in no sum
                 raise Refused(
                     f"the model of {machine.job.id} cannot be exported here", why=why,
                     mend="run the command at a site that takes part in the job",

@@ -52,6 +52,7 @@ from agent.federation.rounds.evaluation import (
     of_only_round,
 )
 from agent.federation.rounds.job_failure_conditions import StalledRound, ends_at_s, over_because
+from agent.federation.rounds.participant_count import ParticipantCount
 from agent.federation.rounds.region_job_bridge import Plan, WholeJobLink
 from agent.federation.rounds.sharded_averaging import RangeCoordinator, RangesEnded, RangeWorker
 from agent.federation.rounds.sum_collection import SumCollection
@@ -185,6 +186,7 @@ class Aggregator:
         self.sum = SumCollection(
             env, parts.register, parts.blob_pins, parts.range_worker, parts.sums, self
         )
+        self._participants = ParticipantCount(env, parts.sums.gave_up_on, self._consider)
         self._export_check = EvaluationRequests(env, parts.evaluator, self._finish)
         self.epoch = value.epoch
         self.phase: Phase = "collecting"
@@ -567,7 +569,7 @@ class Aggregator:
         if self.phase != "collecting":
             return
         self._cohort.compare_data(self._value.round + 1)
-        self._cohort.drop_revoked_keys()
+        self._cohort.drop_unusable_keys()
         self._cohort.fill_seats(now, partial(self._notify, now))
         status = self._cohort.status()
         self._timers.pop("consider", None)
@@ -582,7 +584,8 @@ class Aggregator:
             self._fail_if_hopeless(have, now)
             return
         self.gave_up_because = ""
-        if status.open and self._is_worth_waiting(status, now):
+        is_waiting = status.open and self._is_worth_waiting(status, now)
+        if is_waiting or (self._job.is_masked and self._lacks_sites_for_sum(status.fetched, now)):
             return
         if not self._has_base(now):
             self._waiting_for = "the parameters of the round"
@@ -599,6 +602,18 @@ class Aggregator:
         self._cohort.closed(status, now)
         self.left_out = self._cohort.left_out(status.fetched, now)
         self._average(status.fetched, now)
+
+    def _lacks_sites_for_sum(self, sites: tuple[SiteId, ...], now: float) -> bool:
+        """Whether the sites would refuse a cohort of these, because it leaves out too many that take part."""
+        base, here = self._value.parameters, len(sites)
+        assert base is not None, "a round has parameters to start from"
+        least = self._participants.survivors_min(sites, base, here, now)
+        if least is not None and least > here:
+            why = "a secure sum holds most of the sites that take part"
+            self._waiting_for = f"at least {least} updates ({why}), {here} here so far"
+            self._timers["invite"] = now + INVITE_TIMEOUT_S
+            self._fail_if_hopeless(f"{here} of at least {least} updates ({why})", now)
+        return least is None or least > here
 
     def _is_worth_waiting(self, status: CohortStatus, now: float) -> bool:
         """Whether to wait for more updates; sites that train on most of the data get all the time they need."""
@@ -650,7 +665,7 @@ class Aggregator:
             self._drawn = self._cohort.drawn
             self._stalled_round.reset()
         # Looking for members that are away goes through all, and matters only once a site has given up.
-        is_away = any(one.state == "withdrawn" for one in entries) and context.is_anyone_away()
+        is_away = any(one.has_given_up for one in entries) and context.is_anyone_away()
         why = self._stalled_round.hopeless_because(
             entries, context.alive(), now, is_anyone_away=is_away
         )
@@ -936,17 +951,14 @@ class Aggregator:
         """Commit an empty round, since its sites join no second cohort; else wait, or fail the job.
 
         Once survivors are named, some aggregator may have opened their sum, and the difference to a new one from the
-        same parameters would be the updates of the missing sites. Two empty rounds in a row are no accident,
-        unless a recovery has gone back to rounds that the sites have spent.
+        same parameters would be the updates of the missing sites. Two empty rounds in a row are no accident.
         """
         value = self._value
         last = self._history.content(value.round)
         is_first = stall.is_unopened and (last is None or bool(last.entries))
-        is_spent = stall.spent > value.round
-        is_outlived = stall.spent > value.round + 1 and value.recoveries > 0
-        may_be_empty = is_first or (stall.is_unopened and is_spent) or is_outlived
+        may_be_empty = is_first and not stall.is_repeated
         # A job of empty rounds would publish its first parameters as a result.
-        has_other_round = value.round > 0 or self._job.rounds > max(1, stall.spent)
+        has_other_round = value.round > 0 or self._job.rounds > 1
         if value.state == "exporting" or (may_be_empty and has_other_round):
             self.sum_ended(stall.given_up, now)
         elif stall.is_hopeless and self._whole_job is None:

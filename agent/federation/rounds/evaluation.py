@@ -121,6 +121,8 @@ class Evaluator:
         self._missing: set[Digest] = set()
         self._models: dict[Digest, None] = {}
         self._reply = _UNDER_WAY
+        self.gave_up_on: Digest | None = None
+        """With secure sums: the parameters whose evaluation has given no metrics here."""
 
     def asked(self, parameters: Digest, model: Digest | None = None) -> NoticeReply:
         """Answer with the result, or start the evaluation and say that it is under way."""
@@ -174,6 +176,7 @@ class Evaluator:
                     True, reason, verdict=event.verdict, fallback=event.fallback, rows=event.rows
                 )
         elif self._sums is not None:
+            self.gave_up_on = None if event.key else event.parameters
             if event.key:
                 self._sums.keep(OwnVector(self._sums.open_round, event.parameters, event.key, 1))
             if self._asked == (event.parameters, None):

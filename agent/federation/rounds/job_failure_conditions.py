@@ -73,7 +73,7 @@ class StalledRound:
             now: monotonic time, seconds.
             is_anyone_away: members that are not alive may come back.
         """
-        given_up = [entry for entry in entries if entry.state == "withdrawn"]
+        given_up = [entry for entry in entries if entry.has_given_up]
         is_at_work = any(
             entry.state in ("training", "offered") and (entry.region or entry.site in alive)
             for entry in entries

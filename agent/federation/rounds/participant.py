@@ -107,6 +107,8 @@ class Participant:
         self._training: tuple[int, frozenset[Digest]] | None = None
         self._awaiting: Digest | None = None
         self._failures = 0
+        self._tried: Digest | None = None
+        """The parameters of the last attempt."""
         self._summary = ""
         self._data: DataReport | None = None
         """Of the last failed attempt that had one."""
@@ -137,6 +139,11 @@ class Participant:
         update, value = self.update, self._value
         is_taken = update and value and self._update_offer.is_taken(update.digest, value)
         return "offered" if is_taken and self._activity == "offering" else self._activity
+
+    @property
+    def gave_up_on(self) -> Digest | None:
+        """The parameters from which this site cannot make an update, if there are any."""
+        return self._tried if self._failures >= ATTEMPTS_MAX else None
 
     @property
     def training_from(self) -> frozenset[Digest]:
@@ -261,7 +268,7 @@ class Participant:
         missing = next((one for one in needed if not self._context.is_held(one)), None)
         if missing is None:
             self._training, self._awaiting = (round_, frozenset(needed)), None
-            self._activity = "training"
+            self._activity, self._tried = "training", base
             self._outbox.emit(*(Label(one, self._job.residency) for one in needed))
             above = None if self._value is None else self._value.above
             whole_round = 0 if above is None else above.round + 1

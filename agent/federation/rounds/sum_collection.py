@@ -77,6 +77,10 @@ PATIENCE_MIN_S = 60.0
 WORK_FAILURES_MAX = 3
 """Then another site should try."""
 DROPPED_OUT = "it dropped out of the secure sum"
+REPEATED_BY_RECOVERY = (
+    "the recovery of the committee has gone back to a secure sum that may have been opened, and a second one could be"
+    " subtracted from it; submit the job again"
+)
 
 
 class SumListener(Protocol):
@@ -340,7 +344,15 @@ class SumCollection:
         return tuple(site for site, one in self._sites.items() if one.state == "done")
 
     def _needed(self) -> int:
-        return self._cohort.threshold if self._step.survivors else self._cohort.survivors_min
+        if self._step.survivors:
+            return self._cohort.threshold
+        vectors = (self._sites[site].vector for site in self._done())
+        return max([self._cohort.survivors_min, *(one.survivors_min for one in vectors if one)])
+
+    def _is_repeated(self) -> bool:
+        """One site's word is enough: the others that were in the first sum may be the lost ones."""
+        is_recovered = self._value is not None and self._value.all_recoveries > 0
+        return is_recovered and any(one.spent for one in self._sites.values())
 
     def _pending(self) -> dict[SiteId, _Site]:
         """Sites that may still do their part."""
@@ -359,7 +371,9 @@ class SumCollection:
         if self._adding or self._tokens or self._again_at != NEVER:
             return
         done, needed, is_overdue = self._done(), self._needed(), self._overdue_at == NEVER
-        if len(done) < needed:
+        if self._is_repeated():
+            self._stalled(now, is_hopeless=True)
+        elif len(done) < needed:
             is_hopeless = len(done) + len(self._pending()) < needed or (
                 is_overdue and self._lacks_signers()
             )
@@ -392,9 +406,10 @@ class SumCollection:
             for site, one in self._sites.items()
         )
         given_up = SumOutcome(self._record, dropouts=dropouts)
-        spent = max(sorted(one.spent for one in self._sites.values())[: self._needed()], default=0)
+        is_repeated = self._is_repeated()
+        reason = REPEATED_BY_RECOVERY if is_repeated else reason
         self._listener.sum_stalled(
-            Stall(reason, is_hopeless, given_up, not self._step.survivors, spent), now
+            Stall(reason, is_hopeless, given_up, not self._step.survivors, is_repeated), now
         )
 
     @property

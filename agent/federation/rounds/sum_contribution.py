@@ -9,8 +9,9 @@ one could write anything there.
 
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
+from agent.federation.rounds.participant_count import ParticipantCount
 from agent.federation.state.effect_queue import JobEnv
 from agent.federation.state.events import (
     FetchBlob,
@@ -27,6 +28,7 @@ from agent.federation.state.events import (
 from agent.federation.state.job_register_transitions import JobValue
 from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import BOOT_EPOCH_JUMP, Digest, SiteId
+from agent.training.job_terms import terms_digest
 from agent.training.secure_sums.agreement import OwnVector, SumMember, SumMemory, Terms
 from agent.wire.catalog_documents import Job
 from agent.wire.membership_records import Counter
@@ -49,6 +51,10 @@ SUM_KEY = "secure_sum "
 UNWANTED_MAX = 8
 """Tallies that are remembered while their fetch may outlast their round."""
 MOVED_ON = Declined("not the sum that is open, as far as is known here")
+FORGOTTEN_SUMS = (
+    "the site was restored, copied or set up anew since the job was submitted, and could join a secure sum twice;"
+    " submit the job again"
+)
 
 Then = Callable[[Reply, float], None]
 
@@ -70,6 +76,7 @@ def terms_of(job: Job) -> Terms:
     return Terms(
         job.id, privacy.colluders, job.region_sites_min if job.regions else job.sites_min,
         has_equal_weights=bool(privacy.epsilon) and privacy.unit != "record",
+        digest=terms_digest(job) if privacy.secure_sum else b"",
     )  # fmt: skip
 
 
@@ -101,8 +108,13 @@ class SumContribution:
         boot_epoch: int,
         sources: Callable[[], tuple[SiteId, ...]],
         look: Callable[[float], None],
+        gave_up_on: Callable[[], Digest | None],
     ) -> None:
-        """``sources`` returns the sites that may have a tally; ``look`` reads the register."""
+        """``sources`` returns the sites that may have a tally; ``look`` reads the register; ``gave_up_on``: see ``NoticeReply``."""
+        self.gave_up_on = gave_up_on
+        self._count = ParticipantCount(env, gave_up_on, self._counted)
+        self._uncounted: list[tuple[SiteId, MaskWanted, Then]] = []
+        """Calls that wait for the count."""
         self._job, self._me, self._outbox, self._context = env
         self._boot_epoch, self._sources, self._look = boot_epoch, sources, look
         self._saved = SumMemory()
@@ -173,6 +185,7 @@ class SumContribution:
     def moved(self, value: JobValue, now: float) -> None:
         """The register holds ``value``: forget the sums of committed rounds."""
         before, self._value = self._value, value
+        self._member.recoveries = value.all_recoveries
         if before is None or (before.recoveries, before.round) != (value.recoveries, value.round):
             self._close(value.round, now)
 
@@ -201,7 +214,7 @@ class SumContribution:
             self._look(now)
             then(MOVED_ON, now)
         elif isinstance(call, MaskWanted):
-            self._mask(call, then, now)
+            self._mask(sender, call, then, now)
         elif isinstance(call, SignatureWanted):
             reply = self._member.sign(call.cohort, call.survivors)
             self._save()
@@ -211,13 +224,25 @@ class SumContribution:
         else:
             self._release(call, then, now)
 
-    def _mask(self, call: MaskWanted, then: Then, now: float) -> None:
-        work, reason = self._masking, self._context.refusal(self._job)
-        reply = (
-            Declined(reason[:400])
-            if reason
-            else self._member.join(call.cohort, self._context.is_gone)
-        )
+    def _counted(self, now: float) -> None:
+        calls, self._uncounted = self._uncounted, []
+        for sender, call, then in calls:
+            self.called(sender, call, then, now)
+
+    def _mask(self, sender: SiteId, call: MaskWanted, then: Then, now: float) -> None:
+        work, cohort = self._masking, call.cohort
+        if reason := self._context.refusal(self._job):
+            then(Declined(reason[:400]), now)
+            return
+        least: int | None = 0
+        if not self._member.has_joined(cohort):
+            least = self._count.survivors_min(
+                cohort.sites, Digest(cohort.base), cohort.survivors_min, now
+            )
+        if least is None:
+            self._uncounted = [*self._uncounted[-1:], (sender, call, then)]  # as ``_Work.wait``
+            return
+        reply = self._member.join(cohort, self._context.is_gone, least)
         self._save()
         if reply is not None:
             then(reply, now)
@@ -298,7 +323,9 @@ class SumContribution:
         blobs = (event.vector.envelope, *event.vector.parts)
         if event.token == self._masking.token:
             self._outbox.emit(*(Label(blob, self._job.residency) for blob in blobs))
-            self._masking.answer(event.vector, now)
+            pledge = self._member.memory.pledge
+            least = 0 if pledge is None else pledge.survivors_min
+            self._masking.answer(replace(event.vector, survivors_min=least), now)
         else:
             self._outbox.emit(*(ForgetBlob(blob) for blob in blobs))
 

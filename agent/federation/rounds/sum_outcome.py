@@ -81,5 +81,5 @@ class Stall:
     given_up: SumOutcome
     is_unopened: bool
     """No survivors are named, so no aggregator has asked for shares."""
-    spent: int
-    """The round up to which too few of the sites can join a cohort; a recovery may have gone back behind it."""
+    is_repeated: bool
+    """A recovery has gone back to a sum that may have been opened."""

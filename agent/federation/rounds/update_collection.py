@@ -18,6 +18,7 @@ from agent.federation.rounds.data_comparison import DataComparison
 from agent.federation.rounds.deadline import SitePaces, TrainingProgress, patience_s
 from agent.federation.rounds.sampling import Seats
 from agent.federation.rounds.sharded_averaging import UPDATES_AT_ONE_SITE
+from agent.federation.rounds.sum_contribution import FORGOTTEN_SUMS, terms_of
 from agent.federation.rounds.update_weighting import CountedUpdate, late_by
 from agent.federation.state.blob_pins import BlobPins
 from agent.federation.state.effect_queue import JobEnv
@@ -34,7 +35,7 @@ from agent.federation.state.region import region_id
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.built_in_metrics import CountsPool
-from agent.training.secure_sums.agreement import is_signed_key
+from agent.training.secure_sums.agreement import OTHER_TERMS, is_signed_key
 from agent.training.update_ranges import parts_of
 from agent.wire.data_report import ColumnInfo, DataCheck, DataReport
 from agent.wire.mesh_calls import PEERS_MAX, NoticeReply, Offer, OfferReply, Reply, UpdateParts
@@ -87,6 +88,13 @@ class CohortMember:
     """How long after the round's opening it was sampled; a replacement gets as much time as the others."""
     is_remote: bool = False
     """True if its update is not fetched here, because other sites average it or it is not masked yet."""
+    has_other_terms: bool = False
+    """True if its key for a secure sum names other terms than this site's."""
+
+    @property
+    def has_given_up(self) -> bool:
+        """Whether it has withdrawn, or has had to leave the job for good."""
+        return self.state == "withdrawn" or self.reason == FORGOTTEN_SUMS
 
     @property
     def blobs(self) -> tuple[Digest, ...]:
@@ -116,7 +124,7 @@ class Cohort:
     ) -> None:
         """``known`` returns what a committed round counted, or None if this site has not read it."""
         self._job, self._me, self._outbox, self._context = env
-        self._blob_pins, self._known = blob_pins, known
+        self._blob_pins, self._known, self._terms = blob_pins, known, terms_of(env.job)
         self._regions = {region.name: region_id(region.name) for region in env.job.regions}
         self.entries: dict[SiteId, CohortMember] = {}
         """By site; by ``region.region_id`` for a region."""
@@ -405,11 +413,13 @@ class Cohort:
             entry.state, entry.reason = "withdrawn", f"update refused: {reason}"[:400]
         return bool(refused)
 
-    def drop_revoked_keys(self) -> None:
-        """Leave out keys whose signatures the sites cannot check any more: none would mask for a cohort with one."""
+    def drop_unusable_keys(self) -> None:
+        """Leave out keys with other terms, or whose signatures cannot be checked any more: no site would mask beside one."""
         for entry in self.entries.values() if self._job.is_masked else ():
             if entry.state == "fetched" and self._context.is_gone(entry.site):
                 entry.state, entry.reason = "withdrawn", "it was revoked or retired"
+            elif entry.state == "fetched" and entry.has_other_terms:
+                entry.state, entry.reason = "withdrawn", OTHER_TERMS
 
     def differently_cut(self, places: Collection[SiteId]) -> set[Digest]:
         """Updates whose number of parts differs from that of most, because their files differ in size."""
@@ -507,6 +517,7 @@ class Cohort:
         entry.state, entry.offer, entry.late_by, entry.fetches = "offered", offer, late, 0
         entry.reason = entry.objection = ""
         entry.is_remote = bool(offer.parts) or offer.key is not None or self._is_large()
+        entry.has_other_terms = offer.key is not None and not self._terms.are_those_of(offer.key)
         self._comparison.add(place, offer.data, offer.samples, entry.region)
         self.pool.put(entry.site, offer.counts)
         # Also for this site's own update, as it may make a newer one meanwhile.

@@ -213,6 +213,11 @@ class JobValue:
         return (self.recoveries, self.round, _RANK[self.state], is_begun, *above, step)
 
     @property
+    def all_recoveries(self) -> int:
+        """In a region, with those of the whole job: both can bring back parameters that were summed before."""
+        return self.recoveries + (0 if self.above is None else self.above.recoveries)
+
+    @property
     def alone(self) -> int:
         """Rounds of a region since it took parameters of the whole job."""
         return 0 if self.above is None else self.round - self.above.after

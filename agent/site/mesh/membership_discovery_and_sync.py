@@ -36,7 +36,7 @@ from agent.site.mesh.model_list_fetch import ModelListFetch
 from agent.site.mesh.peer_candidate_addresses import Discovery
 from agent.site.mesh.simultaneous_join_batching import JoinBatching
 from agent.site.mesh.state_sync import DOCUMENTS_PER_MESSAGE_MAX, FORGOTTEN, StateSync
-from agent.site.restored_state import COORDINATE_KEY, VOTING_BARRED_KEY
+from agent.site.restored_state import COORDINATE_KEY, VOTING_BARRED_KEY, lost_at
 from agent.site.site_events_and_effects import (
     CallEnded,
     GatewayChanged,
@@ -111,7 +111,7 @@ class MembersHost(Protocol):
     def records_changed(self, now: float) -> None:
         """Another site's record changed, for instance the models it serves."""
 
-    def bar_from_voting(self, reason: str) -> None:
+    def bar_from_voting(self, reason: str, wall_s: float) -> None:
         """Never vote again with this identity."""
 
     def wall_s(self, now: float) -> float:
@@ -343,10 +343,13 @@ class SiteMembership:
         if finding is None:
             return
         if finding.is_news:
-            day = datetime.fromtimestamp(self._host.wall_s(now), UTC).date()
+            wall_s = self._host.wall_s(now)
+            day = datetime.fromtimestamp(wall_s, UTC).date()
             row = {"key": VOTING_BARRED_KEY, "value": f"{self.me.hex()} {day} {COPIED}"}
-            self._emit(Persist((Put("meta", row),)), Noted(finding.text, is_warning=True))
-            self._host.bar_from_voting(finding.text)
+            self._emit(
+                Persist((Put("meta", row), lost_at(wall_s))), Noted(finding.text, is_warning=True)
+            )
+            self._host.bar_from_voting(finding.text, wall_s)
         if finding.call is not None:
             self._sync(self.me, finding.call)
         if finding.must_leave:

@@ -5,7 +5,9 @@ collector with none of this. Rules:
 
 - It joins one cohort a round. Two cohorts that overlap could each reach their threshold, and the difference of their
   sums would be the vectors of the few sites that are in only one.
+- It joins only sites that run the job on its own terms. With others, their shares of the noise could be missing.
 - It signs one set of survivors, and only one that is large enough.
+- It is in no two sums of different sites from the same parameters, whatever their rounds are called.
 - It releases shares only for a set that the threshold has signed. Two such groups have an honest site in common, so a
   cohort has at most one such set.
 
@@ -17,12 +19,14 @@ from dataclasses import dataclass, replace
 from hashlib import sha256
 from typing import Annotated
 
+from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.signer_interface import Signer
+from agent.training.secure_sums.figures import RoundKey
 from agent.wire.catalog_documents import BlobDigest
 from agent.wire.membership_records import Counter
 from agent.wire.mesh_calls import Declined
-from agent.wire.messagepack_codec import AtMost, pack
+from agent.wire.messagepack_codec import AtMost, omitted, pack, unpack
 from agent.wire.secure_sum_messages import (
     KEY_BYTES_MAX,
     SumCohort,
@@ -34,6 +38,12 @@ from agent.wire.secure_sum_messages import (
 
 Objection = Declined | SumRefused
 Key = Annotated[bytes, AtMost(KEY_BYTES_MAX)]
+ShortHash = Annotated[bytes, AtMost(16)]
+
+BASES_MAX = 256
+"""Sums whose parameters a site remembers. A recovery goes back a few rounds, as older parameters are deleted."""
+OTHER_TERMS = "the job was signed twice, and the sites run it on different terms; submit it again"
+REPEATED = "it was in a sum of the same parameters, from which a second one could be subtracted"
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +55,15 @@ class Terms:
     sites_min: int
     has_equal_weights: bool = False
     """The sites share the noise, and a larger weight would outweigh it."""
+    digest: bytes = b""
+    """Of all the job's terms, as in ``RoundKey``."""
+
+    def are_those_of(self, key: SumKey) -> bool:
+        """Whether the key names no other terms; that of an older site names none."""
+        try:
+            return unpack(RoundKey, key.key).terms in (b"", self.digest)
+        except Malformed:
+            return True  # its site becomes a dropout
 
     @property
     def cohort_min(self) -> int:
@@ -79,6 +98,19 @@ class Pledge:
     """The set that it has signed."""
     may_mask: bool = False
     """It has checked the signatures of all keys."""
+    survivors_min: Counter = omitted(0)
+    """If this site needs more than the cohort does."""
+
+
+@dataclass(frozen=True, slots=True)
+class UsedBase:
+    """Parameters for which this site has joined a cohort."""
+
+    base: ShortHash
+    recoveries: Counter
+    """Of the job's register at that time."""
+    survivors: ShortHash = b""
+    """Of the set that it has signed; empty: none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +119,7 @@ class SumMemory:
 
     vector: OwnVector | None = None
     pledge: Pledge | None = None
+    used: Annotated[tuple[UsedBase, ...], AtMost(BASES_MAX)] = omitted(())
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +135,10 @@ def _of_key(name: str, site: SiteId, vector: OwnVector) -> bytes:
 
 def _hash(cohort: SumCohort) -> bytes:
     return sha256(pack(cohort)).digest()
+
+
+def _short_hash(*parts: bytes) -> bytes:
+    return sha256(b"".join(parts)).digest()[:16]
 
 
 def _of_survivors(cohort: SumCohort, survivors: Survivors) -> bytes:
@@ -132,6 +169,8 @@ class SumMember:
     def __init__(self, me: SiteId, signer: Signer, terms: Terms, memory: SumMemory) -> None:
         """``memory``: what was last made durable."""
         self._me, self._signer, self._terms, self.memory = me, signer, terms, memory
+        self.recoveries = 0
+        """How often the collectors have lost their record of the sums."""
 
     def keep(self, vector: OwnVector) -> None:
         """Offer this vector from now on; a cohort that was joined with another one stays as it is."""
@@ -140,7 +179,8 @@ class SumMember:
     def leave(self) -> None:
         """Take no more part in an open sum: this site may have forgotten what it has agreed to."""
         pledge = self.memory.pledge
-        self.memory = SumMemory(None, None if pledge is None else Pledge(pledge.round, b"", b""))
+        left = None if pledge is None else Pledge(pledge.round, b"", b"")
+        self.memory = replace(self.memory, vector=None, pledge=left)
 
     def offer(self) -> SumKey:
         """The signed key of the vector that is kept."""
@@ -155,15 +195,30 @@ class SumMember:
         assert self.memory.pledge is not None, "asked after ``join``"
         return self.memory.pledge.key
 
+    def has_joined(self, cohort: SumCohort) -> bool:
+        """Whether ``join`` has agreed to this cohort."""
+        pledge = self.memory.pledge
+        return pledge is not None and pledge.may_mask and pledge.cohort == _hash(cohort)
+
     def join(
-        self, cohort: SumCohort, is_gone: Callable[[SiteId], bool] = lambda _: False
+        self,
+        cohort: SumCohort,
+        is_gone: Callable[[SiteId], bool] = lambda _: False,
+        survivors_min: int = 0,
     ) -> Objection | None:
         """Join the cohort; unless this objects, the vector of ``key`` may be masked for it.
 
         ``is_gone`` tells whether a site is revoked or retired, so that its certificate will never come.
+        ``survivors_min``: what the sum needs because more sites take part than the cohort has.
         """
         if not isinstance(pledge := self._pledge(cohort), Pledge):
             return pledge
+        if len(cohort.keys) < survivors_min:
+            return SumRefused(
+                f"the cohort has {len(cohort.keys)} sites, but so many take part that a sum needs {survivors_min}"
+            )
+        if survivors_min > max(cohort.survivors_min, pledge.survivors_min):
+            pledge = replace(pledge, survivors_min=survivors_min)
         unproven = [
             one.site
             for one in (() if pledge.may_mask else cohort.keys)
@@ -173,33 +228,59 @@ class SumMember:
             return SumRefused("a site of the cohort was revoked or retired")
         if unproven:  # their certificates may not have come yet
             return Declined("a key of the cohort is not signed by a known site")
-        self.memory = replace(self.memory, pledge=replace(pledge, may_mask=True))
+        self._promise(cohort, replace(pledge, may_mask=True))
         return None
+
+    def _promise(self, cohort: SumCohort, pledge: Pledge) -> None:
+        used, before = self.memory.used, self._used(cohort)
+        if before is None or not before.survivors:
+            signed = _short_hash(*pledge.survivors) if pledge.survivors else b""
+            entry = UsedBase(_short_hash(cohort.base), self.recoveries, signed)
+            used = (*(one for one in used if one != before), entry)[-BASES_MAX:]
+        self.memory = replace(self.memory, pledge=pledge, used=used)
+
+    def _used(self, cohort: SumCohort) -> UsedBase | None:
+        base = _short_hash(cohort.base)
+        return next((one for one in self.memory.used if one.base == base), None)
 
     def _pledge(self, cohort: SumCohort) -> Pledge | SumRefused:
         """The pledge that this site has made for the cohort, or can make."""
         pledge, vector = self.memory.pledge, self.memory.vector
         if pledge is not None and pledge.cohort == _hash(cohort):
             return pledge
-        if objection := self._spent(cohort) or self._unfit(cohort):
+        if objection := self._spent(cohort) or self._repeated(cohort) or self._unfit(cohort):
             return objection
         own = next((one for one in cohort.keys if one.site == self._me), None)
         if own is None or vector != OwnVector(cohort.round, cohort.base, own.key, own.weight):
             return SumRefused("it does not have the key that the cohort names")
-        return Pledge(cohort.round, _hash(cohort), own.key)
+        used = self._used(cohort)
+        all_again = len(cohort.keys) if used is not None and used.survivors else 0
+        return Pledge(cohort.round, _hash(cohort), own.key, survivors_min=all_again)
 
     def _spent(self, cohort: SumCohort) -> SumRefused | None:
         pledge = self.memory.pledge
         if pledge is None or pledge.round < cohort.round:
             return None
-        return SumRefused(
-            f"it has joined another cohort, or left this one, in round {pledge.round}", pledge.round
-        )
+        if not pledge.cohort:
+            return SumRefused(f"it has left the sum of round {pledge.round}")
+        return SumRefused(f"it has joined another cohort in round {pledge.round}", pledge.round)
+
+    def _repeated(self, cohort: SumCohort) -> SumRefused | None:
+        """The same sites may sum the same parameters again, as in a job that has stopped learning."""
+        if (used := self._used(cohort)) is None:
+            return None
+        if used.survivors:
+            is_safe = used.survivors == _short_hash(*cohort.sites)
+        else:  # after a recovery nobody knows whether others have signed
+            is_safe = used.recoveries == self.recoveries
+        return None if is_safe else SumRefused(REPEATED, cohort.round)
 
     def _unfit(self, cohort: SumCohort) -> SumRefused | None:
         terms = self._terms
         if cohort != terms.cohort(cohort.round, cohort.base, cohort.keys):
             return SumRefused("the cohort has other terms than this site")
+        if not all(map(terms.are_those_of, cohort.keys)):
+            return SumRefused(OTHER_TERMS)
         if len(cohort.keys) < cohort.survivors_min:
             return SumRefused("the cohort is too small")
         if terms.has_equal_weights and len({one.weight for one in cohort.keys}) > 1:
@@ -217,14 +298,16 @@ class SumMember:
             return SumRefused(f"a sum needs at least {cohort.survivors_min} survivors")
         if not isinstance(pledge := self._pledge(cohort), Pledge):
             return pledge
-        if objection := self._bind(pledge, survivors):
+        if len(survivors) < pledge.survivors_min:
+            return SumRefused(f"a sum needs at least {pledge.survivors_min} survivors")
+        if objection := self._bind(cohort, pledge, survivors):
             return objection
         return SurvivorsSigned(self._me, self._signer.sign(_of_survivors(cohort, survivors)))
 
-    def _bind(self, pledge: Pledge, survivors: Survivors) -> SumRefused | None:
+    def _bind(self, cohort: SumCohort, pledge: Pledge, survivors: Survivors) -> SumRefused | None:
         if pledge.survivors not in ((), survivors):
             return SumRefused("it has signed another set of survivors")
-        self.memory = replace(self.memory, pledge=replace(pledge, survivors=survivors))
+        self._promise(cohort, replace(pledge, survivors=survivors))
         return None
 
     def release(

@@ -17,7 +17,7 @@ from agent.training.secure_sums.cohort import KEY_BYTES, SITES_MAX
 from agent.training.secure_sums.masks import numbers_of, row_of
 from agent.training.trainer_messages import Metrics
 from agent.wire.mesh_calls import AUC_CLASSES_MAX, MetricCounts
-from agent.wire.messagepack_codec import AtMost, Length, Range
+from agent.wire.messagepack_codec import AtMost, Length, Range, omitted
 
 NAMES_MAX: Final = 12
 """With ``holdout`` and what a round adds, they fit into a message."""
@@ -37,15 +37,19 @@ class RoundKey:
     names: Annotated[tuple[Annotated[str, AtMost(32)], ...], AtMost(NAMES_MAX)] = ()
     classes: Annotated[int, Range(-1, 10_000)] = -1
     """Of the built-in metrics; 0: a regression; -1: the site has no counts."""
+    terms: Annotated[bytes, AtMost(32)] = omitted(b"")
+    """``terms_digest`` of the job as the site has run it; empty: an older site."""
 
 
-def round_key(public: bytes, metrics: Metrics, counts: MetricCounts | None) -> RoundKey:
+def round_key(
+    public: bytes, metrics: Metrics, counts: MetricCounts | None, terms: bytes = b""
+) -> RoundKey:
     """Return what a site with these results offers."""
     has_rows = dict(metrics).get("holdout", 0.0) > 0
     finite = {name for name, value in metrics if has_rows and isfinite(value)}
     names = sorted(finite.difference(_BESIDE))
     classes = len(counts.actual) if counts is not None and counts.rows else -1
-    return RoundKey(public, tuple(names[:NAMES_MAX]), classes)
+    return RoundKey(public, tuple(names[:NAMES_MAX]), classes, terms)
 
 
 class Figures:

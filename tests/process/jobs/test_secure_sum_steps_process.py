@@ -12,6 +12,7 @@ from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.training.aggregation_process import WeightedUpdate
 from agent.drivers.training.processes import Trainers, TrainingResult
 from agent.drivers.training.sum_secrets import KEY_IS_GONE, UNUSED_MAX
+from agent.federation.rounds.sum_contribution import terms_of
 from agent.federation.state import events
 from agent.training.secure_sums.envelopes import Envelope
 from agent.training.secure_sums.figures import RoundKey
@@ -176,6 +177,12 @@ async def test_neither_the_machine_nor_the_blob_store_gets_an_update_or_its_metr
     assert rig.blobs.list() == [rig.base]
     assert len([*rig.secure.glob("*.update")]) == UNUSED_MAX
     assert {path.stat().st_mode & 0o077 for path in (rig.secure, *rig.secure.iterdir())} == {0}
+
+
+async def test_a_key_names_the_terms_on_which_its_update_was_made(rig):
+    key = SumKey(SITES[0], (await rig.trained(0)).key, 1, bytes(64))
+    assert terms_of(replace(rig.job, is_paused=True)).are_those_of(key)
+    assert not terms_of(replace(rig.job, epochs=rig.job.epochs + 1)).are_those_of(key)
 
 
 async def test_metrics_are_summed_without_parameters(rig):

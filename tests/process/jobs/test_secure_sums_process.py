@@ -96,15 +96,16 @@ def test_ranges_and_regions_reach_the_metrics_of_a_plain_job(sites, keys):
 
 
 @long_form
-def test_a_restored_site_leaves_the_open_sum_and_takes_part_in_the_next(sites):
+def test_a_restored_site_leaves_the_job_and_takes_part_in_the_next(sites):
     def restore(site: Daemon) -> None:
         (passphrase := site.folder / "passphrase").write_text(PASSPHRASE)
         words = str(site.folder / "backup"), "--passphrase-file", str(passphrase)
         site.cli("backup", *words)
         site.cli("restore", *words, "--replace")
 
-    found = run(sites, ["MaskWanted", ""], before_start=restore)
-    assert [len(one["counted"]) for one in found.job["rounds_done"]] == [0, 5]
+    found = run(sites, ["MaskWanted", ""], before_start=restore, sites_min=4)
+    assert [len(one["counted"]) for one in found.job["rounds_done"]] == [4, 4]
+    assert len(run(sites, [""]).job["rounds_done"][0]["counted"]) == 5
 
 
 def test_a_job_that_only_evaluates_sums_the_metrics_of_the_job_that_it_starts_from(

@@ -245,6 +245,36 @@ def test_an_order_to_give_a_version_up_may_come_twice(machine: Machine) -> None:
     assert machine.journal().reason == "too slow"
 
 
+def consenting(machine: Machine, consent: str) -> None:
+    text = f'[site]\nstate_dir = "{machine.settings.state_dir}"\n[upgrades]\nneeds_consent = true\nconsent = "{consent}"\n'
+    machine.settings = parse(text)
+
+
+def test_a_site_that_keeps_upgrades_to_itself_takes_only_the_package_that_its_file_names(
+    machine: Machine,
+) -> None:
+    good, attempts = package("1.1.0"), (Rollout(attempt=one, waves=()) for one in count(1))
+    digest = release("1.1.0", good)[0].builds[0].manifest.hex()
+    consenting(machine, "")
+    assert machine.upgrade("1.1.0", good, rollout=next(attempts))[1] is Phase.REFUSED
+    assert f'consent = "1.1.0:{digest}"' in machine.journal().reason
+    consenting(machine, f"1.1.0:{digest}")
+    for version, content in (("1.1.0", package("another program")), ("9.0.0", good)):
+        assert machine.upgrade(version, content, rollout=next(attempts))[1] is Phase.REFUSED
+    assert (machine.service.ran, machine.present()) == ([], "versions/1.0.0")
+    assert machine.upgrade("1.1.0", good, rollout=next(attempts))[1] is Phase.KEPT
+    for consent, phase in ((f"1.1.0:{digest}", Phase.REFUSED), ("1.1.0:back", Phase.RETURNED)):
+        consenting(machine, consent)
+        back, _ = release("1.1.0", is_withdrawn=True, rollout=next(attempts))
+        assert machine.run(machine.signed.order(back)) is phase
+
+
+def test_a_version_that_fails_goes_back_without_consent(machine: Machine) -> None:
+    one, _ = machine.upgrade("1.1.0")
+    consenting(machine, "")
+    assert machine.run(machine.signed.order(one, failure="too slow")) is Phase.RETURNED
+
+
 def test_the_agent_may_send_it_back_and_an_admin_too(machine: Machine) -> None:
     one, _ = machine.upgrade("1.1.0")
     assert machine.run(machine.signed.order(one, failure="too slow")) is Phase.RETURNED

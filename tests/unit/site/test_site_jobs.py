@@ -6,6 +6,7 @@ from random import Random
 import pytest
 
 from agent.federation.job_state_machine import JobMachine, Restored
+from agent.federation.rounds.sum_contribution import FORGOTTEN_SUMS
 from agent.federation.state import events as job
 from agent.federation.state.job_register_transitions import JobValue
 from agent.federation.state.tombstone import Tombstone, key_of
@@ -14,7 +15,8 @@ from agent.foundation.ids import Digest, JobId, SiteId
 from agent.identity.trust_log_entries import SetGroup
 from agent.identity.trust_log_signing import sign_entry
 from agent.site.gateway_view import view_of
-from agent.site.jobs import JOBS_MAX, SiteJobs, without_data
+from agent.site.jobs import JOBS_MAX, TERMS_KEY, SiteJobs, without_data
+from agent.site.restored_state import StoredState
 from agent.site.site_events_and_effects import (
     BlobStored,
     CallReceived,
@@ -26,9 +28,10 @@ from agent.site.site_events_and_effects import (
 )
 from agent.site.transfer_hours import TransferHours
 from agent.training.privacy_floor import PrivacyFloor
-from agent.wire.catalog_documents import Privacy, PrivacyUnit, Region
+from agent.wire.catalog_documents import Job, Privacy, PrivacyUnit, Region
 from agent.wire.membership_records import Closed
-from agent.wire.mesh_calls import Buried, Read
+from agent.wire.mesh_calls import Buried, Push, Read
+from agent.wire.messagepack_codec import unpack
 from tests.unit.site.sites_of_one_cluster import NOW, Node, World, a_job
 
 ELSEWHERE = (Region("elsewhere", (SiteId(bytes(32)),)),)
@@ -290,3 +293,58 @@ def test_code_that_could_get_around_a_budget_needs_an_approval_even_from_signers
     privacy = Privacy(epsilon=1.0, unit=unit)
     wanted = replace(a_job("j-1", one.site.me), code=bytes(32), privacy=privacy)
     assert one.site._job_context.lacks_approval(wanted) == is_needed
+
+
+def test_a_site_keeps_a_job_s_first_terms_also_across_a_restart() -> None:
+    world = World()
+    node = world.add()
+    first = replace(a_job("j-1", node.site.me), privacy=Privacy(epsilon=1.0))
+    other = replace(first, privacy=Privacy(epsilon=1.0, clip=0.001), is_paused=True)
+    world.submit(node, first)
+    assert "with other terms" in world.submit(node, other)[0]
+    assert world.submit(node, replace(first, is_paused=True), first) == ("", "")
+    node.persisted.clear()
+    signed_elsewhere = world.keys.document(other)
+    world.feed(node, CallReceived(0, node.site.me, Push((), (signed_elsewhere,))))
+    kept = node.persisted[0].row
+    assert kept["key"] == TERMS_KEY + first.id
+    jobs = {first.id: Restored(first=unpack(Job, kept["value"]))}
+    node = world.add(stored=StoredState(documents=(signed_elsewhere,), jobs=jobs), again=node)
+    assert node.site.site_jobs.find(first.id).job == replace(first, is_paused=True)
+    assert world.submit(node, replace(first, is_cancelled=True)) == ("",)
+
+
+@pytest.mark.parametrize(
+    ("is_secure", "submitted_s", "signed_s", "is_refused"),
+    [
+        (True, -9, -9, True),
+        (True, -9, 0, True),
+        (True, None, -9, True),
+        (True, -1, -1, False),
+        (True, None, 0, False),
+        (False, -9, -9, False),
+    ],
+    ids=[
+        "earlier",
+        "resumed later",
+        "of an older site",
+        "later",
+        "later, of an older site",
+        "plain",
+    ],
+)
+def test_a_restored_site_joins_no_secure_sum_of_an_earlier_job(
+    *, is_secure: bool, submitted_s: int | None, signed_s: int, is_refused: bool
+) -> None:
+    world, now_ms = World(), int(NOW.timestamp() * 1000)
+    node = world.add(stored=StoredState(lost_s=NOW.timestamp() - 5))
+    wanted = replace(
+        a_job("j-1", node.site.me),
+        privacy=Privacy(secure_sum=is_secure),
+        submitted_ms=0 if submitted_s is None else now_ms + 1000 * submitted_s,
+    )
+    document = world.keys.document(wanted, now_ms + 1000 * signed_s)
+    world.feed(node, CallReceived(0, node.site.me, Push((), (document,))))
+    assert node.site.site_jobs.refusal(wanted) == (FORGOTTEN_SUMS if is_refused else "")
+    node.site.bar_from_voting("it runs twice", NOW.timestamp() + 1)
+    assert bool(node.site.site_jobs.refusal(wanted)) == is_secure

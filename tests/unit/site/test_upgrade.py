@@ -16,6 +16,7 @@ from agent.site.site_events_and_effects import (
     LeaveRequested,
     LoadMeasured,
     OrderInstaller,
+    Reconfigured,
     ReportHealth,
 )
 from agent.site.transfer_hours import TransferHours
@@ -430,3 +431,23 @@ def test_a_site_that_never_takes_its_turn_is_overtaken_and_named(place: int) -> 
     assert AdminUpgrade(other.node.site).upgrade()["release"]["late"] == [
         slow.node.site.identity.claims.name
     ]
+
+
+def test_a_site_that_waits_for_consent_holds_up_no_wave_and_follows_once_it_has_it() -> None:
+    fleet = Fleet()
+    by_id = {one.node.site.me: one for one in fleet.machines}
+    first = by_id[in_order("2.0", by_id)[0]]
+
+    def allow(only: str) -> None:
+        settings = replace(first.node.site.settings, only_upgrade=only)
+        fleet.world.feed(first.node, Reconfigured(settings))
+
+    allow("")
+    fleet.submit(release())
+    fleet.finish(90)
+    assert (first.version, fleet.versions().count("2.0")) == ("1.0", 5)
+    consent = f"2.0:{PACKAGE.hex()}"
+    assert consent in AdminUpgrade(first.node.site).upgrade()["release"]["here"]["waiting"]
+    allow(consent)
+    fleet.finish(60)
+    assert fleet.versions() == ["2.0"] * 6

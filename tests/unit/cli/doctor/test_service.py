@@ -10,6 +10,7 @@ from agent.cli.doctor import service as doctor_service
 from agent.cli.doctor.findings import Finding
 from agent.cli.doctor.service import Unit, service, service_findings, unit_of
 from agent.cli.shared.last_failure_file import keep_failure
+from agent.config.read import parse
 from agent.config.settings import SitePart, SiteSettings
 from agent.foundation.errors import ConfigError
 
@@ -100,3 +101,18 @@ def test_root_must_know_the_cluster(
     assert not findings(settings)["upgrades"].ok
     (tmp_path / "root.pem").write_text("ours")
     assert findings(settings)["upgrades"].ok
+
+
+@pytest.mark.parametrize("floor", ["secure_sum = true", "sites_min = 3", "epsilon_total = 5.0"])
+def test_a_site_with_a_floor_is_advised_to_keep_upgrades_to_itself(
+    tmp_path: Path, floor: str
+) -> None:
+    text = f'[site]\nstate_dir = "{tmp_path}"\n[datasets.d]\npath = "/d"\n[datasets.d.privacy]\n'
+
+    def found(more: str) -> Finding | None:
+        return findings(parse(text + more)).get("consent to upgrades")
+
+    assert found("") is None
+    assert found(floor).ok
+    assert "needs_consent = true" in found(floor).mend
+    assert not found(f"{floor}\n[upgrades]\nneeds_consent = true").mend

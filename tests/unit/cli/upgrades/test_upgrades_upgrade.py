@@ -13,11 +13,13 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from agent.catalog.catalog import Catalog
 from agent.cli.parser import parse
 from agent.cli.upgrades import verified_release_lookup
+from agent.config import read
 from agent.daemon.api.http_server import AdminServer
 from agent.daemon.storage.catalog_listing import AdminCatalog
 from agent.daemon.trust.log_commands import AdminTrust
 from agent.daemon.upgrades.status import AdminUpgrade
 from agent.drivers.system import keystore
+from agent.foundation.errors import ConfigError
 from agent.identity.document_signing import sign_document
 from agent.wire.catalog_documents import Build, Document, Release, Rollout, Stamp
 from agent.wire.installer_messages import Journal
@@ -105,6 +107,20 @@ def test_packages_for_two_types_of_machines_become_one_release(
     assert [one.machine for one in release.builds] == ["x86_64", "aarch64"]
     assert (release.rollout.waves, release.rollout.observe_s) == ((10.0, 50.0), 30.0)
     assert "is signed for all sites" in found.out
+
+
+def test_the_digest_of_a_package_is_the_consent_to_what_an_admin_signs_for_it(
+    run: Run, bare: "Atoll", canned: "CannedSite", tmp_path: Path
+) -> None:
+    file = package(tmp_path / "deb", "1.2.0", "amd64")
+    line = bare("upgrade", "digest", file).out
+    assert run("upgrade", file, "--all").code == 0
+    only = read.parse(f"[upgrades]\nneeds_consent = true\n{line}").upgrades.only
+    assert only == f"1.2.0:{submitted(canned).builds[0].manifest.hex()}"
+    assert "takes one file" in bare("upgrade", "digest").err
+    for text in (f"[upgrades]\n{line}", '[upgrades]\nneeds_consent = true\nconsent = "1.2.0"'):
+        with pytest.raises(ConfigError, match=r"upgrades\.consent"):
+            read.parse(text)
 
 
 def test_a_person_is_told_what_takes_long(

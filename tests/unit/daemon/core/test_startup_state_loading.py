@@ -8,12 +8,14 @@ from agent.cli.site.join import SEEDS_KEY
 from agent.daemon.core.startup_state_loading import (
     BOOT_EPOCH_JUMP,
     barred_because,
+    mark_restored,
     raise_boot_epoch,
     restore,
     token_seeds,
 )
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.store import Store
+from agent.drivers.system.clock import wall_s
 from agent.federation.rounds.participant import COUNTS_KEY, DATA_KEY
 from agent.federation.state.history import CommittedRound
 from agent.federation.state.job_register_transitions import (
@@ -25,12 +27,14 @@ from agent.federation.state.job_register_transitions import (
 from agent.foundation.database_write_requests import Put, Scalar
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.membership.coordinates import Coordinate
+from agent.site.jobs import TERMS_KEY
 from agent.site.mesh.duplicate_identities import COPIED
 from agent.site.model_load_overrides import ModelOverride
 from agent.site.restored_state import COORDINATE_KEY, VOTING_BARRED_KEY
 from agent.wire.data_report import ColumnInfo, DataReport
 from agent.wire.mesh_calls import MetricCounts
 from agent.wire.messagepack_codec import pack
+from tests.unit.daemon.sites_for_outside import JOB as A_JOB
 
 ME, NEW = SiteId(b"\1" * 32), SiteId(b"\2" * 32)
 
@@ -76,6 +80,33 @@ async def test_a_copied_identity_stays_barred_and_the_mend_is_named(tmp_path: Pa
     assert text.startswith("duplicate identity: on 2026-05-01 another process")
     assert "join it again with a new token" in text
     assert await barred_because(store, NEW) == ""
+    await store.close()
+
+
+async def test_the_time_of_the_last_loss_is_known_also_from_an_earlier_release(
+    tmp_path: Path,
+) -> None:
+    store, blobs, began_s = await opened(tmp_path), BlobStore(tmp_path / "blobs"), wall_s()
+
+    async def lost_s() -> float:
+        return (await restore(store, blobs, ME)).lost_s
+
+    assert await lost_s() == 0
+    await store.commit([Put("meta", {"key": VOTING_BARRED_KEY, "value": f"{ME.hex()} 1970-01-02"})])
+    assert await lost_s() == 2 * 86_400
+    await raise_boot_epoch(store, ME, has_joined_again=True)
+    joined_s = await lost_s()
+    await raise_boot_epoch(store, ME, has_joined_again=True)
+    assert began_s <= joined_s == await lost_s()
+    await mark_restored(store, ME, 0.0)
+    assert await lost_s() > joined_s
+    await store.close()
+
+
+async def test_the_first_terms_of_a_job_are_read_back(tmp_path: Path) -> None:
+    store = await opened(tmp_path)
+    await store.commit([Put("meta", {"key": TERMS_KEY + A_JOB.id, "value": pack(A_JOB)})])
+    assert (await restore(store, BlobStore(tmp_path / "blobs"), ME)).jobs[A_JOB.id].first == A_JOB
     await store.close()
 
 

@@ -189,7 +189,7 @@ async def test_a_recovery_of_a_job_with_secure_sums_warns_of_a_second_sum() -> N
     site = Site(recovered)
     site.identities.gone, site.machine.job.privacy = {PARIS, ROME}, Privacy(secure_sum=True)
     answer = await site.admin.recover(JOB, ("berlin",))
-    assert "sums the same parameters again" in answer["warning"]
+    assert "it fails, because a second sum" in answer["warning"]
 
 
 async def test_a_recovery_needs_a_lost_majority_all_of_it_revoked() -> None:

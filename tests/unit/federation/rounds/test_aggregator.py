@@ -84,7 +84,7 @@ class Bench:
             self.history,
             range_worker,
             evaluator,
-            SumContribution(env, 1, tuple, lambda _now: None),
+            SumContribution(env, 1, tuple, lambda _now: None, lambda: None),
         )
         self.aggregation = Aggregator(env, parts, self.value, lambda v, _: self.adopted.append(v))
         self.aggregation.begin(self.value, 0.0)

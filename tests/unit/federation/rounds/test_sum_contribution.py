@@ -25,10 +25,12 @@ from agent.federation.state.events import (
 )
 from agent.federation.state.job_register_transitions import JobValue, blob_digest
 from agent.foundation.ids import BOOT_EPOCH_JUMP, SiteId
-from agent.training.secure_sums.agreement import OwnVector, SumMember, SumMemory
+from agent.training.job_terms import terms_digest
+from agent.training.secure_sums.agreement import OTHER_TERMS, OwnVector, SumMember, SumMemory
+from agent.training.secure_sums.figures import RoundKey
 from agent.wire.catalog_documents import Privacy, Region
 from agent.wire.mesh_calls import Call, Declined, MetricCounts, Notice, NoticeReply, Offer
-from agent.wire.messagepack_codec import unpack
+from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.secure_sum_messages import MaskedVector, MaskWanted, SumKey, SumRefused
 from tests.unit.federation.federated_site import (
     ANNA,
@@ -177,3 +179,16 @@ def test_an_aggregator_takes_only_keys_that_every_site_will_accept(the_job, offe
     cohort = Cohort(env, BlobPins(env, lambda: None), lambda _: None)
     cohort.open(0.0, 1)
     assert cohort.collect(ANNA, offer, value(aggregator=ME), 0.0, is_open=True).outcome == outcome
+
+
+def test_an_aggregator_leaves_out_a_site_that_runs_the_job_on_other_terms() -> None:
+    env, signer = JobEnv(SECURE, ME, new_outbox(), Around(ANNA, BERT)), Around()
+    cohort = Cohort(env, BlobPins(env, lambda: None), lambda _: None)
+    cohort.open(0.0, 1)
+    for signer.me, its in ((ANNA, SECURE), (BERT, replace(SECURE, batch=SECURE.batch + 1))):
+        vector = OwnVector(1, BASE, pack(RoundKey(bytes(32), terms=terms_digest(its))), 7)
+        key = SumMember(signer.me, signer, terms_of(its), SumMemory(vector)).offer()
+        offer = replace(KEYED, update=blob_digest(key.key), key=key)
+        cohort.collect(signer.me, offer, value(aggregator=ME), 0.0, is_open=True)
+    cohort.drop_unusable_keys()
+    assert (cohort.status().fetched, cohort.entries[BERT].reason) == ((ANNA,), OTHER_TERMS)

@@ -7,8 +7,16 @@ import pytest
 
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
-from agent.training.secure_sums.agreement import OwnVector, SumMember, SumMemory, Terms
+from agent.training.secure_sums.agreement import (
+    OTHER_TERMS,
+    REPEATED,
+    OwnVector,
+    SumMember,
+    SumMemory,
+    Terms,
+)
 from agent.training.secure_sums.cohort import threshold_of
+from agent.training.secure_sums.figures import RoundKey
 from agent.wire.mesh_calls import Declined
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.secure_sum_messages import SumCohort, SumRefused, SurvivorsSigned
@@ -127,6 +135,51 @@ def test_a_new_vector_does_not_free_a_site_for_a_second_cohort_of_the_round() ->
     assert (site.join(cohort), site.key) == (None, b"key 0")
     site.leave()
     assert isinstance(site.sign(cohort, cohort.sites), SumRefused)
+
+
+@pytest.mark.parametrize(
+    ("named", "objection"), [(b"ours", None), (b"", None), (b"other", SumRefused(OTHER_TERMS))]
+)
+def test_a_site_joins_no_key_that_names_other_terms(
+    named: bytes, objection: SumRefused | None
+) -> None:
+    members, _ = sites(4, terms := replace(TERMS, digest=b"ours"))
+    for one, digest in zip(members, (b"ours", b"ours", b"ours", named), strict=True):
+        one.keep(OwnVector(1, BASE, pack(RoundKey(bytes(32), terms=digest)), 1))
+    assert members[0].join(terms.cohort(1, BASE, (one.offer() for one in members))) == objection
+
+
+def in_next_round(members: list[SumMember]) -> SumCohort:
+    """A cohort for the same parameters, after each site's memory has been on disk."""
+    for one in members:
+        one.memory = unpack(SumMemory, pack(one.memory))
+        one.keep(OwnVector(2, BASE, b"trained again", 10))
+    return TERMS.cohort(2, BASE, (one.offer() for one in members))
+
+
+def test_the_same_parameters_are_summed_again_only_by_the_same_sites() -> None:
+    members, cohort = sites(5)
+    signatures(members, cohort, cohort.sites)
+    assert members[0].join(in_next_round(members[:4])) == SumRefused(REPEATED, 2)
+    again = in_next_round(members)
+    assert members[0].join(again) is None
+    assert isinstance(members[0].sign(again, again.sites[:4]), SumRefused)
+    signatures(members, again, again.sites)
+
+
+def test_a_sum_that_a_site_has_not_signed_is_repeated_unless_a_recovery_hides_its_fate() -> None:
+    members, cohort = sites(5)
+    assert [one.join(cohort) for one in members] == [None] * 5
+    again, members[1].recoveries = in_next_round(members[:4]), 1
+    assert [one.join(again) for one in members[:2]] == [None, SumRefused(REPEATED, 2)]
+
+
+def test_signing_before_masking_does_not_get_around_the_size_that_a_site_needs() -> None:
+    members, cohort = sites(7)
+    survivors = cohort.sites[:5]
+    signed = signatures(members, cohort, survivors)
+    assert members[0].join(cohort, survivors_min=6) is None
+    assert isinstance(members[0].release(cohort, survivors, signed), SumRefused)
 
 
 def test_a_site_that_is_listed_twice_does_not_decode() -> None:
