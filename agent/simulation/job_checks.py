@@ -391,6 +391,15 @@ def last_round(evidence: JobRecording) -> int:
     return evidence.rounds
 
 
+def rounds_due(evidence: JobRecording) -> int:
+    """As ``last_round``; a job may fail earlier only if a recovery has gone back to a round for which sites have masked."""
+    for value in (one.value for one in evidence.chosen):
+        is_ended = value.state == "failed" and value.recoveries and "subtracted" in value.reason
+        if is_ended and any(number > value.round for _, number in evidence.masked_for):
+            return value.round
+    return last_round(evidence)
+
+
 def _stopped(evidence: JobRecording) -> Iterator[str]:
     """Check that a job with patience stops neither early nor late, and publishes its best round."""
     if not evidence.patience or not evidence.chosen:

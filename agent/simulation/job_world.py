@@ -17,8 +17,8 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.simulation.job_checks import (
     JobRecording,
     NetworkCut,
-    last_round,
     named,
+    rounds_due,
     violations,
 )
 from agent.simulation.job_fleet import (
@@ -134,7 +134,7 @@ class JobWorld(Fleet):
 
     @property
     def _rounds_expected(self) -> int:
-        return 0 if self.scenario.faulty_code >= len(self.sites) else last_round(self.evidence)
+        return 0 if self.scenario.faulty_code >= len(self.sites) else rounds_due(self.evidence)
 
     def _is_complete(self) -> bool:
         wanted = 0 if self.scenario.cancel else self._rounds_expected

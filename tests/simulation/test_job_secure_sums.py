@@ -73,7 +73,8 @@ def test_every_rule_holds_under_faults(name: str) -> None:
     for seed in range(1, 1 + portion(10, 10)):
         report = simulate(seed, SCENARIOS[name])
         assert report.violations == [], f"seed {seed}"
-        assert name == "cancelled" or last_value(report.evidence).state == "finished"
+        last = last_value(report.evidence)
+        assert name == "cancelled" or last.state == "finished" or "subtracted" in last.reason
 
 
 def secure(one: JobScenario) -> JobScenario:
@@ -307,6 +308,7 @@ def test_a_recovery_that_goes_back_to_summed_parameters_ends_the_job(
 
     monkeypatch.setattr(CommitteeChange, "_best", without_its_files)
     report = Stepwise(replace(SEVEN, rounds=3), lose_the_majority).run()
+    assert report.violations == []
     failed = last_value(report.evidence)
     assert (failed.state, failed.round, failed.recoveries) == ("failed", later_rounds, 1)
     assert "a second one could be subtracted" in failed.reason
