@@ -11,12 +11,10 @@ import numpy as np
 from PIL import Image
 
 from agent.foundation.errors import UsageError
+from agent.workers.pictures import PIXELS_MAX, plain
 from agent.workers.pipelines.classification import best_labels
 from agent.workers.pipelines.pipeline import Pipeline, check_range, softmax
 from agent.workers.runtime.tensors import Array
-
-PIXELS_MAX: Final = 64_000_000
-"""Of an image, also after resizing. A small file can unpack to any size, and a pixel takes 4 bytes."""
 
 _CORNERS: Final = ("xmin", "ymin", "xmax", "ymax")
 
@@ -25,7 +23,7 @@ def pixel_values(image: Image.Image, settings: Mapping[str, Any]) -> Array:
     """Return the input of the graph; ``settings`` are those of ``export.image_models``.
 
     Raises:
-        UsageError: the image is too narrow to be resized.
+        UsageError: the image is too narrow to be resized, or its pixels have no known range.
     """
     width, height = _resized(image.width, image.height, settings)
     if not 0 < width * height <= PIXELS_MAX:
@@ -33,7 +31,7 @@ def pixel_values(image: Image.Image, settings: Mapping[str, Any]) -> Array:
             f"an image of {image.width} x {image.height} pixels is too narrow for this model",
             why=f"it would be resized to {width} x {height}",
         )
-    image = image.convert("RGB").resize((width, height), settings["resample"])
+    image = plain(image).resize((width, height), settings["resample"])
     for width, height in settings["crops"]:
         left, top = (image.width - width) // 2, (image.height - height) // 2
         image = image.crop((left, top, left + width, top + height))

@@ -169,12 +169,11 @@ def _opened(read: Callable[[io.BytesIO], Any], content: Content, name: str, expe
 
 
 def _image(file: io.BytesIO) -> Any:
-    from PIL import Image, ImageOps  # noqa: PLC0415 - not every site has it
+    from PIL import Image  # noqa: PLC0415 - not every site has it
 
-    image = Image.open(file)
-    image.load()  # else a damaged file would fail somewhere in the code
-    ImageOps.exif_transpose(image, in_place=True)  # upright, as in training
-    return image
+    from agent.workers.pictures import decoded  # noqa: PLC0415 - the same
+
+    return decoded(Image.open(file))
 
 
 def _text(content: Content, name: str) -> str:
@@ -207,7 +206,9 @@ def _png(image: Any) -> bytes:
     from PIL.Image import Image  # noqa: PLC0415 - as above
 
     _expected(image, (Image,), "PIL.Image.Image")
-    if image.mode not in ("1", "L", "LA", "I", "I;16", "P", "RGB", "RGBA"):
+    if image.mode == "I":  # PNG has at most 16 bits
+        image = image.convert("I;16")
+    elif image.mode not in ("1", "L", "LA", "I;16", "I;16B", "P", "RGB", "RGBA"):
         image = image.convert("RGB")
     out = io.BytesIO()
     image.save(out, "PNG", compress_level=PNG_LEVEL)

@@ -13,6 +13,7 @@ import torch
 from PIL import Image, UnidentifiedImageError
 from torch import Tensor
 
+from agent.workers import pictures
 from agent.workers.data.column_table import Column, LazyImages
 from agent.workers.data.errors import DatasetUnreadable, ImagesUnsuitable
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
@@ -20,14 +21,8 @@ from agent.workers.sandbox.out_of_memory import is_out_of_memory
 Size = tuple[int, int]
 """Width and height."""
 ORIENTATION = 0x0112
-_TURNS = {
-    2: Image.Transpose.FLIP_LEFT_RIGHT, 3: Image.Transpose.ROTATE_180, 4: Image.Transpose.FLIP_TOP_BOTTOM,
-    5: Image.Transpose.TRANSPOSE, 6: Image.Transpose.ROTATE_270, 7: Image.Transpose.TRANSVERSE,
-    8: Image.Transpose.ROTATE_90,
-}  # fmt: skip
-"""What makes a photo upright, by that tag of EXIF. ``ImageOps.exif_transpose`` also writes the other tags anew, and
-fails if a camera has got one of them wrong."""
 ON_SIDE = (5, 6, 7, 8)
+"""Values of that tag of EXIF with which width and height change places."""
 GREY, COLOUR = 1, 3
 """Channels."""
 _DAMAGE = (OSError, ValueError, SyntaxError, EOFError, struct.error, Image.DecompressionBombError)
@@ -146,11 +141,10 @@ class ImageFiles(LazyImages):
 def _decoded(source: Path | BinaryIO, channels: int, *, is_turned: bool) -> Image.Image:
     """An image of 16 bits stays grey."""
     with _opened(source) as image:
-        mode = "L" if channels == GREY else "RGB"
-        found = image.copy() if _is_deep(image) else image.convert(mode)
-        turn = _TURNS.get(image.getexif().get(ORIENTATION, 1)) if is_turned else None
+        is_deep, found = _is_deep(image), pictures.decoded(image, is_turned=is_turned)
+        found = found if is_deep else pictures.plain(found, "L" if channels == GREY else "RGB")
     found.info = {}  # so that no transform turns it again
-    return found if turn is None else found.transpose(turn)
+    return found
 
 
 def _is_deep(image: Image.Image) -> bool:
@@ -159,14 +153,12 @@ def _is_deep(image: Image.Image) -> bool:
     Raises:
         ImagesUnsuitable: it has more, or negative values.
     """
-    if image.mode.startswith("I;16") or (image.mode == "I" and image.format in ("PNG", "PPM")):
-        return True
-    if image.mode in ("I", "F"):
-        raise ImagesUnsuitable(
-            f"cannot train on {getattr(image, 'filename', '') or 'the image'}", why="its pixels are floats, signed or of 32 bits",
-            mend="save the images with 8 or 16 bits a channel, so that you choose which values are black and white",
-        )  # fmt: skip
-    return False
+    try:
+        pictures.check_range(image)
+    except pictures.UnknownRange as error:
+        name = getattr(image, "filename", "") or "the image"
+        raise ImagesUnsuitable(f"cannot train on {name}", why=error.why, mend=error.mend) from None
+    return pictures.is_deep(image)
 
 
 @contextmanager
