@@ -9,6 +9,7 @@ from agent.bundles.base_folder import WEIGHTS
 from agent.bundles.code_bundle import CodeBundle
 from agent.cli.jobs.base_folder_packing import pack_weights, with_settings
 from agent.cli.models.hugging_face.download import downloaded, is_on_hub
+from agent.cli.models.hugging_face.file_sizes import SizeCheck
 from agent.cli.shared.text_files import unreadable, unwritable
 from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import Malformed, UsageError
@@ -44,7 +45,7 @@ def prepared_base(
         packed = Path(scratch, WEIGHTS)
         with ExitStack() as stack:
             if is_download:
-                path = stack.enter_context(downloaded(spec.base, is_base=True)).path
+                path = stack.enter_context(downloaded(spec.base, SizeCheck(is_base=True))).path
             code = with_settings(code, path)
             try:
                 with packed.open("wb") as out:

@@ -18,7 +18,7 @@ from agent.wire.limits import BLOB_BYTES_MAX, MODEL_FILES_MAX
 
 NAMES_SHOWN = 6
 _PART = re.compile(r"(.*)-(\d{5})-of-\d{5}\.gguf")
-_SPLIT = "llama-gguf-split --split-max-size 15G FILE NAME makes parts that fit, after --merge if it has parts"
+SPLIT = "llama-gguf-split --split-max-size 15G FILE NAME makes parts that fit, after --merge if it has parts"
 _OTHER_MODELS = ("*.onnx", "*.safetensors", "*.py", "genai_config.json")
 """A folder with one of these is pushed as that, whatever GGUF files it also has."""
 
@@ -71,7 +71,7 @@ def check_sizes(files: tuple[ModelFile, ...]) -> None:
     for file in files:
         if file.bytes > BLOB_BYTES_MAX:
             why = f"it has {size(file.bytes)}, and a file may have {size(BLOB_BYTES_MAX)}"
-            raise UsageError(f"{file.name} is too large", why=why, mend=_SPLIT)
+            raise UsageError(f"{file.name} is too large", why=why, mend=SPLIT)
 
 
 def _in_folder(folder: Path, projector: Path | None) -> tuple[Path, Path | None]:
@@ -114,7 +114,7 @@ def _parts(path: Path, stack: ExitStack) -> list[ModelFile]:
         return [file]
     if count >= MODEL_FILES_MAX:
         why = f"it has {count}, and a model may have {MODEL_FILES_MAX - 1}"
-        raise UsageError(f"{path} has too many parts", why=why, mend=_SPLIT)
+        raise UsageError(f"{path} has too many parts", why=why, mend=SPLIT)
     if (named := _PART.fullmatch(path.name)) is None:
         raise UsageError(
             f"the other parts of {path} cannot be found",

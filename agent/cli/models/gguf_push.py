@@ -77,6 +77,13 @@ def gguf_model(
         yield GGUF, files
 
 
+def would_convert(args: argparse.Namespace) -> bool:
+    """Whether ``gguf_model`` would try to convert a model in one file."""
+    if args.as_is or args.projector:
+        return False
+    return _must_convert(args, ()) or bool(_why_converted(_sites(admin_client(args), args)))
+
+
 def check_no_gguf_options(args: argparse.Namespace) -> None:
     """Raise ``UsageError`` if the command has options that only GGUF files take."""
     given = {"--projector": args.projector, "--as-is": args.as_is, "--convert": args.convert}

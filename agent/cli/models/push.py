@@ -16,8 +16,9 @@ from agent.cli.bundles.wheel_locking import locked_wheels
 from agent.cli.models.code_bundling import bundled, is_code
 from agent.cli.models.encoder_conversion import converted_encoder, encoder_task, golden_of
 from agent.cli.models.gguf_files import is_gguf
-from agent.cli.models.gguf_push import check_no_gguf_options, gguf_model
+from agent.cli.models.gguf_push import check_no_gguf_options, gguf_model, would_convert
 from agent.cli.models.hugging_face.download import downloaded, is_on_hub
+from agent.cli.models.hugging_face.file_sizes import SizeCheck
 from agent.cli.models.hugging_face.pipeline_conversion import converted_pipeline, pipeline_task
 from agent.cli.models.language_conversion import GOLDEN as GENERATES
 from agent.cli.models.language_conversion import converted, is_language_model
@@ -91,7 +92,8 @@ def push(args: argparse.Namespace) -> int:
     if args.upstream is None and is_on_hub(args.file):
         _check_no_wheels(args)
         wants_projector = not (args.projector or args.convert or args.golden or args.precision)
-        with downloaded(str(args.file), wants_projector=wants_projector) as found:
+        use = SizeCheck(precision=args.precision, converts_gguf=partial(would_convert, args))
+        with downloaded(str(args.file), use, wants_projector=wants_projector) as found:
             args.file, args.source = found.path, found.source
             args.projector = args.projector or found.projector
             return push(args)

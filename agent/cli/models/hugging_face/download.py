@@ -11,6 +11,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
+from agent.cli.models.hugging_face.file_sizes import SizeCheck
 from agent.cli.models.hugging_face.needed_files import fetch_base, fetch_needed, projector_for
 from agent.cli.shared.output import clean
 from agent.foundation.errors import AtollError, NotFound, UsageError
@@ -19,6 +20,7 @@ FORM: Final = "hf:OWNER/NAME[@REVISION][/FILE]"
 TIMEOUT_S: Final = 60.0
 """For the list of files."""
 REASON_CHARS_MAX: Final = 300
+_PUSH: Final = SizeCheck()
 _REFERENCE: Final = re.compile(
     r"hf:/*(\w[\w.-]*/\w[\w.-]*)(?:@(refs/(?:pr|convert)/[^/]+|[^/]+))?(?:/(.+))?"
 )
@@ -42,14 +44,14 @@ def is_on_hub(path: Path) -> bool:
 
 @contextlib.contextmanager
 def downloaded(
-    reference: str, *, wants_projector: bool = False, is_base: bool = False
+    reference: str, use: SizeCheck = _PUSH, *, wants_projector: bool = False
 ) -> Iterator[Download]:
-    """Download the files that a push needs, or with ``is_base`` a training job, unless the client's cache has them.
+    """Download the files that a push needs, or a training job, as ``use`` says, unless the client's cache has them.
 
     The folder holds only these, since others that the cache happens to have would change what is pushed.
 
     Raises:
-        UsageError: the name is wrong, or the repository has no model that can be pushed.
+        UsageError: the name is wrong, or the repository has no model that can be pushed, or it is too large.
         AtollError: the download has failed.
     """
     if (parts := _REFERENCE.fullmatch(reference)) is None:
@@ -66,7 +68,9 @@ def downloaded(
     with contextlib.ExitStack() as stack:
         with _explained(reference):
             client = hub.HfApi()
-            about = client.model_info(repository, revision=revision, timeout=TIMEOUT_S)
+            about = client.model_info(
+                repository, revision=revision, timeout=TIMEOUT_S, files_metadata=True
+            )
             cache = Path(hub.constants.HF_HUB_CACHE)
             cache.mkdir(parents=True, exist_ok=True)
             # On the disk of the cache, so that hard links can replace copies.
@@ -74,16 +78,23 @@ def downloaded(
         folder = Path(made, repository.partition("/")[2])
         folder.mkdir()
 
-        def fetch(names: Iterable[str]) -> None:
-            for name in sorted({name for name in names if not (folder / name).exists()}):
+        def fetch(files: Iterable[str]) -> None:
+            missing = sorted({name for name in files if not (folder / name).exists()})
+            has_projector = wants_projector and any(projector_for(name, names) for name in missing)
+            use.check(
+                {folder / name: names[name] for name in missing},
+                folder / wanted,
+                has_projector=has_projector,
+            )
+            for name in missing:
                 with _explained(reference):
                     cached = client.hf_hub_download(repository, name, revision=about.sha)
                     _link(Path(cached).resolve(), folder / name)
 
-        listed = (one.rfilename for one in about.siblings or ())
-        names = {name for name in listed if not {"", ".."} & {*name.split("/")}}
+        listed = ((one.rfilename, one.size or 0) for one in about.siblings or ())
+        names = {name: length for name, length in listed if not {"", ".."} & {*name.split("/")}}
         try:
-            path = (fetch_base if is_base else fetch_needed)(names, wanted, fetch, folder)
+            path = (fetch_base if use.is_base else fetch_needed)(names, wanted, fetch, folder)
             source = f"hf:{repository}@{about.sha}" + (f"/{wanted}" if wanted else "")
             if wants_projector and (name := projector_for(str(path.relative_to(folder)), names)):
                 fetch([name])

@@ -1,5 +1,6 @@
 """Hugging Face's client fetches a model by its name, and its errors are explained."""
 
+import json
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
@@ -48,7 +49,7 @@ def test_a_refusal_of_the_hub_is_explained(
 
     class Hub(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            asked.append(self.path)
+            asked.append(self.path.partition("?")[0])
             self.send_response(status)
             self.send_header("X-Error-Code", code)
             self.end_headers()
@@ -61,3 +62,29 @@ def test_a_refusal_of_the_hub_is_explained(
             pass
         hub.shutdown()
     assert "/api/models/a/b/revision/refs%2Fpr%2F3" in asked
+
+
+def test_no_part_is_downloaded_if_one_is_too_large(monkeypatch, tmp_path) -> None:
+    asked = []
+
+    class Hub(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            asked.append(self.path)
+            files = [
+                {"rfilename": f"m-0000{at}-of-00002.gguf", "size": at * 10**10} for at in (1, 2)
+            ]
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(json.dumps({"id": "a/b", "sha": "c" * 40, "siblings": files}).encode())
+
+    with HTTPServer(("127.0.0.1", 0), Hub) as hub:
+        threading.Thread(target=hub.serve_forever, args=(0.01,), daemon=True).start()
+        monkeypatch.setattr(constants, "ENDPOINT", f"http://127.0.0.1:{hub.server_port}")
+        monkeypatch.setattr(constants, "HF_HUB_CACHE", str(tmp_path))
+        with (
+            pytest.raises(UsageError, match=r"hf:a/b/m-00002-of-00002\.gguf is too large"),
+            downloaded("hf:a/b"),
+        ):
+            pass
+        hub.shutdown()
+    assert "/api/models/a/b?blobs=true" in [one.lower() for one in asked]
