@@ -1,6 +1,6 @@
-"""Reads the form of OpenAI's API for transcriptions, for pipelines and Python models that turn a sound file into text.
+"""Reads the form of OpenAI's API for transcriptions and translations, for pipelines and Python models that turn a sound file into text.
 
-Source: OpenAI API reference, "Create transcription".
+Source: OpenAI API reference, "Create transcription" and "Create translation".
 """
 
 from collections.abc import Mapping
@@ -11,6 +11,7 @@ import orjson
 
 from agent.foundation.errors import AtollError, UsageError
 from agent.serving.form_data import MULTIPART, FormField, read_multipart
+from agent.serving.language.translation.answer_blocks import server_sent_event
 from agent.serving.model_signature import Signature
 from agent.serving.plain_output_conversion import JSON, Converted
 from agent.serving.python_function_signature import kinds_of
@@ -21,10 +22,12 @@ VERBOSE: Final = "verbose_json"
 OPTIONS: Final = ("language", "prompt", "temperature")
 """Fields that a model's code gets if it has a parameter of that name."""
 _NEUTRAL: Final = {
-    "temperature": (b"0", b"0.0"), "stream": (b"false", b"False"), "timestamp_granularities[]": (b"segment",),
+    "temperature": (b"0", b"0.0"), "timestamp_granularities[]": (b"segment",), "timestamp_granularities": (b"segment",),
+    "chunking_strategy": (b"auto",),
 }  # fmt: skip
 """Values that clients send although they want nothing."""
 _TEXT: Final = "text/plain; charset=utf-8"
+_EVENTS: Final = "text/event-stream"
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +39,10 @@ class TranscriptionRequest:
     """One of ``FORMATS``."""
     file: bytes
     options: Mapping[str, bytes]
+    is_translation: bool = False
+    """Whether the text is wanted in English."""
+    is_stream: bool = False
+    """Whether the client reads events. They come when the whole text is known."""
 
     def fields(self, signature: Signature) -> list[FormField]:
         """Return the fields under the names that the model has for them.
@@ -50,14 +57,23 @@ class TranscriptionRequest:
                 why="its code must take one file, and return a text or an object with one",
                 mend="such as def answer(file: bytes, models) -> str",
             )
-        if missing := self.options.keys() - kinds.inputs.keys():
+        options = {**self.options, **({"task": b"translate"} if self.is_translation else {})}
+        if self.is_translation and "task" not in kinds.inputs:
+            raise UsageError(
+                f"model {signature.name!r} does not translate",
+                why="its code has no parameter task",
+                mend="use /v1/audio/transcriptions",
+            )
+        if "temperature" not in kinds.inputs:  # its likeliest text is right at any temperature
+            options.pop("temperature", None)
+        if missing := options.keys() - kinds.inputs.keys():
             raise UsageError(
                 f"model {signature.name!r} does not take {min(missing)}", mend="leave it out"
             )
         fields = [FormField(_audio_input(signature), self.file)]
         if kinds.inputs.get(VERBOSE) == "json":
             fields.append(FormField(VERBOSE, b"true"))
-        return fields + [FormField(name, value) for name, value in self.options.items()]
+        return fields + [FormField(name, value) for name, value in options.items()]
 
     def response(self, answer: Converted) -> tuple[str, bytes]:
         """Return Content-Type and body for what the model has answered."""
@@ -70,6 +86,13 @@ class TranscriptionRequest:
         else:
             text = answer.body.decode()
             content = {"text": text}
+        if self.is_translation and "language" in content:
+            content["language"] = "english"  # here OpenAI's API names that of the text
+        if self.is_stream:
+            delta = server_sent_event({"type": "transcript.text.delta", "delta": text})
+            return _EVENTS, delta + server_sent_event(
+                {"type": "transcript.text.done", "text": text}
+            )
         if self.format == "text":
             return _TEXT, f"{text}\n".encode()
         if self.format in ("srt", "vtt"):
@@ -118,7 +141,9 @@ def _audio_input(signature: Signature) -> str:
     return needed[0] if is_audio else ""
 
 
-def read_transcription(body: bytes, content_type: str) -> TranscriptionRequest:
+def read_transcription(
+    body: bytes, content_type: str, *, is_translation: bool = False
+) -> TranscriptionRequest:
     """Check the form and return what it asks for.
 
     Raises:
@@ -143,7 +168,10 @@ def read_transcription(body: bytes, content_type: str) -> TranscriptionRequest:
         raise UsageError(
             f"response_format is none of {', '.join(FORMATS)}", why=f"given {wanted!r:.40}"
         )
+    is_stream = given.pop("stream", b"").lower() in (b"true", b"1")
+    if is_stream and wanted not in ("json", "text"):
+        raise UsageError(f"a stream has no response_format {wanted}", mend="leave out one of them")
     options = {name: value for name, value in given.items() if value}
     if others := options.keys() - {*OPTIONS}:
         raise UsageError(f"{min(others)!r:.80} is not supported", mend="leave it out")
-    return TranscriptionRequest(model, wanted, file, options)
+    return TranscriptionRequest(model, wanted, file, options, is_translation, is_stream)

@@ -1,5 +1,7 @@
 """Searches for the likeliest sequence of tokens, by the mean of their log-probabilities. With one beam, the search is greedy.
 
+At a temperature, tokens are drawn instead.
+
 Source: huggingface/transformers ``generation/utils.py`` (``_beam_search`` with its default settings).
 """
 
@@ -53,3 +55,26 @@ def best_tokens(
         running = [[*running[row], token] for row, token in zip(rows, chosen, strict=True)]
         scores = step(chosen, rows)
     return finished[0][1] if finished else []
+
+
+def drawn_tokens(
+    first: Array,
+    step: Callable[[list[int], list[int]], Array],
+    restrict: Callable[[Array, list[int]], None],
+    *,
+    temperature: float,
+    random: np.random.Generator,
+    end: int,
+    tokens_max: int,
+) -> list[int]:
+    """Return one sequence by chance, without its end; the other arguments are those of ``best_tokens``."""
+    scores, tokens = first[0], list[int]()
+    while len(tokens) < tokens_max:
+        restrict(scores, tokens)
+        token = int(np.argmax(scores + temperature * random.gumbel(size=len(scores))))
+        if token == end:
+            break
+        tokens.append(token)
+        if len(tokens) < tokens_max:
+            scores = step([token], [0])[0]
+    return tokens

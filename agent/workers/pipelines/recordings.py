@@ -4,12 +4,13 @@ Source: huggingface/transformers ``pipelines/audio_utils.py`` and ``models/whisp
 """
 
 import io
-from collections.abc import Callable
-from itertools import chain
+from collections.abc import Callable, Iterator
+from itertools import chain, groupby
 from typing import Final
 
 import av
 import numpy as np
+from av.container import InputContainer
 
 from agent.foundation.errors import UsageError
 from agent.workers.runtime.tensors import Array
@@ -20,6 +21,10 @@ WINDOW, HOP = 400, 160
 """Samples of a spectrogram's frame, and from one frame to the next."""
 RECORDING_S_MAX: Final = 7200
 """A small file can hold days of silence, and an hour takes 0.6 GB while it is prepared."""
+DAMAGED_SHARE_MAX: Final = 2 / 3
+"""Of the packets. FFmpeg's own command fails above the same share."""
+LOUDNESS_FRAMES: Final = 10
+"""A tenth of a second, which is shorter than a syllable."""
 FRAMES_AT_ONCE: Final = 3000
 _CONTAINERS: Final = "aac,aiff,amr,asf,au,avi,caf,flac,matroska,mov,mp3,mpeg,mpegts,ogg,w64,wav"
 """FFmpeg knows hundreds more, among them playlists, which name other files."""
@@ -34,17 +39,18 @@ def read_recording(file: bytes, check: Callable[[], None]) -> Array:
     samples, seconds = bytearray(), 0.0
     try:
         with av.open(io.BytesIO(file), "r", options={"format_whitelist": _CONTAINERS}, metadata_errors="ignore") as opened:  # fmt: skip
-            mono = av.AudioResampler("flt", "mono", RATE)
-            for frame in chain(opened.decode(audio=0), [None]):  # None: what the resampler holds
-                check()
-                # Before it is resampled: at a low rate, a single frame lasts for hours.
-                seconds += frame.samples / frame.sample_rate if frame else 0
-                if seconds > RECORDING_S_MAX:
-                    raise UsageError(
-                        f"the recording is longer than {RECORDING_S_MAX} s", mend="send it in parts"
-                    )
-                for part in mono.resample(frame):
-                    samples += part.to_ndarray().tobytes()
+            for _, frames in groupby(_frames(opened, check), _form):
+                mono = av.AudioResampler("flt", "mono", RATE)  # it takes frames of only one form
+                for frame in chain(frames, [None]):  # None: what the resampler holds
+                    # Before it is resampled: at a low rate, a single frame lasts for hours.
+                    seconds += frame.samples / frame.sample_rate if frame else 0
+                    if seconds > RECORDING_S_MAX:
+                        raise UsageError(
+                            f"the recording is longer than {RECORDING_S_MAX} s",
+                            mend="send it in parts",
+                        )
+                    for part in mono.resample(frame):
+                        samples += part.to_ndarray().tobytes()
     except (av.FFmpegError, IndexError, ValueError, ZeroDivisionError):
         raise UsageError(
             "the file is no recording, or is damaged",
@@ -53,6 +59,37 @@ def read_recording(file: bytes, check: Callable[[], None]) -> Array:
     if not samples:
         raise UsageError("the recording is empty")
     return np.nan_to_num(np.frombuffer(samples, np.float32), copy=False, posinf=1, neginf=-1)
+
+
+def _frames(opened: InputContainer, check: Callable[[], None]) -> Iterator[av.AudioFrame]:
+    """Yield what can be decoded. Like FFmpeg's command, skip damaged packets, such as the tags between two joined files.
+
+    Raises:
+        FFmpegError: the rest of the file cannot be found, and would be missing unnoticed.
+        ValueError: most of the file is damaged.
+    """
+    stream, packets, damaged = opened.streams.audio[0], 0, 0
+    for packet in opened.demux(stream):
+        check()
+        packets += bool(packet.size)  # the last one only empties the decoder
+        try:
+            yield from stream.decode(packet)
+        except av.FFmpegError:
+            damaged += 1
+    if damaged > DAMAGED_SHARE_MAX * packets:
+        raise ValueError
+
+
+def _form(frame: av.AudioFrame) -> tuple[int, str, str]:
+    """Return what may differ between joined recordings."""
+    return frame.sample_rate, frame.layout.name, frame.format.name
+
+
+def loudness(samples: Array) -> Array:
+    """Return the root mean square of every ``LOUDNESS_FRAMES`` frames, without a constant offset."""
+    length = min(LOUDNESS_FRAMES * HOP, len(samples))
+    found: Array = samples[: len(samples) // length * length].reshape(-1, length).std(1)
+    return found
 
 
 def spectrogram(samples: Array, filters: Array, check: Callable[[], None]) -> Array:

@@ -1,13 +1,15 @@
 """Turns speech into text with Whisper.
 
 The model hears 30 s at once. It writes a time before and after each segment, and the next window of a longer recording begins
-where the last complete segment has ended.
+where the last complete segment has ended. Silent windows are skipped, since the model would invent words for them.
 
 Source: Radford et al. 2022, "Robust speech recognition via large-scale weak supervision"; huggingface/transformers
 ``models/whisper/generation_whisper.py`` and ``generation/logits_process.py``.
 """
 
-from collections.abc import Iterator, Mapping
+import re
+import zlib
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from itertools import pairwise
@@ -17,9 +19,16 @@ import numpy as np
 from tokenizers import Tokenizer
 
 from agent.foundation.errors import UsageError
-from agent.workers.pipelines.beam_search import best_tokens
+from agent.workers.pipelines.beam_search import best_tokens, drawn_tokens
 from agent.workers.pipelines.pipeline import TOKENIZER, Pipeline, check_choice, check_range
-from agent.workers.pipelines.recordings import HOP, RATE, read_recording, spectrogram
+from agent.workers.pipelines.recordings import (
+    HOP,
+    LOUDNESS_FRAMES,
+    RATE,
+    loudness,
+    read_recording,
+    spectrogram,
+)
 from agent.workers.runtime.session import ModelSession
 from agent.workers.runtime.tensors import Array
 
@@ -31,6 +40,14 @@ BEAMS_MAX: Final = 8
 """Each has its own cache, and more hardly improve the text."""
 PROMPT_CHARS_MAX: Final = 10_000
 """The end of a prompt that is tokenized; the model takes some 200 tokens."""
+NO_SPEECH_MAX, LOGPROB_MIN = 0.6, -1.0
+"""A window is silent if ``no_speech_prob`` is above the first and ``avg_logprob`` below the second (section 4.5 of the paper)."""
+COMPRESSION_MAX: Final = 2.4
+"""A text that shrinks more repeats itself. OpenAI's code rejects it too, however sure the model is."""
+INAUDIBLE, FAINT, STEADY_RATIO = 1e-4, 1e-3, 2
+"""Loudness of -80 and -60 dB, and by how much speech at least stands out from its pauses."""
+_OTHER_CODES: Final = {"nb": "no", "iw": "he", "jv": "jw", "fil": "tl", "cmn": "zh", "auto": ""}
+"""Whisper's codes for those that locales and clients have."""
 
 
 class Decoder:
@@ -46,6 +63,10 @@ class Decoder:
         """Begin one new text with these tokens; return the log-probabilities of the next one."""
         heads, _, width = self._heard[1].shape
         self._written = [np.zeros((1, heads, 0, width), np.float32)] * len(self._heard)
+        return self.extend(tokens)
+
+    def extend(self, tokens: list[int]) -> Array:
+        """Continue the only text with these tokens; return as ``begin``."""
         for token in tokens[:-1]:
             self.step([token], [0])
         return self.step(tokens[-1:], [0])
@@ -62,12 +83,44 @@ class Decoder:
         return scores
 
 
+class _Choices:
+    """Restricts the scores at each step of a search, and notes how likely each sequence is among the allowed tokens."""
+
+    def __init__(self, restrict: Callable[[Array, list[int]], None], end: int) -> None:
+        self._restrict, self._end = restrict, end
+        self._rows: dict[tuple[int, ...], tuple[float, Array]] = {}
+        """Of the sequences of the last two steps: their log-probability, and those of the next token."""
+        self._ended: dict[tuple[int, ...], float] = {}
+        """The log-probability of each sequence with its end."""
+
+    def __call__(self, scores: Array, tokens: list[int]) -> None:
+        self._restrict(scores, tokens)
+        total, top = self._total(tokens), scores.max()
+        row = scores - (top + np.log(np.exp(scores - top).sum()))
+        self._rows = {key: one for key, one in self._rows.items() if len(key) >= len(tokens) - 1}
+        self._rows[*tokens,] = total, row
+        self._ended[*tokens,] = total + float(row[self._end])
+
+    def mean_logprob(self, tokens: list[int]) -> float:
+        """Return the mean for the result of the search. One that was cut off has no end."""
+        total = self._ended[*tokens,] if (*tokens,) in self._ended else self._total(tokens)
+        return total / (len(tokens) + 1)
+
+    def _total(self, tokens: list[int]) -> float:
+        if not tokens:
+            return 0.0
+        before, row = self._rows[*tokens[:-1],]
+        return before + float(row[tokens[-1]])
+
+
 @dataclass(frozen=True, slots=True)
 class _Segment:
     start: float
     end: float
     """Seconds from the beginning of the recording."""
     tokens: list[int]
+    window: Mapping[str, float]
+    """What OpenAI's API tells about the window in which it was heard."""
 
 
 class Whisper(Pipeline):
@@ -92,37 +145,41 @@ class Whisper(Pipeline):
         prompt: str = "",
         num_beams: int | None = None,
         verbose_json: bool = False,
+        temperature: float = 0.0,
     ) -> dict[str, Any]:
         """Return ``text``, and ``chunks`` with their times if wanted; with ``verbose_json``, the answer of OpenAI's API."""
         beams = self.settings["beams"] if num_beams is None else num_beams
         check_range("num_beams", beams, 1, BEAMS_MAX)
+        check_range("temperature", temperature, 0, 1)
         if task:
             check_choice("task", task, (*self.settings["tasks"],) or ("transcribe",))
         language = self._language(language)
         samples = read_recording(audio, self.request.check)
         duration, frames = len(samples) / RATE, max(len(samples) // HOP, 1)
-        features = self.features(samples)
+        features, levels = self.features(samples), loudness(samples)
         del samples
         return_timestamps = return_timestamps or self.settings["return_timestamps"]
         has_times = return_timestamps or verbose_json or frames > FRAMES
         segments: list[_Segment] = []
-        start: list[int] = []
+        before, spoken, start = self._prompt(prompt), language, list[int]()
         at = 0
         while at < frames:
             window = features[:, at : at + FRAMES]
             decoder = Decoder(self, np.pad(window, ((0, 0), (0, FRAMES - window.shape[1]))))
-            if not start:
-                language, start = self._start(decoder, language, task, has_times=has_times)
-                start = self._prompt(prompt) + start
-            tokens = best_tokens(
-                decoder.begin(start), decoder.step, partial(self._restrict, has_times=has_times),
-                beams=beams, end=self._end, tokens_max=self._tokens_max(len(start)),
-            )  # fmt: skip
+            if not segments:  # silence has no language to be detected
+                spoken, start = self._start(decoder, language, task, has_times=has_times)
+            first = min(at // LOUDNESS_FRAMES, len(levels) - 1)
+            own = levels[first : first + FRAMES // LOUDNESS_FRAMES]
+            tokens, sure = self._listen(
+                decoder, before + start, own, beams, temperature, has_times=has_times
+            )
             cuts, heard = self._cuts(tokens) if has_times else ([0, len(tokens)], FRAMES)
-            segments += self._segments(tokens, cuts, at, min(at + FRAMES, frames))
+            segments += self._segments(
+                tokens, cuts, at, min(at + FRAMES, frames), {"seek": at, **sure}
+            )
             at += heard
         if verbose_json:
-            name = self.settings["language_names"].get(language, "english")
+            name = self.settings["language_names"].get(spoken, "english")
             task = task or self.settings["usual_task"] or "transcribe"
             return {"task": task, "language": name, "duration": duration, **self._verbose(segments)}
         chunks = [{"timestamp": [one.start, one.end], "text": self._text(one)} for one in segments]
@@ -138,7 +195,8 @@ class Whisper(Pipeline):
     def _language(self, given: str) -> str:
         """Return the code of the language that a request or the model names; empty if it is to be detected."""
         names: dict[str, str] = self.settings["language_names"]
-        given = given.lower() or self.settings["language"]
+        given = re.sub(r"[-_].*", "", given.lower())  # the region of en-US or pt_BR
+        given = _OTHER_CODES.get(given, given) or self.settings["language"]
         code = next((code for code, name in names.items() if name == given), given)
         if code:
             check_choice("language", code, (*names,) or ("en", "english"))
@@ -166,6 +224,52 @@ class Whisper(Pipeline):
         if max(tokens) >= self._end:
             raise UsageError("the prompt has a special token", mend="leave out <|...|>")
         return [self.settings["previous"], *tokens[1 - self.settings["positions"] // 2 :]]
+
+    def _listen(
+        self,
+        decoder: Decoder,
+        start: list[int],
+        levels: Array,
+        beams: int,
+        temperature: float,
+        *,
+        has_times: bool,
+    ) -> tuple[list[int], dict[str, float]]:
+        """Return the tokens of a window that follow ``start``, and how sure the model is of them; nothing for silence.
+
+        OpenAI's rule alone leaves "you" of digital silence, and "Thank you." of a hum. So the window's loudness counts too.
+        """
+        cut = start.index(self.settings["start"]) + 1
+        first = decoder.begin(start[:cut])
+        no_speech = float(np.exp(first[0, self.settings["no_timestamps"] - 1]))
+        background = max(FAINT, float(np.quantile(levels, 0.1)))
+        is_steady = levels.max() < STEADY_RATIO * background
+        if levels.max() < INAUDIBLE or (no_speech > NO_SPEECH_MAX and is_steady):
+            return [], {}
+        first = decoder.extend(start[cut:]) if start[cut:] else first
+        choices = _Choices(partial(self._restrict, has_times=has_times), self._end)
+        limits = {"end": self._end, "tokens_max": self._tokens_max(len(start))}
+        if temperature:
+            tokens = drawn_tokens(
+                first,
+                decoder.step,
+                choices,
+                temperature=temperature,
+                random=np.random.default_rng(),
+                **limits,
+            )
+        else:
+            tokens = best_tokens(first, decoder.step, choices, beams=beams, **limits)
+        text = self._tokenizer.decode([one for one in tokens if one < self._end]).strip().encode()
+        logprob, compression = choices.mean_logprob(tokens), len(text) / len(zlib.compress(text))
+        if no_speech > NO_SPEECH_MAX and (logprob < LOGPROB_MIN or compression > COMPRESSION_MAX):
+            return [], {}
+        return tokens, {
+            "temperature": temperature,
+            "avg_logprob": logprob,
+            "compression_ratio": compression,
+            "no_speech_prob": no_speech,
+        }
 
     def _tokens_max(self, given: int) -> int:
         return int(min(self.settings["tokens_max"], self.settings["positions"] - given))
@@ -201,7 +305,7 @@ class Whisper(Pipeline):
         return [0, *cuts], (tokens[cuts[-1] - 1] - self._zero) * FRAMES_PER_TIME
 
     def _segments(
-        self, tokens: list[int], cuts: list[int], first: int, last: int
+        self, tokens: list[int], cuts: list[int], first: int, last: int, window: Mapping[str, float]
     ) -> Iterator[_Segment]:
         """Yield the segments of the window from the frame ``first`` to ``last``."""
         for begin, stop in pairwise(cuts):
@@ -211,14 +315,14 @@ class Whisper(Pipeline):
                 for one, usual in ((part[:1], first), (part[-1:], last))
             )  # fmt: skip
             if text := [token for token in part if token < self._end]:
-                yield _Segment(start * HOP / RATE, max(start, end) * HOP / RATE, text)
+                yield _Segment(start * HOP / RATE, max(start, end) * HOP / RATE, text, window)
 
     def _text(self, segment: _Segment) -> str:
         return str(self._tokenizer.decode(segment.tokens))
 
     def _verbose(self, segments: list[_Segment]) -> dict[str, Any]:
         listed = [
-            {"id": at, "start": one.start, "end": one.end, "text": self._text(one), "tokens": one.tokens}
+            {"id": at, "start": one.start, "end": one.end, "text": self._text(one), "tokens": one.tokens, **one.window}
             for at, one in enumerate(segments)
         ]  # fmt: skip
         return {"text": "".join(map(self._text, segments)).strip(), "segments": listed}

@@ -81,13 +81,11 @@ def ask(site: Daemon, name: str, **fields: Any) -> Any:
 
 def long_speech(times: int = 1) -> bytes:
     """Return so many times 40 s, in which every five seconds a loudspeaker is named."""
-    file = io.BytesIO()
-    with wave.open(file, "wb") as written:
-        written.setparams((1, 2, RATE, 0, "NONE", ""))
-        for path in sorted(SOUNDS.glob("*_*.wav")) * times:
-            samples = read_recording(path.read_bytes(), lambda: None)
-            written.writeframes((np.pad(samples, (0, 5 * RATE - len(samples))) * 32767).astype("<i2"))  # fmt: skip
-    return file.getvalue()
+    sounds = (
+        read_recording(one.read_bytes(), lambda: None)
+        for one in sorted(SOUNDS.glob("*_*.wav")) * times
+    )
+    return recording(*(np.pad(one, (0, 5 * RATE - len(one))) for one in sounds))
 
 
 @pytest.fixture(scope="module")
@@ -139,12 +137,80 @@ def test_openais_client_gets_text_segments_and_subtitles(site: Daemon) -> None:
     assert subtitles.endswith(f"\n{verbose.text}\n\n")
 
 
+@pytest.mark.usefixtures("whisper")
+@pytest.mark.filterwarnings("ignore:deprecated")  # OpenAI is ending its own translations
+def test_openais_client_may_send_a_locale_a_temperature_and_ask_for_a_stream_or_english(
+    site: Daemon,
+) -> None:
+    asked = {"model": "whisper", "file": SPEECH}
+    with OpenAI(base_url=f"http://{site.http}/v1", api_key="none", max_retries=0) as client:
+        delta, done = client.audio.transcriptions.create(
+            **asked, language="en-US", temperature=0.01, chunking_strategy="auto", stream=True
+        )
+        english = client.audio.translations.create(**asked, response_format="verbose_json")
+    assert delta.delta == done.text
+    assert "front" in done.text.lower()
+    assert (english.task, english.language) == ("translate", "english")
+    type(english).model_validate(english.to_dict())  # it has all fields of OpenAI's
+
+
+def recording(*parts: np.ndarray) -> bytes:
+    with wave.open(file := io.BytesIO(), "wb") as written:
+        written.setparams((1, 2, RATE, 0, "NONE", ""))
+        written.writeframes((np.concatenate(parts) * 32767).astype("<i2"))
+    return file.getvalue()
+
+
+@pytest.mark.usefixtures("whisper")
+def test_silence_noise_and_hum_have_no_words_and_no_language(site: Daemon) -> None:
+    noise = np.random.default_rng(0).normal(0, 0.01, 30 * RATE)  # the model takes it for Norwegian
+    for samples in (np.zeros(5 * RATE), np.sin(np.arange(5 * RATE) / 51) / 50):
+        assert ask(site, "whisper", audio=recording(samples)) == {"text": ""}
+    quiet = read_recording(SPEECH.read_bytes(), lambda: None) / 10
+    found = ask(
+        site,
+        "whisper",
+        audio=recording(noise, quiet, noise[:RATE] * 0),
+        verbose_json=True,
+        num_beams=1,
+    )
+    assert (found["language"], found["text"].lower()[:5]) == ("english", "front")
+    assert found["segments"][0]["start"] >= 30
+
+
+@pytest.mark.usefixtures("whisper")
+def test_the_probabilities_of_a_segment_are_those_of_transformers(site: Daemon) -> None:
+    speech = SPEECH.read_bytes()
+    (segment,) = ask(site, "whisper", audio=speech, verbose_json=True, language="en", num_beams=1)[
+        "segments"
+    ]
+    model = transformers.WhisperForConditionalGeneration.from_pretrained(WHISPER)
+    processor = transformers.WhisperProcessor.from_pretrained(WHISPER)
+    heard = processor(
+        read_recording(speech, lambda: None), sampling_rate=RATE, return_tensors="pt"
+    ).input_features
+    wanted = model.generate(
+        heard,
+        language="en",
+        return_timestamps=True,
+        return_dict_in_generate=True,
+        output_scores=True,
+        force_unique_generate_call=True,
+    )
+    steps = model.compute_transition_scores(wanted.sequences, wanted.scores, normalize_logits=True)
+    assert segment["avg_logprob"] == pytest.approx(steps.mean().item(), abs=1e-3)
+    first = model(heard, decoder_input_ids=wanted.sequences[:, :1]).logits[0, 0].softmax(-1)
+    no_speech = processor.tokenizer.convert_tokens_to_ids("<|nocaptions|>")
+    assert segment["no_speech_prob"] == pytest.approx(first[no_speech].item(), abs=1e-4)
+
+
 @pytest.mark.parametrize(
     ("fields", "told"),
     [
         ({"audio": b"Hello"}, "the file is no recording"),
         ({"audio": b"", "language": "xx"}, "language is none of"),
         ({"audio": b"", "num_beams": 99}, "num_beams is not from 1 to 8"),
+        ({"audio": b"", "temperature": 3}, "temperature is not from 0 to 1"),
         ({"audio": b"", "return_timestamps": "word"}, "is not true or false"),
         ({"file": b""}, "whisper takes audio, return_timestamps"),
     ],

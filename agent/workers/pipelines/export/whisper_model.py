@@ -1,5 +1,6 @@
 """Exports Whisper as two graphs: one hears a window of the recording, the other scores the next token of several texts."""
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
@@ -12,7 +13,15 @@ from transformers.models.whisper.tokenization_whisper import LANGUAGES
 
 from agent.workers.pipelines.export.original import Original, Pair, Unsupported, load_model, traced
 from agent.workers.pipelines.recordings import HOP, RATE, WINDOW
-from agent.workers.pipelines.whisper import BEAMS_MAX, FRAMES, FRAMES_PER_TIME, Decoder, Whisper
+from agent.workers.pipelines.whisper import (
+    BEAMS_MAX,
+    FRAMES,
+    FRAMES_PER_TIME,
+    LOGPROB_MIN,
+    NO_SPEECH_MAX,
+    Decoder,
+    Whisper,
+)
 
 BEAMS, TOKENS = 5, 256
 """Defaults of transformers' pipeline."""
@@ -20,14 +29,39 @@ _FEATURES: Final = {
     "sampling_rate": RATE, "n_fft": WINDOW, "hop_length": HOP, "nb_max_frames": FRAMES, "dither": 0,
     "padding_value": 0, "padding_side": "right",
 }  # fmt: skip
-_KNOWN: Final = frozenset({
-    "alignment_heads", "begin_suppress_tokens", "bos_token_id", "decoder_start_token_id", "eos_token_id", "forced_decoder_ids",
-    "is_multilingual", "lang_to_id", "language", "max_initial_timestamp_index", "max_length", "max_new_tokens",
-    "no_timestamps_token_id", "num_beams", "pad_token_id", "prev_sot_token_id", "return_timestamps", "suppress_tokens", "task",
-    "task_to_id", "transformers_version", "use_cache", "use_scan", "_from_model_config",
+_OBEYED: Final = frozenset({
+    "begin_suppress_tokens", "decoder_start_token_id", "eos_token_id", "forced_decoder_ids", "is_multilingual", "lang_to_id",
+    "language", "max_initial_timestamp_index", "max_length", "max_new_tokens", "no_timestamps_token_id", "num_beams",
+    "prev_sot_token_id", "return_timestamps", "suppress_tokens", "task", "task_to_id",
 })  # fmt: skip
-"""Settings of ``generation_config.json`` that are obeyed or do not change the text."""
-_NEUTRAL: Final = {"length_penalty": 1, "repetition_penalty": 1, "temperature": 1, "num_return_sequences": 1}  # fmt: skip
+"""Settings of ``generation_config.json``."""
+_WITHOUT_EFFECT: Final = re.compile(
+    r"alignment_heads|(bos|pad)_token_id|transformers_version|_from_model_config|output_\w+|return_dict_in_generate"
+    r"|use_(cache|scan)|cache_\w+|max_cache_len|\w*compile\w*|low_memory|remove_invalid_values"
+    r"|(num_)?assistant_\w+|target_lookbehind|top_[kph]|min_p|typical_p|(epsilon|eta)_cutoff"
+)
+"""They concern speed, further outputs, a second model, or the sampling that only ``do_sample`` turns on."""
+_NEUTRAL: Final = {
+    "length_penalty": 1,
+    "repetition_penalty": 1,
+    "encoder_repetition_penalty": 1,
+    "guidance_scale": 1,
+    "num_beam_groups": 1,
+    "num_return_sequences": 1,
+    "no_speech_threshold": NO_SPEECH_MAX,
+    "logprob_threshold": LOGPROB_MIN,
+}
+"""The values with which these settings change nothing; for all others that is 0 or empty."""
+_UNSET_LENGTH: Final = 20
+"""The ``max_length`` that transformers' trainer writes if there is none."""
+
+
+def _changes_text(name: str, value: Any) -> bool:
+    if value is None or name in _OBEYED or _WITHOUT_EFFECT.fullmatch(name):
+        return False
+    if name == "temperature":  # Whisper samples with any other, also without do_sample
+        return value not in (0, 1)
+    return bool(value != _NEUTRAL[name] if name in _NEUTRAL else value)
 
 
 def generation_settings(model: Any) -> dict[str, Any]:
@@ -38,9 +72,12 @@ def generation_settings(model: Any) -> dict[str, Any]:
     """
     given = model.generation_config.to_diff_dict()
     for name, value in given.items():
-        is_neutral = value == _NEUTRAL[name] if name in _NEUTRAL else not value
-        if name not in _KNOWN and not is_neutral:
-            raise Unsupported(f"its generation_config.json sets {name}")
+        if _changes_text(name, value):
+            raise Unsupported(
+                f"its generation_config.json sets {name} to {value!r:.40}, which sites would ignore"
+            )
+    if given.get("max_length") == _UNSET_LENGTH:
+        del given["max_length"]
     languages = {name.strip("<|>"): token for name, token in given.get("lang_to_id", {}).items()}
     if "no_timestamps_token_id" not in given or (given.get("is_multilingual") and not languages):
         raise Unsupported("its generation_config.json is missing or outdated; copy that of the model that it was trained from")  # fmt: skip

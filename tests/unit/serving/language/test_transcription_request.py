@@ -46,6 +46,20 @@ def test_the_file_gets_the_name_that_the_code_has_for_it() -> None:
         asked.fields(signature(hears))
 
 
+def test_code_translates_only_with_a_parameter_for_that_and_needs_none_for_temperature() -> None:
+    def translates(audio: bytes, task: str = "", temperature: float = 0) -> str: ...
+
+    body = form(file="a", model="m", temperature="0.2")
+    assert read_transcription(body, TYPE).fields(signature(hears)) == [FormField("audio", b"a")]
+    asked = read_transcription(body, TYPE, is_translation=True)
+    assert asked.fields(signature(translates))[1:] == [
+        FormField("temperature", b"0.2"),
+        FormField("task", b"translate"),
+    ]
+    with pytest.raises(UsageError, match="does not translate"):
+        asked.fields(signature(hears))
+
+
 def test_only_code_that_makes_a_text_of_one_file_transcribes() -> None:
     def reports(sound: bytes) -> dict: ...
     def paints(sound: bytes) -> bytes: ...
@@ -104,7 +118,11 @@ def test_times_of_segments_may_be_asked_for_and_those_of_words_not() -> None:
         ({"model": "m"}, "has no field file"),
         ({"file": "a"}, "has no field model"),
         ({"file": "a", "model": "m", "response_format": "doc"}, "response_format is none of json"),
-        ({"file": "a", "model": "m", "stream": "true"}, "'stream' is not supported"),
+        ({"file": "a", "model": "m", "include[]": "logprobs"}, "is not supported"),
+        (
+            {"file": "a", "model": "m", "stream": "true", "response_format": "srt"},
+            "a stream has no",
+        ),
     ],
 )
 def test_what_is_wrong_with_a_form_is_named(fields: dict[str, str], told: str) -> None:

@@ -5,7 +5,7 @@ import pytest
 import torch
 from transformers import GPT2Config, GPT2LMHeadModel
 
-from agent.workers.pipelines.beam_search import best_tokens
+from agent.workers.pipelines.beam_search import best_tokens, drawn_tokens
 
 END, FORBIDDEN, TOKENS_MAX = 0, 3, 9
 
@@ -34,3 +34,17 @@ def test_the_best_sequence_is_that_of_transformers(beams: int) -> None:
         assert found == [token for token in wanted[0, 1:].tolist() if token != END]
         lengths.add(len(found))
     assert len(lengths) > 1, "some end by themselves"
+
+
+def test_tokens_are_drawn_as_often_as_the_temperature_makes_them_likely() -> None:
+    scores = np.log([[1e-30, 0.2, 0.8]])
+    found = drawn_tokens(
+        scores,
+        lambda *_: scores,
+        lambda *_: None,
+        temperature=0.5,
+        random=np.random.default_rng(7),
+        end=END,
+        tokens_max=4000,
+    )
+    assert found.count(1) / 4000 == pytest.approx(0.2**2 / (0.2**2 + 0.8**2), abs=0.015)

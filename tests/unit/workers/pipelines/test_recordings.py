@@ -19,12 +19,14 @@ pytestmark = pytest.mark.slow
 def go_on() -> None: ...
 
 
-def tone(container: str, codec: str, seconds: float = 1) -> bytes:
-    """Return 440 Hz in stereo."""
+def tone(
+    container: str, codec: str, seconds: float = 1, rate: int = 48_000, layout: str = "stereo"
+) -> bytes:
+    """Return 440 Hz."""
     sine = (np.sin(np.arange(48_000 * seconds) * 2 * np.pi * 440 / 48_000) / 2).astype(np.float32)
     file = io.BytesIO()
     with av.open(file, "w", container) as written:
-        stream = written.add_stream(codec, 48_000)
+        stream = written.add_stream(codec, rate, layout=layout)
         frame = av.AudioFrame.from_ndarray(np.stack([sine, sine]), "fltp", "stereo")
         frame.sample_rate, frame.pts = 48_000, 0
         written.mux(stream.encode(frame) + stream.encode(None))
@@ -39,6 +41,37 @@ def test_the_usual_formats_are_read(container: str, codec: str) -> None:
     samples = read_recording(tone(container, codec), go_on)
     assert len(samples) == pytest.approx(RATE, rel=0.05)
     assert np.abs(np.fft.rfft(samples, RATE)).argmax() == 440
+
+
+@pytest.mark.parametrize(("container", "codec"), [("mp3", "mp3"), ("adts", "aac")])
+def test_joined_and_slightly_damaged_files_are_read_to_their_end(
+    container: str, codec: str
+) -> None:
+    whole = tone(container, codec, 4)
+    middle, noise = len(whole) // 2, np.random.default_rng(1).bytes(300)
+    for name, (file, least_s, most_s) in {
+        "joined": (whole + whole, 7.9, 8.2),
+        "joined with another rate": (whole + tone(container, codec, 4, 24_000, "mono"), 7.9, 8.3),
+        "padded": (whole + bytes(2000), 3.9, 4.1),
+        "tagged": (whole + b"TAG" + bytes(125), 3.9, 4.1),
+        "overwritten": (whole[:middle] + noise + whole[middle + 300 :], 3.8, 4.1),
+        "cut off": (whole[: middle + 99], 1.9, 2.2),
+    }.items():
+        samples = read_recording(file, go_on)
+        assert least_s < len(samples) / RATE < most_s, name
+        assert np.abs(np.fft.rfft(samples[-RATE:], RATE)).argmax() == pytest.approx(440, abs=1), (
+            name
+        )
+
+
+def test_a_file_of_which_much_cannot_be_read_is_refused() -> None:
+    with pytest.raises(UsageError, match="is damaged"):  # FFmpeg cannot follow such a change in Ogg
+        read_recording(tone("ogg", "libopus") + tone("ogg", "libopus", 1, 24_000, "mono"), go_on)
+    file = bytearray(tone("mp4", "aac", 4))
+    first, last = file.index(b"mdat") + 2000, file.index(b"moov") - 4
+    file[first:last] = b"\xff" * (last - first)
+    with pytest.raises(UsageError, match="is damaged"):
+        read_recording(bytes(file), go_on)
 
 
 def test_other_files_and_endless_recordings_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:

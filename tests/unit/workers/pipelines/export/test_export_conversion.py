@@ -59,12 +59,21 @@ def test_other_scores_are_refused(found: list[float]) -> None:
         ({"no_repeat_ngram_size": 3}, "sets no_repeat_ngram_size"),
         ({"condition_on_prev_tokens": True}, "sets condition_on_prev_tokens"),
         ({"length_penalty": 0.0}, "sets length_penalty"),
+        ({"do_sample": True}, "sets do_sample"),
+        ({"num_beam_groups": 2}, "sets num_beam_groups"),
         ({"lang_to_id": {}}, "is missing or outdated"),
     ],
 )
 def test_ways_to_choose_tokens_that_sites_lack_are_refused(given: dict, told: str) -> None:
     with pytest.raises(Unsupported, match=told):
         whisper_settings(**given)
+
+
+def test_the_defaults_that_the_trainer_saves_change_nothing() -> None:
+    saved = transformers.GenerationConfig._get_default_generation_params()
+    assert whisper_settings(**saved) == whisper_settings(num_beams=1)
+    others = {"top_k": 5, "output_scores": True, "cache_implementation": "static"}
+    assert whisper_settings(**others) == whisper_settings()
 
 
 @pytest.mark.parametrize(
