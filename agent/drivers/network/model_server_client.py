@@ -149,6 +149,12 @@ class ModelServer:
             )
         return names
 
+    def is_llama_cpp(self) -> bool:
+        """Whether it is llama.cpp's server; False if it does not answer."""
+        with suppress(AtollError), self.connect(LIST_TIMEOUT_S) as connection:
+            return connection.ask("GET", "/models").getheader("Server") == "llama.cpp"
+        return False
+
     def require(self, model: str) -> None:
         """Check that the server has a model.
 
@@ -209,8 +215,10 @@ class ServerConnection:
         self._http.sock = connected
         self._response: HTTPResponse | None = None
 
-    def ask(self, method: str, path: str, body: bytes | None = None) -> HTTPResponse:
-        """Send the request and return the answer once its headers are there.
+    def ask(
+        self, method: str, path: str, body: bytes | None = None, *, is_beside: bool = False
+    ) -> HTTPResponse:
+        """Send the request and return the answer once its headers are there; ``is_beside``: the path is not below ``/v1``.
 
         Raises:
             Unreachable: the server ends the connection without an answer.
@@ -220,6 +228,7 @@ class ServerConnection:
         if key := self._server.api_key():
             headers["Authorization"] = f"Bearer {key}"
         prefix = urlsplit(self._server.url).path.rstrip("/") or "/v1"
+        prefix = prefix.removesuffix("/v1") if is_beside else prefix
         try:
             # A server may refuse a request, and close the connection, before it has read the body.
             with suppress(BrokenPipeError, ConnectionResetError):

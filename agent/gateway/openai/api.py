@@ -8,6 +8,7 @@ Source: OpenAI API reference, "Chat Completions", "Completions", "Embeddings", "
 """
 
 import asyncio
+import hashlib
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
 from dataclasses import replace
@@ -34,7 +35,7 @@ from agent.gateway.openai.text_exchange import (
     upstream_body,
     with_content,
 )
-from agent.gateway.openai.translated_routes import answer_translated
+from agent.gateway.openai.translated_routes import CALLER_TOKEN, ItemMemory, answer_translated
 from agent.gateway.requests.authorization import APPLICATION, Authorizer
 from agent.gateway.requests.bodies import BodyReader
 from agent.gateway.requests.headers import priority_of, read_request_id, text_until
@@ -85,6 +86,7 @@ class OpenAiApi:
         self._state, self._inference, self._bodies = state, inference, bodies
         self._server_metadata = server_metadata
         self._endpoints, self._authorizer = endpoints, authorizer
+        self._memory = ItemMemory()
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes for applications."""
@@ -101,6 +103,7 @@ class OpenAiApi:
             web.post("/v1/embeddings", self._route(self.embed)),
             web.post("/v1/rerank", self._route(self.rerank)),
             web.post("/v1/audio/transcriptions", self._route(self.transcribe)),
+            web.post("/v1/audio/translations", self._route(self.transcribe)),
             web.route("*", "/v1/{path:.*}", self._route(self.unknown)),
         ]
 
@@ -117,6 +120,8 @@ class OpenAiApi:
                 given = tokens
             application = self._authorizer.authenticate(given, request.remote)
             request[APPLICATION] = application.name
+            token = "" if application.scopes is None else given[0].split()[-1]
+            request[CALLER_TOKEN] = hashlib.sha256(token.encode()).digest()
             return await handler(request, application)
 
         async def answered(request: web.Request) -> web.StreamResponse:
@@ -215,9 +220,13 @@ class OpenAiApi:
     async def transcribe(
         self, request: web.Request, application: Application
     ) -> web.StreamResponse:
-        """``POST /v1/audio/transcriptions``: the code of a model gets the file."""
+        """``POST /v1/audio/transcriptions`` and ``translations``: the code of a model gets the file."""
         async with self._bodies.body(request, application.name) as body:
-            wanted = read_transcription(body, request.headers.get(CONTENT_TYPE, ""))
+            wanted = read_transcription(
+                body,
+                request.headers.get(CONTENT_TYPE, ""),
+                is_translation=request.path.endswith("/translations"),
+            )
             self._choose(request, application, wanted.model)
 
             async def answer(
@@ -248,7 +257,9 @@ class OpenAiApi:
         async with self._bodies.body(request, application.name) as body:
             content = _read(body)
             self._choose_language(request, application, content["model"])
-            answer = partial(answer_translated, self._state, self._inference, route, content)
+            answer = partial(
+                answer_translated, self._state, self._inference, self._memory, route, content
+            )
             return await self._endpoints.recorded(request, answer)
 
     async def complete(self, request: web.Request, application: Application) -> web.StreamResponse:

@@ -68,7 +68,7 @@ OPERATIONS: Final[tuple[tuple[str, str, str, Schema | None, Schema], ...]] = (
      _object({"model": _MODEL, "prompt": {"anyOf": [_TEXT, _TOKENS, _list({"anyOf": [_TEXT, _TOKENS]}, minItems=1)]}},
              **_GENERATION | {"max_tokens": {"type": "integer", "minimum": 0, "description": "0 only with `echo`"}},
              echo=_FLAG, logprobs={"type": "integer", "minimum": 0, "maximum": LOGPROBS_MAX}), _ANSWER),
-    ("post", "/v1/responses", "Continue a conversation, in OpenAI's Responses API; nothing is stored",
+    ("post", "/v1/responses", "Continue a conversation, in OpenAI's Responses API",
      _object(_INPUT, instructions=_TEXT, tools=_OBJECTS, max_output_tokens=_COUNT,
              temperature=_GENERATION["temperature"], stream=_FLAG),
      _object({"object": {"const": "response"}, "status": _TEXT, "output": _OBJECTS})),
@@ -89,6 +89,9 @@ OPERATIONS: Final[tuple[tuple[str, str, str, Schema | None, Schema], ...]] = (
     ("post", "/v1/audio/transcriptions", "Write down what is said in a recording",
      _object({"model": _MODEL, "file": {**_TEXT, "format": "binary"}}, language=_TEXT,
              response_format={"enum": list(FORMATS)}), _object({"text": _TEXT})),
+    ("post", "/v1/audio/translations", "Write it down in English",
+     _object({"model": _MODEL, "file": {**_TEXT, "format": "binary"}}, response_format={"enum": list(FORMATS)}),
+     _object({"text": _TEXT})),
 )  # fmt: skip
 """Method, path, summary, and the schemas of request and answer."""
 

@@ -1,12 +1,15 @@
 """Answers requests of OpenAI's Responses API and Anthropic's Messages API (``agent.serving.language.translation``)."""
 
+import asyncio
+import os
+from collections.abc import Iterable
 from contextlib import aclosing
 from typing import Any, Final
 
 import orjson
 from aiohttp import web
 
-from agent.drivers.system.clock import wall_s
+from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, UsageError
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.request_outcomes import RequestOutcome
@@ -23,6 +26,11 @@ from agent.gateway.requests.inference import InferenceHandler, last_answer, take
 from agent.gateway.rest.answer_streams import EVENTS, Encoding, send_answers
 from agent.serving.error_responses import OK
 from agent.serving.language.translation.answer_blocks import AnswerBlocks
+from agent.serving.language.translation.recent_items import (
+    RecentItems,
+    items_of_body,
+    items_of_events,
+)
 from agent.serving.language.translation.routes import (
     NATIVE,
     Route,
@@ -33,11 +41,39 @@ from agent.serving.language.translation.routes import (
 
 ENVELOPE_BYTES: Final = 1024
 """More than the tensor's JSON adds to a request."""
+EXPIRE_EVERY_S: Final = 60.0
+CALLER_TOKEN: Final[web.RequestKey[bytes]] = web.RequestKey("caller_token", bytes)
+"""The hash of the request's token, which is the same for all requests without one. Names of tokens can be given again."""
+
+
+class ItemMemory:
+    """Gives ``RecentItems`` the time, also while no requests come."""
+
+    def __init__(self) -> None:
+        self._items = RecentItems()
+        self._timer: asyncio.TimerHandle | None = None
+
+    def remember(self, request: web.Request, items: Iterable[Any]) -> None:
+        """Keep items of the response to this request."""
+        for item in items:
+            self._items.remember(request[CALLER_TOKEN], item, monotonic_s())
+        if self._timer is None and self._items:
+            self._expire()
+
+    def resolved(self, request: web.Request, given: list[Any], bytes_max: int) -> list[Any]:
+        """As ``RecentItems.resolved``."""
+        return self._items.resolved(request[CALLER_TOKEN], given, monotonic_s(), bytes_max)
+
+    def _expire(self) -> None:
+        self._items.expire(monotonic_s())
+        loop = asyncio.get_running_loop()
+        self._timer = loop.call_later(EXPIRE_EVERY_S, self._expire) if self._items else None
 
 
 async def answer_translated(
     state: SiteState,
     inference: InferenceHandler,
+    memory: ItemMemory,
     route: Route,
     content: dict[str, Any],
     request: web.Request,
@@ -47,21 +83,15 @@ async def answer_translated(
     """Answer the request with this ``content``, which is emptied."""
     if asked.idempotency_key is not None:
         raise takes_no_key(asked.model.name)
-    is_stream = content.get("stream") or False
-    if not isinstance(is_stream, bool):
-        raise UsageError("stream is neither true nor false", why=f"given {is_stream!r:.40}")
-    if route.count is not None:
-        content.pop("stream", None)
-        is_stream = False
+    is_stream = _is_stream(route, content)
+    remembers = route.stores and route.count is None and content.get("store") is not False
+    if route.stores and isinstance(given := content.get("input"), list):
+        content["input"] = memory.resolved(request, given, state.limits.request_bytes_max)
     try:
-        if asked.model.kind.needs_upstream:
-            bytes_max = state.limits.request_bytes_max - ENVELOPE_BYTES
-            chat = upstream_request(route, content, bytes_max, is_stream=is_stream)
-        elif asked.model.kind.passes_through:
-            chat = server_request(route, route.with_defaults(content), is_stream=is_stream)
-        else:
-            chat = site_request(route, content)
+        chat = _chat(state, route, content, asked, is_stream=is_stream)
         blocks = route.answer(content, asked.id, int(wall_s()))
+        # Clients choose and repeat the ids of requests, and logs show them.
+        blocks.item_key = os.urandom(16).hex()
     except orjson.JSONEncodeError as error:
         raise not_passed_on(error) from None
     content.clear()
@@ -71,19 +101,54 @@ async def answer_translated(
         outcome.answered(last)
         whole = response_of(asked, last)
         if last.status == OK:
-            whole.body = _whole(route, blocks, content_of(text_of(last)))
+            whole.body = body = _whole(route, blocks, content_of(text_of(last)))
+            if remembers:
+                memory.remember(request, items_of_body(body))
         return whole
+
+    def encode(answer: InferenceResponse) -> bytes:
+        events = _events(blocks, answer)
+        if remembers:
+            memory.remember(request, items_of_events(events))
+        return events
+
     async with aclosing(inference.stream(asked)) as answers:
         first = await anext(answers)
         outcome.answered(first)
         if first.status != OK:
             return response_of(asked, first)
         response = web.StreamResponse(headers=headers_of(asked, first))
-        encoding = Encoding(EVENTS, lambda answer: _events(blocks, answer))
+        encoding = Encoding(EVENTS, encode)
         await send_answers(
             request, response, first, answers, encoding, outcome, asked, state.shutdown
         )
     return response
+
+
+def _is_stream(route: Route, content: dict[str, Any]) -> bool:
+    is_stream = content.get("stream") or False
+    if not isinstance(is_stream, bool):
+        raise UsageError("stream is neither true nor false", why=f"given {is_stream!r:.40}")
+    if route.count is not None:
+        content.pop("stream", None)
+    return is_stream and route.count is None
+
+
+def _chat(
+    state: SiteState,
+    route: Route,
+    content: dict[str, Any],
+    asked: InferenceRequest,
+    *,
+    is_stream: bool,
+) -> dict[str, Any]:
+    """Return the request in the form for the model's kind."""
+    if asked.model.kind.needs_upstream:
+        bytes_max = state.limits.request_bytes_max - ENVELOPE_BYTES
+        return upstream_request(route, content, bytes_max, is_stream=is_stream)
+    if asked.model.kind.passes_through:
+        return server_request(route, route.with_defaults(content), is_stream=is_stream)
+    return site_request(route, content)
 
 
 def _whole(route: Route, blocks: AnswerBlocks, piece: dict[str, Any]) -> bytes:

@@ -168,7 +168,7 @@ def read_text_request(content: Any, defaults: Mapping[str, Any] = NO_DEFAULTS) -
         None if tokens_max is None else int(tokens_max),
         _sampling(given),
         None if seed is None else int(seed),
-        _stop(given.get("stop", [])),
+        read_stop(given.get("stop", [])),
         _schema(given.get("response_format")),
         _logprobs(given),
         _flag(given, "stream", default=True),
@@ -347,7 +347,8 @@ def _flag(given: Mapping[str, Any], name: str, *, default: bool) -> bool:
     return value
 
 
-def _stop(value: Any) -> tuple[str, ...]:
+def read_stop(value: Any) -> tuple[str, ...]:
+    """Return the texts that end an answer; raises ``UsageError`` for anything else."""
     texts = [value] if isinstance(value, str) else value
     if (
         not isinstance(texts, list)

@@ -11,6 +11,7 @@ from agent.foundation.errors import Malformed, UsageError
 from agent.serving.language.gguf_header import GgufHeader, read_header, task_of
 from agent.serving.language.tasks import EMBED, GENERATE, RERANK, check_task
 from agent.wire.worker_settings import LlamaServerSettings
+from agent.workers.upstream.picture_conversion import converted
 
 PROJECTOR: Final = "projector.gguf"
 CACHE_TOKENS_MIN, CACHE_TOKENS_MAX = 512, 32_768
@@ -67,7 +68,9 @@ class LlamaServerModel:
                 mend="leave it out, or push the model's Hugging Face folder, or its GGUF file with --convert",
             )
         _force_tool(request)
-        for url in _pictures(request):
+        pictures = [*_pictures(request)]
+        urls = [str(one.get("url")) for one in pictures]
+        for url in urls:
             if PROJECTOR not in self.files:
                 raise UsageError(
                     "this model takes no pictures",
@@ -79,6 +82,8 @@ class LlamaServerModel:
                     why="a site fetches nothing for a request",
                     mend="send its content: data:image/png;base64,...",
                 )
+        for picture, url in zip(pictures, converted(urls), strict=True):
+            picture["url"] = url
 
 
 def read_model(descriptors: Sequence[int]) -> LlamaServerModel:
@@ -119,12 +124,12 @@ def _function_name(tool: Any) -> Any:
     return function.get("name") if isinstance(function, dict) else None
 
 
-def _pictures(request: Mapping[str, Any]) -> Iterator[str]:
-    """Yield the URL of each picture in a chat completion; the gateway has translated the requests of other APIs."""
+def _pictures(request: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
+    """Yield the ``image_url`` of each picture in a chat completion; the gateway has translated the requests of other APIs."""
     for message in _listed(request, "messages"):
         for part in _listed(message, "content"):
             if isinstance(part, dict) and isinstance(given := part.get("image_url"), dict):
-                yield str(given.get("url"))
+                yield given
 
 
 def _listed(content: Any, name: str) -> list[Any]:

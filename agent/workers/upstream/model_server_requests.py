@@ -7,9 +7,10 @@ closing their connection, so that the server stops working on them. It also tell
 import re
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from http.client import HTTPException, HTTPResponse, IncompleteRead
 from typing import Any, Final, NoReturn
 
@@ -19,10 +20,18 @@ from agent.drivers.network.model_server_client import OK, ModelServer, ServerCon
 from agent.foundation.errors import AtollError, Unreachable, UsageError
 from agent.serving.error_responses import PromptTooLong, error_body
 from agent.serving.language.model_interface import UPSTREAM
+from agent.serving.language.repeated_turns import has_repeated_turns, joined_turns
 from agent.serving.language.tasks import EMBED, RERANK
+from agent.serving.language.text_request import read_stop
 from agent.serving.language.token_cost import ANSWER_TOKEN_COST
 from agent.serving.language.translation.answer_blocks import KEEPALIVE
-from agent.serving.language.translation.routes import NATIVE, read_original
+from agent.serving.language.translation.routes import (
+    COUNT,
+    NAME_STOP,
+    NATIVE,
+    ROUTES,
+    read_original,
+)
 from agent.serving.model_signature import Signature
 from agent.serving.request import InferRequest
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
@@ -30,6 +39,8 @@ from agent.workers.language.request_json import element, receive_requests
 from agent.workers.runtime.exceptions import RunFailed, Terminated
 from agent.workers.runtime.request_state import GatewayConnection, Work
 from agent.workers.runtime.tensors import send_answer
+from agent.workers.upstream.server_tokenizer import check_token_ids
+from agent.workers.upstream.stop_sequences import StopSequences
 
 CHECK_EVERY_S: Final = 0.05
 """Interval of the check for requests that are over."""
@@ -42,6 +53,8 @@ NOT_TAKEN: Final = frozenset({401, 403, 404, 429, 502, 503})
 answer."""
 NO_ROUTE: Final = frozenset({404, 405, 501})
 """Statuses of a server that does not have the path."""
+TEMPLATE_REFUSES: Final = frozenset({400, 500})
+"""Statuses with which servers tell that the chat template has raised an error."""
 TOKENS_MAX: Final = 1 << 30
 """Larger numbers are nonsense."""
 BAD_REQUEST, BAD_GATEWAY = 400, 502
@@ -166,20 +179,44 @@ class ServerRequests:
             raise UsageError("the request is not a JSON object")
         self._prepare(content)
         task = content.pop("task", "")
+        is_llama_cpp = not self._is_upstream
         if self._is_upstream and (original := read_original(task)) is not None:
             path, given, untranslated = original
-            # It is tried each time: that costs a round trip, and the server may have been upgraded.
-            if self._ask(work, request, path, given, is_native=True):
+            task = ROUTES[path].task(content)
+            # Its Responses lack fields that clients need, and its Messages say end_turn at a stop sequence.
+            needs_more = task == NAME_STOP or path == "/responses"
+            is_llama_cpp = needs_more and not untranslated and self.server.is_llama_cpp()
+            if not is_llama_cpp and self._ask_natively(work, request, path, given, untranslated):
                 return
-            if untranslated:
-                # 404 may also mean that the server lacks the model, and then another site is asked.
-                self.server.require(self._model)
-                raise UsageError(untranslated)
-            task = ""
+        if task == EMBED:
+            check_token_ids(self.server, self._model, content.get("input"))
         path = PATHS.get(
             str(task), "/chat/completions" if "messages" in content else "/completions"
         )
-        self._ask(work, request, path, content)
+        stop = None
+        if task == NAME_STOP and is_llama_cpp:
+            stop = StopSequences(content, read_stop(content.get("stop")))
+        ask = partial(self._ask, work, request, path, content, is_count=task == COUNT, stop=stop)
+        if has_repeated_turns(content.get("messages")):
+            if ask(unless=TEMPLATE_REFUSES):
+                return
+            content["messages"] = joined_turns(content["messages"])
+        ask()
+
+    def _ask_natively(
+        self, work: Work, request: InferRequest, path: str, given: dict[str, Any], untranslated: str
+    ) -> bool:
+        """Ask in the client's API; return False if the translation is needed. ``untranslated``: why there is none."""
+        is_repeated = has_repeated_turns(given.get("messages") or given.get("input"))
+        unless = NO_ROUTE | TEMPLATE_REFUSES if is_repeated and not untranslated else NO_ROUTE
+        # It is tried each time: that costs a round trip, and the server may have been upgraded.
+        if self._ask(work, request, path, given, unless=unless, is_native=True):
+            return True
+        if untranslated:
+            # 404 may also mean that the server lacks the model, and then another site is asked.
+            self.server.require(self._model)
+            raise UsageError(untranslated)
+        return False
 
     def _ask(
         self,
@@ -188,44 +225,71 @@ class ServerRequests:
         path: str,
         content: dict[str, Any],
         *,
+        unless: Collection[int] = (),
         is_native: bool = False,
+        is_count: bool = False,
+        stop: StopSequences | None = None,
     ) -> bool:
-        """Answer with what the server says; return False instead if it lacks the path of the client's API."""
+        """Answer with what the server says; return False instead if its status is among ``unless``."""
         content["model"] = self._model
         with self._exchange(work, request) as one:
             response = one.connection.ask("POST", path, orjson.dumps(content))
-            if is_native and response.status in NO_ROUTE:
+            if response.status in unless:
                 return False
             one.is_native = is_native
             if response.status != OK:
-                self._refuse(one, response)
+                error = response.read(ERROR_BYTES_MAX)
+                if is_count and (counted := _counted(error)):
+                    with one.writing:
+                        self._write(one, counted)
+                else:
+                    self._refuse(one, response.status, error)
+            elif stop is not None:
+                self._stream_until(one, response, stop)
             elif content.get("stream") is True:
-                self._stream(one, response)
+                for events, usage, is_last in self._events(one, response):
+                    with one.writing:
+                        self._write(one, events, usage, is_last=is_last)
             else:
                 text, usage = _read_body(response, work.link.slots.slot_bytes)
                 with one.writing:
                     self._write(one, text, usage)
         return True
 
-    def _refuse(self, one: _Exchange, response: HTTPResponse) -> None:
+    def _refuse(self, one: _Exchange, status: int, content: bytes) -> None:
         """Answer with the server's status and text."""
-        status, content = response.status, response.read(ERROR_BYTES_MAX)
+        ran = NOT_RUN if status in NOT_TAKEN else one.work.stats()
         text, code = refusal(status, content)
         if status in (401, 403):  # the client's own token is not the reason
             text, status = f"the model server refuses this site: {text}", BAD_GATEWAY
         elif code == PromptTooLong.code:  # llama.cpp has status 500 for an encoder's input
             status = BAD_REQUEST
+            if not self._is_upstream:  # LangChain and LiteLLM know the error by these words
+                text = f"the prompt is too long: {text}"
         elif status < 400:  # noqa: PLR2004 - HTTP's classes
             text, status = f"the model server answers with status {status}", BAD_GATEWAY
         body, work = error_body(text, code), one.work
-        ran = NOT_RUN if response.status in NOT_TAKEN else work.stats()
         with one.writing:
             work.wait_until_taken()
             work.slot[: len(body)] = body
             work.answer(status, None, len(body), ran)
 
-    def _stream(self, one: _Exchange, response: HTTPResponse) -> None:
-        """Pass whole events on as soon as they are there."""
+    def _stream_until(self, one: _Exchange, response: HTTPResponse, stop: StopSequences) -> None:
+        """Pass the answer on up to a stop sequence."""
+        for written, usage, has_ended in self._events(one, response):
+            events = stop.rewrite(written)
+            is_last = has_ended or stop.is_stopped
+            if stop.is_stream or is_last:
+                text = events if stop.is_stream else stop.whole()
+                with one.writing:
+                    self._write(one, text, usage | _usage(events), is_last=is_last)
+            if is_last:
+                return
+
+    def _events(
+        self, one: _Exchange, response: HTTPResponse
+    ) -> Iterator[tuple[bytes, dict[str, Any], bool]]:
+        """Yield whole events as soon as they are there, the numbers of tokens so far, and whether they are the last."""
         waiting, former, usage, is_last = b"", b"", dict[str, Any](), False
         while not is_last:
             piece = response.read1(PIECE_BYTES_MAX)
@@ -244,8 +308,7 @@ class ServerRequests:
             if len(rest) > one.work.link.slots.slot_bytes:
                 raise RunFailed("an event of the model server is too large")
             if events or is_last:
-                with one.writing:
-                    self._write(one, waiting if is_last else events, usage, is_last=is_last)
+                yield waiting if is_last else events, usage, is_last
                 waiting = rest
 
     def _write(
@@ -271,6 +334,14 @@ def _is_over(work: Work) -> bool:
     """Whether the deadline has passed, or nobody waits for the answer."""
     work.link.check_closed()
     return work.is_over
+
+
+def _counted(error: bytes) -> bytes:
+    """Return a chat completion with the length that llama.cpp tells of a prompt that is too long; empty for other errors."""
+    with suppress(orjson.JSONDecodeError, AttributeError):
+        if tokens := _number(orjson.loads(error).get("error"), "n_prompt_tokens"):
+            return orjson.dumps({"usage": {"prompt_tokens": tokens}})
+    return b""
 
 
 def _read_body(response: HTTPResponse, bytes_max: int) -> tuple[bytes, Any]:

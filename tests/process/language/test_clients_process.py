@@ -1,21 +1,32 @@
-"""The anthropic package, openai-agents and pydantic-ai with only a base URL, at a site beside one of a released commit.
+"""Real clients with only a base URL, against every kind of language model, at a site beside one of a released commit.
 
-``here`` runs at the site that is asked, and ``far`` at the released one. Both have an upstream with chat completions only.
+``here`` runs in the engine of the site that is asked, and ``far`` in that of the released one. ``gguf`` is the same model in the
+site's llama-server, ``converted`` that file in the engine, and ``upstream`` in a llama-server of the operator. For ``plain-...``,
+both sites have an upstream with chat completions only.
 """
 
 import json
 import re
+import socket
+import subprocess
 import urllib.error
 import urllib.request
+from base64 import b64decode
+from pathlib import Path
 from typing import Literal
 
 import pytest
 from daemon_cluster import scratch, that_met, wait_for
 from released_sites import released_program
-from scripted_model import ANSWER, THOUGHTS, scripted_folder
+from scripted_model import ANSWER, THOUGHTS, scripted_folder, scripted_gguf
 
+from tests import llama_cpp_programs
+from tests.npm_packages import run_module
 from tests.unit.drivers.small_model_server import SmallModelServer
 from tests.unit.serving.language.makers_types import events_in, strictly
+from tests.unit.workers.small_encoder import encoder_folder
+from tests.unit.workers.tiny_gguf_models import TOKENS as GGUF_TOKENS
+from tests.unit.workers.tiny_gguf_models import encoder
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 QUESTION = "How warm is the cellar"
@@ -23,6 +34,8 @@ HI = [{"role": "user", "content": QUESTION}]
 ROOM = {"type": "object", "properties": {"room": {"enum": ["cellar"]}}, "required": ["room"]}
 MEASURE = {"name": "measure", "input_schema": ROOM}
 both_sites = pytest.mark.parametrize("model", ["here", "far"])
+KINDS = ("here", "far", "gguf", "converted", "upstream")
+every_kind = pytest.mark.parametrize("model", KINDS)
 
 
 @pytest.fixture(scope="module")
@@ -32,21 +45,58 @@ def server():
 
 
 @pytest.fixture(scope="module")
-def sites(server):
+def gguf(tmp_path_factory):
+    return scripted_gguf(tmp_path_factory.mktemp("gguf") / "model.gguf")
+
+
+@pytest.fixture(scope="module")
+def llama_url(gguf):
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    options = (
+        "--model",
+        gguf,
+        "--alias",
+        "scripted",
+        "--port",
+        str(port),
+        "--threads",
+        "1",
+        "--log-disable",
+    )
+    with subprocess.Popen([llama_cpp_programs.program(), *options]) as process:
+        yield f"http://127.0.0.1:{port}/v1"
+        process.kill()
+
+
+@pytest.fixture(scope="module")
+def sites(server, gguf, llama_url):
     with scratch() as folder:
         program = released_program(folder / "released")
 
         def settings(site):
-            site.configure(f'[upstreams.{site.name}]\nurl = "{server.url}"')
+            extra = f'[upstreams.{site.name}]\nurl = "{server.url}"\n'
             if site.name == "old":
                 site.program = program
+            else:
+                extra += f'[upstreams.llama]\nurl = "{llama_url}"\n'
+                extra += f'[serving.llama_server]\nprogram = "{llama_cpp_programs.program()}"'
+            site.configure(extra)
 
         with that_met({"new": "DE", "old": "FR"}, settings) as found:
             new, source = found[0], str(scripted_folder(folder / "model"))
             for name, place in (("here", "new"), ("far", "old")):
                 new.cli("model", "push", source, "--name", name, "--sites", place, "--no-wait")
                 new.cli("model", "push", "plain", "--upstream", place, "--name", f"plain-{name}", "--no-check", "--no-wait")  # fmt: skip
-            for model in ("here", "far", "plain-here", "plain-far"):
+            for name, *given in (
+                ("gguf", gguf, "--as-is"),
+                ("converted", gguf, "--convert"),
+                ("upstream", "scripted", "--upstream", "llama"),
+            ):
+                new.cli(
+                    "model", "push", *map(str, given), "--name", name, "--no-check", "--no-wait"
+                )
+            for model in (*KINDS, "plain-here", "plain-far"):
                 asked = {"model": model, "messages": HI}
                 wait_for(lambda asked=asked: post(new, "chat/completions", asked)[0] == 200, 120, model, found)  # fmt: skip
             yield found
@@ -77,7 +127,7 @@ def post(site, path, content, headers=None):
         return answer.status, answer.read(), answer.headers
 
 
-@both_sites
+@every_kind
 @pytest.mark.usefixtures("url")
 @pytest.mark.parametrize("is_stream", [False, True])
 async def test_openai_agents_runs_an_agent_with_a_tool(model, is_stream):
@@ -111,7 +161,7 @@ async def test_openai_agents_runs_an_agent_with_a_tool(model, is_stream):
     assert result.context_wrapper.usage.input_tokens > len(QUESTION)
 
 
-@both_sites
+@every_kind
 @pytest.mark.usefixtures("url")
 @pytest.mark.parametrize("provider", ["openai", "anthropic"])
 async def test_pydantic_ai_calls_tools_streams_and_gets_objects(model, provider):
@@ -138,7 +188,7 @@ async def test_pydantic_ai_calls_tools_streams_and_gets_objects(model, provider)
         assert (await agent.run(QUESTION)).output == Place(room="cellar")
 
 
-@both_sites
+@every_kind
 @pytest.mark.usefixtures("url")
 def test_the_anthropic_package_calls_tools_streams_thinks_and_counts(model):
     import anthropic  # noqa: PLC0415 - takes a second
@@ -171,7 +221,7 @@ def test_the_anthropic_package_calls_tools_streams_thinks_and_counts(model):
             client.messages.create(model="other", messages=HI, max_tokens=1)
 
 
-@pytest.mark.parametrize("model", ["here", "far", "plain-here", "plain-far"])
+@pytest.mark.parametrize("model", ["here", "far", "gguf", "converted", "plain-here", "plain-far"])
 def test_answers_and_events_have_the_makers_types(sites, model):
     from anthropic.types import Message, RawMessageStreamEvent  # noqa: PLC0415
     from openai.types.responses import Response, ResponseStreamEvent  # noqa: PLC0415
@@ -197,18 +247,167 @@ def test_answers_and_events_have_the_makers_types(sites, model):
     assert counted == {"object": "response.input_tokens", "input_tokens": last.response.usage.input_tokens}  # fmt: skip
 
 
-def test_a_stop_text_is_named_and_a_prompt_that_is_too_long_is_counted(sites):
-    asked = {"model": "here", "messages": HI, "max_tokens": 9, "stop_sequences": ["x", " Take"]}
-    found = json.loads(post(sites[0], "messages", asked)[1])
-    assert found["content"] == [{"type": "text", "text": "It is cold."}]
-    assert (found["stop_reason"], found["stop_sequence"]) == ("stop_sequence", " Take")
-    asked["messages"] = [{"role": "user", "content": "a" * 3000}]
-    assert (
-        3000 < json.loads(post(sites[0], "messages/count_tokens", asked)[1])["input_tokens"] < 3100
+@pytest.mark.usefixtures("url")
+def test_vercels_ai_sdk_has_conversations_with_tools(monkeypatch):
+    monkeypatch.setenv("MODELS", ",".join(KINDS))
+    source = Path(__file__).with_name("ai_sdk_conversations.mjs").read_text()
+    found = json.loads(run_module(source))
+    wanted = {"texts": [ANSWER] * 3, "rooms": ["cellar"] * 2}
+    assert len(found) == 6 * len(KINDS)
+    assert {name: one for name, one in found.items() if one != wanted} == {}
+
+
+@every_kind
+def test_a_reference_stands_for_an_item_only_with_the_same_token(sites, model):
+    new = sites[0]
+    own, other = (token(new, f"{model}-{name}", "infer:*") for name in ("own", "other"))
+    chosen = {"Atoll-Request-Id": "same", **own}
+
+    def answer(headers=own, path="responses", **content):
+        status, body, _ = post(new, path, {"model": model, **content}, headers)
+        return status, json.loads(body)
+
+    item, second = (answer(chosen, input=HI)[1]["output"][-1] for _ in range(2))
+    assert item["id"] != second["id"]
+    whole, named = ([*HI, one, *HI] for one in (item, {"type": "item_reference", "id": item["id"]}))
+    counted = answer(path="responses/input_tokens", input=named)
+    assert counted == answer(path="responses/input_tokens", input=whole)
+    assert counted[0] == answer(input=named)[0] == 200
+    for headers in (other, {}):
+        status, found = answer(headers, input=named)
+        assert (status, "store: false" in found["error"]["message"]) == (400, True)
+    unstored = answer(input=HI, store=False)[1]["output"][-1]
+    assert answer(input=[*HI, {"id": unstored["id"]}, *HI])[0] == 400
+
+
+def token(site, name, scope):
+    """Return the header for a new token, once the site accepts it."""
+    made = site.cli("app", "token", "create", name, "--scope", scope).stdout
+    key = {"x-api-key": re.search(r"atoll_[\w-]{43}", made)[0]}
+    wait_for(lambda: post(site, "responses", {}, key)[0] != 401, 30, "the token", [site])
+    return key
+
+
+@pytest.mark.parametrize(
+    ("model", "path"),
+    [
+        (model, path)
+        for model in KINDS
+        for path in ("messages", "responses", "chat/completions")
+        if (model, path)
+        != ("far", "chat/completions")  # the released worker would have to join them
+    ],
+)
+def test_consecutive_turns_of_the_user_are_joined(sites, model, path):
+    def read_tokens(*texts):
+        turns = [{"role": "user", "content": one} for one in texts]
+        asked = {"model": model, "input" if path == "responses" else "messages": turns}
+        status, body, _ = post(
+            sites[0], path, asked | ({"max_tokens": 9} if path == "messages" else {})
+        )
+        assert status == 200, body
+        usage = json.loads(body)["usage"]
+        return usage.get("prompt_tokens") or usage["input_tokens"] + usage.get(
+            "cache_read_input_tokens", 0
+        )
+
+    assert read_tokens("Here is the file.", "Sum it up.") == read_tokens(
+        "Here is the file.\nSum it up."
     )
-    status, body, _ = post(sites[0], "messages", asked)
+
+
+@pytest.mark.usefixtures("url")
+@pytest.mark.parametrize("model", ["here", "gguf", "converted", "upstream"])
+@pytest.mark.parametrize(
+    ("stops", "tokens", "wanted"),
+    [
+        (["x", " Take"], 9, ("It is cold.", "stop_sequence", " Take")),
+        (["is cold. Ta"], 9, ("It ", "stop_sequence", "is cold. Ta")),
+        (["It"], 9, ("", "stop_sequence", "It")),
+        (["coat.!"], 9, (ANSWER, "end_turn", None)),
+        (["cold.!"], 2, ("It is cold.", "max_tokens", None)),
+    ],
+)
+def test_a_stop_sequence_is_named(model, stops, tokens, wanted):
+    import anthropic  # noqa: PLC0415 - takes a second
+
+    asked = {"model": model, "messages": HI, "max_tokens": tokens, "stop_sequences": stops}
+    asked["thinking"] = {"type": "disabled"}  # an upstream has its own default
+    with anthropic.Anthropic() as client, client.messages.stream(**asked) as stream:
+        counted = client.messages.count_tokens(model=model, messages=HI).input_tokens
+        for one in (stream.get_final_message(), client.messages.create(**asked)):
+            assert (one.content[0].text, one.stop_reason, one.stop_sequence) == wanted
+            assert one.usage.input_tokens + one.usage.cache_read_input_tokens == counted
+            assert one.usage.output_tokens > 0
+
+
+@pytest.mark.parametrize("model", ["here", "gguf", "converted", "upstream"])
+def test_stop_sequences_leave_a_call_whole(sites, model):
+    asked = {
+        "model": model,
+        "messages": HI,
+        "max_tokens": 99,
+        "tools": [MEASURE],
+        "stop_sequences": ["END"],
+    }
+    found = json.loads(post(sites[0], "messages", asked)[1])
+    assert (found["stop_reason"], found["content"][0]["input"]) == ("tool_use", {"room": "cellar"})
+
+
+@pytest.mark.parametrize("model", ["here", "gguf", "converted", "upstream"])
+def test_a_prompt_that_is_too_long_is_counted(sites, model):
+    long = [{"role": "user", "content": "a" * 3000}]
+    for path, name in (("messages/count_tokens", "messages"), ("responses/input_tokens", "input")):
+        status, body, _ = post(sites[0], path, {"model": model, name: long})
+        assert status == 200, body
+        assert 3000 < json.loads(body)["input_tokens"] < 3100
+    status, body, _ = post(
+        sites[0], "messages", {"model": model, "messages": long, "max_tokens": 9}
+    )
     assert (status, json.loads(body)["error"]["type"]) == (400, "invalid_request_error")
-    assert "prompt is too long" in json.loads(body)["error"]["message"]
+    assert model == "upstream" or "prompt is too long" in json.loads(body)["error"]["message"]
+
+
+@pytest.fixture
+def openais_vocabulary(monkeypatch):
+    import tiktoken  # noqa: PLC0415
+
+    source = 'import all from "js-tiktoken/ranks/cl100k_base"; console.log(JSON.stringify(all))'
+    given = json.loads(run_module(source))
+    ranks = {b64decode(one): at for at, one in enumerate(given["bpe_ranks"].split()[2:])}
+    found = tiktoken.Encoding(
+        "cl100k_base", pat_str=given["pat_str"], mergeable_ranks=ranks, special_tokens={}
+    )
+    assert found.encode("hello world") == [15339, 1917]
+    monkeypatch.setitem(tiktoken.registry.ENCODINGS, "cl100k_base", found)
+
+
+@pytest.mark.usefixtures("url", "openais_vocabulary")
+@pytest.mark.parametrize("kind", ["folder", "gguf"])
+def test_langchain_is_told_the_setting_with_which_it_sends_texts(sites, tmp_path, kind):
+    import openai  # noqa: PLC0415
+    from langchain_openai import OpenAIEmbeddings  # noqa: PLC0415 - takes seconds
+
+    name = f"vectors-{kind}"
+    source = (
+        encoder_folder(tmp_path)
+        if kind == "folder"
+        else encoder(tmp_path / "m.gguf", has_marks=True)
+    )
+    sites[0].cli("model", "push", str(source), "--name", name, "--no-check")
+
+    def vector(given):
+        return json.loads(post(sites[0], "embeddings", {"model": name, "input": given})[1])["data"][
+            0
+        ]["embedding"]
+
+    for text in ("%", "hello world"):  # both models have OpenAI's id of the first
+        with pytest.raises(openai.BadRequestError, match="check_embedding_ctx_length=False"):
+            OpenAIEmbeddings(model=name).embed_query(text)
+    texts = OpenAIEmbeddings(model=name, check_embedding_ctx_length=False)
+    assert texts.embed_query("the") == pytest.approx(vector("the"))
+    own = [2, 4, 3] if kind == "folder" else [0, *map(GGUF_TOKENS.index, "the"), 1]
+    assert vector(own) == pytest.approx(vector("the"))
 
 
 @both_sites

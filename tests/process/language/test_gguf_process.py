@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import subprocess
+from base64 import b64encode
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -18,6 +19,7 @@ from daemon_cluster import Daemon, that_met, wait_for
 from released_sites import released_program
 
 from tests.llama_cpp_programs import continuation, program, split
+from tests.unit.workers.picture_files import FILES
 from tests.unit.workers.tiny_gguf_models import WIDTH, about, encoder, generator, picture, projector
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]
@@ -166,9 +168,13 @@ def test_the_clients_of_responses_and_messages_get_what_a_chat_completion_writes
         assert default == off > on
         source = {"type": "base64", "media_type": "image/png", "data": url.partition(",")[2]}
         assert answer(source) == expected
+        same = ("grey", "WebP", "16 bits on its side")
+        assert (
+            len({answer({**source, "data": b64encode(FILES[one]).decode()}) for one in same}) == 1
+        )
         with pytest.raises(anthropic.BadRequestError, match="fetches nothing"):
             answer({"type": "url", "url": f"http://{paris.http}/v2/health/live"})
-        with pytest.raises(anthropic.BadRequestError, match="Failed to load image"):
+        with pytest.raises(anthropic.BadRequestError, match="picture 1 cannot be read"):
             answer({**source, "data": "AAAA"})
 
 

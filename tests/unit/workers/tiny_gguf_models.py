@@ -51,9 +51,12 @@ def generator(path: Path, architecture: str = "gemma3", *, seed: int = 0, part_t
     return _end(path, writer, tensors)
 
 
-def encoder(path: Path, *, reranks: bool = False) -> Path:
-    """Write a BERT for embeddings, or for reranking."""
+def encoder(path: Path, *, reranks: bool = False, has_marks: bool = False) -> Path:
+    """Write a BERT for embeddings, or for reranking; ``has_marks``: with special tokens around each text."""
     writer = _begin(path, "bert")
+    if has_marks:
+        writer.add_add_bos_token(value=True)
+        writer.add_add_eos_token(value=True)
     writer.add_layer_norm_eps(1e-12)
     writer.add_causal_attention(value=False)
     writer.add_token_type_count(1)

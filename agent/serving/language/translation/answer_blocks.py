@@ -57,6 +57,8 @@ class AnswerBlocks(ABC):
     def __init__(self, request_id: str, *, has_thoughts: bool = True) -> None:
         """``has_thoughts``: whether the client gets them."""
         self._id, self._has_thoughts = request_id, has_thoughts
+        self.item_key = request_id
+        """Part of the ids by which later requests name the blocks."""
         self._blocks: list[Block] = []
         self.usage = Usage()
         self._finish = self._stop_text = ""

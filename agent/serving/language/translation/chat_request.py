@@ -43,8 +43,8 @@ class _Message:
 class Conversation:
     """Collects messages.
 
-    Thoughts, text and calls of one answer become one message. So do system messages that follow each other, because many
-    chat templates take only one.
+    Thoughts, text and calls of one answer become one message. So do messages of the user or the system that follow each other,
+    because many chat templates demand that the roles take turns.
     """
 
     def __init__(self) -> None:
@@ -79,7 +79,7 @@ class Conversation:
         return [one.written() for one in self._messages]
 
     def _message(self, role: str) -> _Message:
-        if role == "user" or not self._messages or self._messages[-1].role != role:
+        if not self._messages or self._messages[-1].role != role:
             self._messages.append(_Message(role))
         return self._messages[-1]
 

@@ -127,7 +127,7 @@ class ResponsesAnswer(AnswerBlocks):
 
     def _item_id(self, block: Block) -> str:
         start = {"thoughts": "rs", "text": "msg", "call": "fc"}[block.kind]
-        return f"{start}_{self._id}_{block.index}"
+        return f"{start}_{self.item_key}_{block.index}"
 
     def _place(self, block: Block) -> Json:
         part = {} if block.kind == "call" else {"content_index": 0}

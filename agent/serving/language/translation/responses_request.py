@@ -34,26 +34,32 @@ _WITHOUT_EFFECT: Final = frozenset({
 })  # fmt: skip
 _STORED: Final = ("previous_response_id", "conversation", "prompt", "background")
 """Parameters that refer to something which the server has stored, or is to store."""
+WHOLE_CONVERSATION: Final = (
+    'send the whole conversation as input, with "store": false;'
+    " Vercel's AI SDK does with providerOptions: {openai: {store: false}}"
+)
 
 
 def check_stateless(content: Mapping[str, Any]) -> None:
     """Refuse a request that needs stored state.
 
     That holds for upstreams too: the next request may go to another site, and an upstream cannot tell applications apart.
+    The gateway has replaced the references that it knows (``recent_items``).
     """
     names = [name for name in _STORED if content.get(name)]
     items = content.get("input")
-    if isinstance(items, list) and any(map(_is_reference, items)):
+    if isinstance(items, list) and any(map(is_reference, items)):
         names.append("an item_reference in input")
     if names:
         raise UsageError(
             f"{names[0]} is not supported",
             why="sites store no responses",
-            mend='send the whole conversation as input, with "store": false',
+            mend=WHOLE_CONVERSATION,
         )
 
 
-def _is_reference(item: Any) -> bool:
+def is_reference(item: Any) -> bool:
+    """Whether an element of ``input`` only names an item of an earlier response."""
     if not isinstance(item, dict):
         return False
     kind = item.get("type")

@@ -24,6 +24,8 @@ from agent.serving.language.translation.responses_request import (
 
 NATIVE: Final = "is_native"
 """Key beside ``written`` in an answer that the upstream has written in the client's API."""
+COUNT, NAME_STOP = "count", "name stop"
+"""``task`` of a chat completion of which only the prompt's length is wanted, or whose answer is to name its stop sequence."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,10 +42,18 @@ class Route:
     """For a model that sites run. An upstream might refuse their translation."""
     count: Mapping[str, Any] | None = None
     """The other fields of the answer, if it is only the number of the prompt's tokens."""
+    names_stop: bool = False
+    """Whether the answer says which stop sequence has ended it."""
 
     def with_defaults(self, content: Mapping[str, Any]) -> Json:
         """Return the request for a model that sites run."""
         return {**(self.defaults or {}), **without_nulls(content)}
+
+    def task(self, chat: Mapping[str, Any]) -> str:
+        """Return what the worker of a model server has to know of this route to answer its chat completion."""
+        if self.count is not None:
+            return COUNT
+        return NAME_STOP if self.names_stop and "stop" in chat else ""
 
     def original(self, content: Mapping[str, Any]) -> Json:
         """Return the request for an upstream that has this route.
@@ -60,7 +70,7 @@ class Route:
 _RESPONSES: Final = Route("/responses", chat_of_response_request, ResponsesAnswer, stores=True)
 _MESSAGES: Final = Route(
     "/messages", chat_of_message_request, MessagesAnswer,
-    defaults={"thinking": {"type": "disabled"}},
+    defaults={"thinking": {"type": "disabled"}}, names_stop=True,
 )  # fmt: skip
 ROUTES: Final = {
     one.path: one
@@ -88,6 +98,8 @@ def server_request(route: Route, content: Mapping[str, Any], *, is_stream: bool)
     chat = route.chat(route.original(content))
     if route.count is not None:
         chat["max_tokens"] = 1
+    if task := route.task(chat):
+        chat["task"] = task
     if is_stream:
         chat["stream_options"] = {"include_usage": True}
     return chat

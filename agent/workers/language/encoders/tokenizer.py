@@ -1,6 +1,7 @@
 """Turns texts into the tokens of an encoder, with Hugging Face's tokenizers."""
 
 from collections.abc import Mapping, Sequence
+from functools import cached_property, partial
 from typing import TypeVar
 
 from tokenizers import Tokenizer, normalizers
@@ -8,6 +9,7 @@ from tokenizers import Tokenizer, normalizers
 from agent.foundation.errors import UsageError
 from agent.serving.error_responses import PromptTooLong
 from agent.serving.language.encoder_request import Text, Truncation
+from agent.serving.language.token_ids import TokenIdCheck, foreign_tokens
 from agent.workers.language.encoders.encoder import EncoderSettings, Tokens
 from agent.workers.runtime.exceptions import LoadRefused
 
@@ -53,7 +55,7 @@ class EncoderTokenizer:
 
         Raises:
             PromptTooLong: one has more tokens than the model takes.
-            UsageError: a text has no tokens, or one that the model does not have.
+            UsageError: a text has no tokens, or those of another model.
         """
         names = (f"input[{index}]" if len(texts) > 1 else "input" for index in range(len(texts)))
         return [
@@ -83,7 +85,18 @@ class EncoderTokenizer:
             for index, one in enumerate(documents)
         ]
 
+    @cached_property
+    def _own_ids(self) -> TokenIdCheck:
+        return TokenIdCheck(self._ids, partial(self._tokenizer.decode, skip_special_tokens=False))
+
+    def _ids(self, text: str, *, has_marks: bool) -> list[int]:
+        return list(self._tokenizer.encode(text, add_special_tokens=has_marks).ids)
+
     def _given(self, where: str, cut: Truncation | None, ids: tuple[int, ...]) -> Tokens:
+        if max(ids) >= self._size:
+            why = f"it has the token {max(ids)}, and the model's last one is {self._size - 1}"
+            raise foreign_tokens(where, why)
+        self._own_ids.check(where, ids)
         if cut is not None:
             ids = _kept(ids, min(cut.tokens_max, self._settings.context), cut)
         return self._checked(where, Tokens(ids, [0] * len(ids)))
@@ -129,12 +142,6 @@ class EncoderTokenizer:
             raise UsageError(f"{where} is empty")
         if len(tokens.ids) > self._settings.context:
             raise self._too_long(where, f"{len(tokens.ids)} tokens")
-        if max(tokens.ids) >= self._size:
-            raise UsageError(
-                f"{where} has the token {max(tokens.ids)}, and the model's last one is {self._size - 1}",
-                why="the tokens are those of another model",
-                mend="send texts; LangChain does with OpenAIEmbeddings(check_embedding_ctx_length=False)",
-            )
         return tokens
 
     def _too_long(self, where: str, length: str) -> PromptTooLong:

@@ -20,6 +20,7 @@ from tokenizers import Tokenizer
 
 from agent.foundation.errors import UsageError
 from agent.serving.error_responses import PromptTooLong
+from agent.serving.language.repeated_turns import joined_turns
 from agent.serving.language.requested_tools import Tools, completed
 from agent.serving.language.text_request import NO_DEFAULTS, TextRequest
 from agent.workers.language.generation.answer_grammar import Grammar, Grammars
@@ -244,7 +245,11 @@ class Language:
         try:
             text = render(messages, tools.described)
         except UsageError:  # some templates need what OpenAI's API lets clients leave out
-            text = render(messages, [*map(completed, tools.described)])
+            complete = [*map(completed, tools.described)]
+            try:
+                text = render(messages, complete)
+            except UsageError:  # or that the roles take turns
+                text = render(joined_turns(messages), complete)
         if not request.continues:
             return text
         begun, found, rest = text.rpartition(END_OF_TEXT)

@@ -9,7 +9,7 @@ from agent.foundation.errors import Malformed, UsageError
 from agent.serving.language.gguf_header import GgufHeader
 from agent.wire.worker_settings import LlamaServerSettings
 from agent.workers.upstream.llama_server_model import PROJECTOR, LlamaServerModel, read_model
-from tests.unit.workers.tiny_gguf_models import about, generator, projector
+from tests.unit.workers.tiny_gguf_models import about, generator, picture, projector
 
 
 def model(context: int = 4096, *files: str) -> LlamaServerModel:
@@ -41,8 +41,9 @@ def test_the_caches_together_keep_to_the_memory_for_texts(
     assert (found["LLAMA_ARG_CTX_SIZE"], found["LLAMA_ARG_CACHE_RAM"]) == (f"{tokens}", f"{spare_mib}")  # fmt: skip
 
 
+@pytest.mark.process
 def test_pictures_need_a_projector_and_must_be_in_the_request() -> None:
-    request = {"messages": about("data:image/png;base64,AAAA")}
+    request = {"messages": about(picture("red"))}
     model(1, PROJECTOR).prepare(request)
     with pytest.raises(UsageError, match="takes no pictures"):
         model().prepare(request)

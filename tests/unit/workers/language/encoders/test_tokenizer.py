@@ -18,8 +18,8 @@ def tokenizer(**settings) -> EncoderTokenizer:
 
 
 def test_texts_pairs_and_tokens() -> None:
-    found = tokenizer().texts(["The trucks", (5, 6), ""])
-    assert [list(one.ids) for one in found] == [[2, 4, 5, 10, 3], [5, 6], [2, 3]]
+    found = tokenizer().texts(["The trucks", (2, 5, 6, 3), ""])
+    assert [list(one.ids) for one in found] == [[2, 4, 5, 10, 3], [2, 5, 6, 3], [2, 3]]
     (pair,) = tokenizer().pairs("truck", ["brings parcels"])
     assert (pair.ids, pair.types) == ([2, 5, 3, 6, 7, 3], [0, 0, 0, 1, 1, 1])
     (prompted,) = tokenizer(prompt="paid ").texts(["truck"])
@@ -34,7 +34,7 @@ def test_a_long_text_is_not_cut() -> None:
         tokenizer().texts(["truck " * 11])
     assert refused.value.code == "context_length_exceeded"
     with pytest.raises(PromptTooLong, match=r"input\[1\] has 13 tokens"):
-        tokenizer().texts(["", (5,) * 13])
+        tokenizer().texts(["", (2, *[5] * 11, 3)])
     with pytest.raises(PromptTooLong, match=r"documents\[0\] with the query has 13 tokens"):
         tokenizer().pairs("truck " * 5, ["truck " * 5])
     with pytest.raises(PromptTooLong, match="has 300000 characters"):
@@ -44,6 +44,8 @@ def test_a_long_text_is_not_cut() -> None:
 def test_tokens_of_another_model_are_refused() -> None:
     with pytest.raises(UsageError, match="the token 11, and the model's last one is 10"):
         tokenizer().texts([(11,)])
+    with pytest.raises(UsageError, match=r"own begin with \[2\] and end with \[3\].*LangChain"):
+        tokenizer().texts([(5, 6)])
     with pytest.raises(LoadRefused, match="tokenizer cannot be read"):
         EncoderTokenizer({}, EncoderSettings("embedding", 12, 0))
 
@@ -93,7 +95,7 @@ def test_only_a_request_to_cut_cuts() -> None:
         with pytest.raises(UsageError, match=f"^{name} is "):
             pair("truck", "parcels", **{name: value})
     assert pair("the truck", "paid", max_tokens_per_query=1) == [2, 4, 3, 9, 3]
-    long, given = tokenizer().texts(["truck " * 50_000, (5,) * 13], Truncation())
+    long, given = tokenizer().texts(["truck " * 50_000, (2, *[5] * 11, 3)], Truncation())
     assert (len(long.ids), len(given.ids)) == (12, 12)
 
 

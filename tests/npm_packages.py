@@ -1,0 +1,33 @@
+"""Real JavaScript clients for tests, from npm, installed once. These versions run on Debian 12's Node.js 18."""
+
+import fcntl
+import hashlib
+import subprocess
+from pathlib import Path
+
+PACKAGES = (
+    "ai@6.0.347",
+    "@ai-sdk/openai@3.0.141",
+    "@ai-sdk/anthropic@3.0.146",
+    "zod@4.6.7",
+    "js-tiktoken@1.0.21",  # has OpenAI's vocabulary, which Python's tiktoken would download
+)
+CACHE = Path(__file__).parents[1] / ".cache"
+
+
+def run_module(source: str) -> str:
+    """Run JavaScript that may import the packages; return what it prints."""
+    CACHE.mkdir(exist_ok=True)
+    folder = CACHE.resolve() / f"npm-{hashlib.sha256(str(PACKAGES).encode()).hexdigest()[:8]}"
+    with (CACHE / "npm.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # another test process may install them, too
+        if not (folder / "complete").exists():
+            options = "--silent", "--no-audit", "--ignore-scripts", "--prefix", folder
+            subprocess.run(["npm", "install", *options, *PACKAGES], check=True)
+            (folder / "complete").touch()
+    command = ["node", "--input-type=module"]
+    done = subprocess.run(
+        command, input=source, cwd=folder, capture_output=True, text=True, check=False
+    )
+    assert not done.returncode, done.stderr
+    return done.stdout
