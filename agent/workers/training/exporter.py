@@ -21,7 +21,7 @@ from agent.workers.training.answers.comparison import quietly
 from agent.workers.training.answers.predict_export import described, export_with_predict
 from agent.workers.training.answers.verdict import CLASSIFIER_NOTE
 from agent.workers.training.default_loop import scaled
-from agent.workers.training.export import Inputs, as_float32, call, export_checked, named_inputs
+from agent.workers.training.export import Inputs, call, export_checked, named_inputs
 from agent.workers.training.hugging_face.classifier_names import ClassifierUse, classifier_use
 from agent.workers.training.hugging_face.fine_tuned import UNNAMED, FineTuned
 from agent.workers.training.job_code import JobCode, as_served
@@ -120,9 +120,14 @@ class Exporter:
 
     def try_example(self) -> None:
         """Call the model as the export will; raises as ``example``."""
-        inputs = {name: as_float32(one) for name, one in self.example().items()}
+        # The export converts the model instead, which here would take memory that training needs.
+        dtype = next((one.dtype for one in self.model.parameters()), torch.float32)
+        inputs = {
+            name: one.to(dtype) if one.is_floating_point() else one
+            for name, one in self.example().items()
+        }
         with self.code.reported(), torch.no_grad():
-            call(self.model.eval().float(), inputs)
+            call(self.model.eval(), inputs)
 
     def example(self, missing: str = NO_EXAMPLE, rows: int = 1) -> Inputs:
         """Return an input for the model: from the code's ``example``, or else the first ``rows`` that the evaluation gives it.

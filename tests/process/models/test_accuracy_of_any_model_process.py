@@ -45,6 +45,11 @@ def model():
 def load(table):
     return torch.stack([FEATURE, 4 * table["hue"] - 4], 1), table["wine"]
 """
+PREDICT = """
+def predict(model, inputs):
+    features = torch.stack([inputs["alcohol"] - 13, 4 * inputs["hue"] - 4], 1)
+    return {"sure": [True] * inputs.count, "wine": model(features).argmax(1).tolist()}
+"""
 
 
 def write_csv(path: Path, header: list[str], rows: object) -> None:
@@ -214,10 +219,10 @@ def test_a_rollout_goes_back_from_a_bad_version_and_on_with_a_good_one(
     )
 
 
-def trained(site: Daemon, folder: Path, feature: str) -> None:
+def trained(site: Daemon, folder: Path, feature: str, more: str = "") -> None:
     """The gate finds the accuracy that the job has found on the same held-out rows."""
-    (folder / "wine.py").write_text(TRAINED.replace("FEATURE", feature))
-    name = "logged" if "log" in feature else "linear"
+    (folder / "wine.py").write_text(TRAINED.replace("FEATURE", feature) + more)
+    name = "predicting" if more else "logged" if "log" in feature else "linear"
     keys = {
         "name": name,
         "code": "wine.py",
@@ -243,7 +248,7 @@ def trained(site: Daemon, folder: Path, feature: str) -> None:
     assert_accuracy(decided(site, name)["reason"], np.arange(89) < right)
     set_terms(site, name, job, accuracy_min=1.0, holdout="closed", target="wine")
     site.cli("rollout", "resume", name, "--again")
-    if name == "logged":  # its code may not see those rows
+    if name != "linear":  # its code may not see those rows
         wait_for(lambda: decided(site, name)["stage"] == "ended", 300, "it is not judged", [site])
     else:
         wait_for(
@@ -257,6 +262,10 @@ def with_names(site: Daemon, folder: Path) -> None:
 
 def with_its_code(site: Daemon, folder: Path) -> None:
     trained(site, folder, '(table["alcohol"] / 13).log() * 13')
+
+
+def with_predict(site: Daemon, folder: Path) -> None:
+    trained(site, folder, 'table["alcohol"] - 13', PREDICT)
 
 
 def pictures(site: Daemon, _: Path) -> None:
@@ -344,7 +353,11 @@ def upstream(site: Daemon, _: Path) -> None:
     "kind",
     [
         with_names,
-        *([with_its_code, pictures, pipeline, language, gguf, upstream] if PROVES else []),
+        *(
+            [with_its_code, with_predict, pictures, pipeline, language, gguf, upstream]
+            if PROVES
+            else []
+        ),
     ],
 )
 def test_the_accuracy_is_that_of_the_models_own_answers(

@@ -10,6 +10,7 @@ from agent.federation.rounds.evaluation import (
     SILENT_MAX,
     EvaluationRequests,
     Evaluator,
+    fallback_of,
     judged,
 )
 from agent.federation.state.effect_queue import JobEnv
@@ -192,3 +193,28 @@ def test_without_the_counts_of_an_older_site_there_are_only_means() -> None:
         metrics, findings = bench.all.combined()
         found.append((dict(metrics)["accuracy"], dict(metrics).get("recall"), findings.is_pooled))
     assert found == [(0.5, 0.0, True), (0.8, None, False)]
+
+
+@pytest.mark.parametrize(
+    ("wanted", "before", "fallback"),
+    [
+        ([], "", ""),
+        (["outputs"], "", "outputs"),
+        (["outputs", "tensors"], "", "tensors"),
+        (["tensors"], "outputs", "tensors"),
+        (["outputs"], "outputs", ""),
+        (["outputs", ""], "", ""),
+        (["of a later version"], "", ""),
+    ],
+)
+def test_a_model_is_exported_again_only_with_fewer_names(wanted, before, fallback) -> None:
+    replies = [NoticeReply(True, verdict="differs", fallback=one) for one in wanted]
+    assert fallback_of([NoticeReply(True, verdict="agrees"), *replies], before) == fallback
+
+
+def test_only_sites_that_have_checked_answers_on_their_rows_count_for_that() -> None:
+    replies = [
+        NoticeReply(True, verdict="agrees", rows=one) for one in ("", "generated", "held-out")
+    ]
+    findings, why = judged(replies, Findings())
+    assert (why, findings.checked_by, findings.rows, findings.answered_by) == ("", 3, "held-out", 1)
