@@ -10,6 +10,8 @@ from agent.wire.data_report import ColumnInfo
 
 TYPES: Final = ("float32", "float64", "int64", "text", "date", "excel_date", "grey", "rgb")
 """What ``types`` in a job file may name; the last two are for the images of a folder."""
+EXACT: Final = "exact"
+"""A type for recipes: as without one, but numbers and dates become float64."""
 
 NUMBERS, DATES, TEXT, CLASSES = "numbers", "dates", "text", "classes"
 EMPTY: Final = "empty cells"

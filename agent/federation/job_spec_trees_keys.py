@@ -3,14 +3,23 @@
 import re
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import prod
 from typing import Annotated, Any
 
 from agent.bundles.code_bundle import TEXT_CHARS_MAX
 from agent.bundles.column_kinds import column_name
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Matches, Problem
-from agent.wire.boosted_trees import BINNING_ROUNDS, BINS_MAX, BINS_MIN, DEPTH_MAX, TREES, Trees
+from agent.wire.boosted_trees import (
+    BINNING_ROUNDS,
+    BINS_MAX,
+    BINS_MIN,
+    DEPTH_MAX,
+    TREES,
+    WEIGHT_MAX,
+    WEIGHT_MIN,
+    Trees,
+)
 from agent.wire.data_report import COLUMNS_MAX
 
 OF_DATA = ("classes", "types", "time_column", "group_column")
@@ -47,6 +56,7 @@ class TreesTable:
     bins: Annotated[int, Between(BINS_MIN, BINS_MAX)] = 64
     leaf_rows_min: Annotated[int, Between(1, 1_000_000)] = 5
     l2: Annotated[float, Between(0.001, 1e6)] = 1.0
+    class_weights: Annotated[dict[str, Any], LengthLimit(BINS_MAX)] = field(default_factory=dict)
 
     def document(
         self, classes: Mapping[str, Any], types: Mapping[str, Any], time_column: str, group_column: str
@@ -54,11 +64,13 @@ class TreesTable:
         """The same as a job's document has it, with the job's keys ``OF_DATA``."""
         target, *features = used = [*map(column_name, (self.target, *self.features))]
         typed = {*used, column_name(time_column), column_name(group_column)}
+        listed = _by_name(classes).get(target, ()) if self.class_weights else ()
+        weights = tuple(float(self.class_weights.get(one, 1)) for one in listed)
         return Trees(
             target, tuple(features), self.depth, self.bins, self.leaf_rows_min, self.l2,
             tuple((name, tuple(some)) for name, some in _by_name(classes).items() if name in used),
             tuple((name, one) for name, one in _by_name(types).items() if name in typed),
-            time_column, group_column,
+            time_column, group_column, has_fine_bins=True, class_weights=weights,
         )  # fmt: skip
 
 
@@ -76,6 +88,7 @@ def problems_of_trees(raw: Mapping[str, Any]) -> Iterator[Problem]:
     if TREES not in raw:
         text = 'add [trees] with target = "COLUMN" and features = ["COLUMN", ...]'
         yield Problem(("recipe",), f"the recipe needs the names of its columns; {text}")
+    yield from _problems_of_weights(raw)
     for key, (idle, why) in _REFUSED.items():
         if raw.get(key, idle) != idle:
             yield Problem((key,), f"{key} does not go with trees: {why}; remove it")
@@ -84,6 +97,23 @@ def problems_of_trees(raw: Mapping[str, Any]) -> Iterator[Problem]:
             "does not go with trees: no noise is added to their histograms; train a network instead"
         )
         yield Problem(("privacy", "epsilon"), f"epsilon {text}")
+
+
+def _problems_of_weights(raw: Mapping[str, Any]) -> Iterator[Problem]:
+    match raw.get(TREES), raw.get("classes", {}):
+        case {"target": str(target), "class_weights": dict(weights)}, dict(classes):
+            listed, place = _by_name(classes).get(column_name(target)), (TREES, "class_weights")
+        case _:
+            return
+    for name, weight in weights.items():
+        if not isinstance(listed, list | tuple) or name not in listed:
+            text = (
+                f"which is not among the classes of {target!r}; list it there in the same spelling"
+            )
+            yield Problem(place, f"trees.class_weights names {name!r}, {text}")
+        elif type(weight) not in (int, float) or not WEIGHT_MIN <= weight <= WEIGHT_MAX:
+            text = f"must be a number from {WEIGHT_MIN:g} to {WEIGHT_MAX:g}"
+            yield Problem(place, f"the weight of {name!r} in trees.class_weights {text}")
 
 
 def problems_of_settings(

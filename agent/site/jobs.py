@@ -253,6 +253,14 @@ class SiteJobContext:
         """
         if job.is_protected and self.is_older(site):
             return False
+        member = self._swim.members().get(site)
+        if (
+            job.trees
+            and job.trees.has_fine_bins
+            and member
+            and not member.record.features & Feature.FINE_TREES
+        ):
+            return False
         identity = self._identity_of(site)
         return identity is not None and is_within(
             identity.claims.jurisdiction, job.residency, self._identities.groups

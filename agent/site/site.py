@@ -177,7 +177,7 @@ class Site:
             closed=0 if settings.listens else int(NOT_LISTENING), addresses=addresses, relay_in=settings.relay_in,
             settings=stored.settings_progress,
             features=int(Feature.ONE_PORT | Feature.DIGESTS | Feature.JOBS | Feature.LONG_LISTS | (Feature.RELAY if may_relay else 0)
-                         | Feature.SETTINGS | Feature.PRIVACY | (Feature.LLAMA_SERVER if settings.abilities.has_llama_server else 0)),
+                         | Feature.SETTINGS | Feature.PRIVACY | Feature.FINE_TREES | (Feature.LLAMA_SERVER if settings.abilities.has_llama_server else 0)),
         )  # fmt: skip
         self._outbox: list[SiteEffect] = []
         self._members = members = SiteMembership(

@@ -16,7 +16,8 @@ BINS_MIN, BINS_MAX = 8, 256
 CELLS: Final = 4096
 """In which the values of a column are counted, to find its bins."""
 BINNING_ROUNDS: Final = 2
-"""The first rounds of a job, which find the bins and add no tree."""
+"""The first rounds of a job, which find the bins and add no tree. Some columns need more."""
+WEIGHT_MIN, WEIGHT_MAX = 0.001, 1000.0
 
 Text = Annotated[str, AtMost(200)]
 
@@ -40,6 +41,18 @@ class Trees:
     """These four are as in the bundle of a job's own code."""
     is_regional: bool = omitted(False)
     """Of a region's job, which passes its histograms on and grows nothing."""
+    has_fine_bins: bool = omitted(False)
+    """Bins tell apart all digits of float64, and not only four. Sites without ``Feature.FINE_TREES`` cannot read such
+    parameters, and would ignore the next field."""
+    class_weights: Annotated[
+        tuple[Annotated[float, Range(WEIGHT_MIN, WEIGHT_MAX)], ...], AtMost(BINS_MAX)
+    ] = omitted(())
+    """Of each class of the target; empty: all are 1."""
+
+    @property
+    def weight_max(self) -> float:
+        """The largest weight of a class."""
+        return max(self.class_weights, default=1.0)
 
     @property
     def listed(self) -> Mapping[str, tuple[str, ...]]:

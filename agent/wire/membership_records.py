@@ -177,6 +177,8 @@ class Feature(IntFlag):
     """It takes settings from the catalog."""
     PRIVACY = 128
     """It reads a ``ProtectedJob``, and sends ``LetFetch`` when it aggregates."""
+    FINE_TREES = 4096
+    """It knows ``Trees.has_fine_bins`` and ``Trees.class_weights``."""
 
 
 @dataclass(frozen=True, slots=True)

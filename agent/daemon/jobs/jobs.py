@@ -45,7 +45,7 @@ from agent.federation.state.events import Observed
 from agent.federation.state.history import OUTLIER, split_pooled
 from agent.federation.state.job_register_transitions import JobValue
 from agent.federation.state.tombstone import Tombstone
-from agent.foundation.errors import Busy
+from agent.foundation.errors import Busy, Refused
 from agent.foundation.ids import JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.foundation.valid_name_patterns import JOB_ID
@@ -364,9 +364,24 @@ class AdminJobs:
             identifier=identifier, committee=committee,
             regions=choose_regions(identifier, spec.regions, allowed),
         )  # fmt: skip
+        if job.trees and (coarse := self._with_older_trees(job)):
+            if job.trees.class_weights:
+                raise Refused(
+                    "not all sites know trees.class_weights",
+                    why=f"an older Atoll runs at {self._some(coarse)}",
+                    mend="upgrade it, or remove that key",
+                )
+            job = replace(job, trees=replace(job.trees, has_fine_bins=False))
         if job.code or job.base or job.start:
             job = replace(job, origin=self._site.me, start_job=start_job)
         return spec.dated(job, wall_s())
+
+    def _with_older_trees(self, job: Job) -> list[SiteId]:
+        """Living sites that can take part in a job with trees only if it has coarse bins."""
+        too_old = set(self._without(Feature.PRIVACY, job.residency))
+        return [
+            one for one in self._without(Feature.FINE_TREES, job.residency) if one not in too_old
+        ]
 
     def _without(self, feature: Feature, residency: tuple[str, ...]) -> list[SiteId]:
         """Living sites within ``residency`` whose version lacks ``feature``."""
@@ -387,6 +402,11 @@ class AdminJobs:
         bound = self._site.settings.dataset_floors.get(job.dataset)
         if bound is not None and (why := floor_refusal(job, bound)):
             found.append(f"this site takes no part: {why}")
+        if job.trees and (older := self._with_older_trees(job)):
+            found.append(
+                f"an older Atoll runs at {self._some(older)}, so the bins tell apart only the first four digits of a"
+                " feature, which is too few for periods such as 202401, identifiers and times; upgrade it"
+            )
         if job.is_protected:
             if older := self._without(Feature.PRIVACY, job.residency):
                 found.append(

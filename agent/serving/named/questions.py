@@ -35,7 +35,7 @@ ROWS_MAX: Final = 10_000
 VALUES_MAX: Final = 200_000
 """Elements that the gateway computes for a request. It answers nobody else meanwhile, some 50 ms."""
 ARRAY_CODES: Final = {
-    "FP32": "f", "INT64": "q", "INT32": "i", "INT16": "h", "INT8": "b", "UINT8": "B", "BOOL": "B",
+    "FP32": "f", "FP64": "d", "INT64": "q", "INT32": "i", "INT16": "h", "INT8": "b", "UINT8": "B", "BOOL": "B",
 }  # fmt: skip
 _NUMBERS: Final = re.compile(rb'\s*(?:\{\s*"([^"\\]{1,200})"\s*:\s*)?\[[\s\[]{0,200}[-\d]')
 """How most tensors begin; it spares them being parsed twice."""
@@ -157,7 +157,7 @@ class Question:
             for spec in self.signature.inputs:
                 code, terms = ARRAY_CODES[spec.datatype.name], self.names.terms[spec.name]
                 values = [term.value(row) for row in self.rows for term in terms]
-                parts.append(array(code, values if code == "f" else map(round, values)).tobytes())
+                parts.append(array(code, values if code in "fd" else map(round, values)).tobytes())
         except KeyError:
             raise AtollError("the model's inputs do not fit the names in its file") from None
         except (OverflowError, ValueError):

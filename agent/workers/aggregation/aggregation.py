@@ -185,7 +185,7 @@ class _Round:
         job = self._job
         if job.trees and not (job.trees.is_regional or job.evaluate_only):
             assert base is not None, "trees grow from the round's parameters"
-            grow(job.trees, job.learning_rate, base.tensors, made.tensors, rule.updates.weight)
+            grow(job, base.tensors, made.tensors, rule.updates.weight)
         return len(made.content)
 
 

@@ -30,6 +30,7 @@ from agent.bundles.column_kinds import (
     DATES,
     DIGITS,
     EMPTY,
+    EXACT,
     FRACTIONS,
     NUMBERS,
     SERIAL_DATES,
@@ -121,7 +122,8 @@ def columns_of(
             columns[name] = _classes(cells, parts, LabelEncoder(name, declared[name]))
         else:
             known = [one for one in readings if one in settled]
-            column = _Source(cells, name, parts, wanted.get(name, ""))
+            is_exact = wanted.get(name) == EXACT
+            column = _Source(cells, name, parts, "" if is_exact else wanted.get(name, ""), is_exact)
             try:
                 columns[name] = (
                     _as_numbers(column, known if len(known) == 1 else readings, time_column)
@@ -162,6 +164,8 @@ class _Source:
     parts: Sequence[Part]
     wanted: str
     """The type that the job names; empty: none."""
+    is_exact: bool = False
+    """Numbers become float64 although the job names no type."""
 
     def texts(self) -> Iterator[str]:
         """Yield the cells; numbers are written so that they have one meaning."""
@@ -252,7 +256,8 @@ def _as_numbers(column: _Source, readings: Sequence[Reading], time_column: str) 
         kept: NDArray[Any] = _integers(column, numbers, exact)
     else:
         with np.errstate(over="ignore"):  # above 3e38: infinity
-            kept = numbers.astype(np.float32) if column.wanted in ("", "float32") else numbers
+            is_rounded = column.wanted in ("", "float32") and not column.is_exact
+            kept = numbers.astype(np.float32) if is_rounded else numbers
     ranks = None
     if column.name == column_name(time_column):
         ranks = torch.from_numpy(np.unique(exact, return_inverse=True)[1])

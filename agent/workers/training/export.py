@@ -64,7 +64,12 @@ class OnnxModel:
 
     def run(self, inputs: Inputs) -> dict[str, Tensor]:
         """Return the outputs by name, in their order."""
-        given = {name: as_float32(inputs[name]).numpy(force=True) for name in self._inputs}
+        given = {
+            name: (
+                inputs[name] if one.type == "tensor(double)" else as_float32(inputs[name])
+            ).numpy(force=True)
+            for name, one in self._inputs.items()
+        }
         pairs = zip(self._session.get_outputs(), self._session.run(None, given), strict=True)
         return {output.name: torch.as_tensor(values) for output, values in pairs}
 

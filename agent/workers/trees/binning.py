@@ -2,6 +2,9 @@
 
 The first sum counts in fixed cells, four for each power of two. The second divides the cells that hold the quantiles, so that
 years or coordinates, which differ only in later digits, get bins too. All numbers here are keys (``forest.key_of``).
+
+That tells apart four digits. It is enough for the mean and deviation of a target. Features are binned in this way only in trees that
+older sites can grow too; otherwise see ``fine_binning``.
 """
 
 from typing import Final
@@ -9,12 +12,10 @@ from typing import Final
 import numpy as np
 
 from agent.wire.boosted_trees import CELLS
-from agent.workers.trees.forest import BITS, Integers, key_of, value_of
+from agent.workers.trees.forest import BITS, NO_CUT, Integers, key_of, value_of
 
 FIXED: Final = CELLS // 2
 WIDTH: Final = (1 << BITS) // FIXED
-NO_CUT: Final = (1 << BITS) - 1
-"""Above the key of every number."""
 
 
 def fixed_cells() -> Integers:
@@ -39,13 +40,20 @@ def finer_cells(quantiles: Integers) -> Integers:
 
 
 def cuts_between(edges: Integers, counts: Integers, cuts: int, rows_min: int) -> Integers:
-    """Return the lower edges of all bins but the first, filled up with ``NO_CUT``.
+    """Return the lower edges of all bins but the first, filled up with ``NO_CUT``; each is midway between two cells with rows."""
+    filled = np.flatnonzero(counts[: len(edges)])
+    places = cut_places(counts[filled].tolist(), cuts, rows_min)
+    low, high = edges[filled[places] + 1], edges[filled[places + 1]]
+    middle = key_of((value_of(low) + value_of(high)) / 2).clip(low, high)
+    return np.pad(middle, (0, cuts - len(places)), constant_values=NO_CUT)
+
+
+def cut_places(rows: list[int], cuts: int, rows_min: int) -> Integers:
+    """Return the cells after which a bin ends; ``rows``: of each cell that has some.
 
     Bins have about equally many rows and at least ``rows_min``. A value that is more frequent gets a bin of its own, and leaves the
-    other bins to the rest. A cut lies in the middle between two cells with rows.
+    other bins to the rest.
     """
-    filled = np.flatnonzero(counts[: len(edges)])
-    rows = counts[filled].tolist()
     share = _rows_of_a_bin(rows, cuts + 1)
     after: list[int] = []
     inside, remaining, weight = 0, sum(rows), 0.0
@@ -55,10 +63,7 @@ def cuts_between(edges: Integers, counts: Integers, cuts: int, rows_min: int) ->
         if is_due and len(after) < cuts and min(inside, remaining) >= rows_min:
             after.append(at)
             inside = 0
-    places = np.array(after, np.int64)
-    low, high = edges[filled[places] + 1], edges[filled[places + 1]]
-    middle = key_of((value_of(low) + value_of(high)) / 2).clip(low, high)
-    return np.pad(middle, (0, cuts - len(after)), constant_values=NO_CUT)
+    return np.array(after, np.int64)
 
 
 def _rows_of_a_bin(rows: list[int], bins: int) -> float:

@@ -12,7 +12,9 @@ from numpy.typing import NDArray
 
 from agent.foundation.errors import Malformed
 from agent.wire.boosted_trees import BINNING_ROUNDS, CELLS, Trees
+from agent.wire.catalog_documents import Job
 from agent.workers.trees.binning import FIXED, cuts_between, finer_cells, quantile_cells
+from agent.workers.trees.fine_binning import FINE_CELLS, CellCounts, cells_of
 from agent.workers.trees.forest import SUMS, Floats, Forest, Integers, Reals, key_of, value_of
 
 GAIN_MIN: Final = 1e-6
@@ -23,16 +25,17 @@ LOGIT_STEP_MAX: Final = 4.0
 """Newton's step for a rare class is the reciprocal of its probability, which is far too long."""
 VALUE_STEP_MAX: Final = 1000.0
 """In deviations of the target; only a wrong sum comes near."""
+BINNING_ROUNDS_MAX: Final = 8
+"""A sum adds up to three digits, and float64 has sixteen."""
+MISPLACED_MAX: Final = 0.005
+"""If float32 puts a larger share of the rows into another bin of some feature, the model takes float64."""
 
 
-def grow(
-    trees: Trees, rate: float, base: Mapping[str, Floats], mean: Mapping[str, Floats], samples: int
-) -> None:
+def grow(job: Job, base: Mapping[str, Floats], mean: Mapping[str, Floats], samples: int) -> None:
     """Turn the mean of a round's updates into its parameters, in place.
 
     Args:
-        trees: the job's settings.
-        rate: the job's learning rate.
+        job: one with trees.
         base: the parameters that the round began with. No site can change them, because only the sums are taken from ``mean``.
         mean: has the layout of ``base``.
         samples: the total weight of the updates.
@@ -40,6 +43,8 @@ def grow(
     Raises:
         Malformed: ``base`` is damaged, or has no room for another tree.
     """
+    trees, rate = job.trees, job.learning_rate
+    assert trees is not None, "the caller has looked"
     if (before := Forest(trees, base)).count >= before.room:
         raise Malformed("the parameters have no room for another tree")
     sums = mean[SUMS].astype(np.float64) * samples
@@ -48,21 +53,37 @@ def grow(
     forest = Forest(trees, mean)
     if forest.rounds < BINNING_ROUNDS:
         counts = sums[: (len(trees.features) + 1) * CELLS].reshape(-1, CELLS)
+        # Half of the rounds are left for trees, and ``patience`` must not end the job before the first.
+        most = min(BINNING_ROUNDS_MAX, job.rounds // 2, job.patience or job.rounds)
+        if forest.is_fine and not _find_fine_bins(forest, counts, samples, most):
+            return  # the last of the ``BINNING_ROUNDS`` is repeated
         _find_bins(forest, np.rint(counts).clip(0, samples).astype(np.int64))
     else:
-        gradients, hessians = sums[: math.prod(trees.histograms)].reshape(trees.histograms)
-        for level in range(trees.depth):
-            nodes = slice((1 << level) - 1, (2 << level) - 1)
-            left_over = _left_over(forest, forest.open_tree(level), rate)
-            splits = _Splits(trees, gradients[:, nodes], hessians[:, nodes].clip(0), left_over)
-            forest.split(forest.open_tree(level), nodes, splits.features, splits.right)
-            gains = np.bincount(splits.features.ravel(), splits.gains.ravel(), len(trees.features))
-            forest.tensors["importance"][...] += np.minimum(gains / samples, VALUE_STEP_MAX)
-            if level == trees.depth - 1:
-                most = LOGIT_STEP_MAX if trees.target_classes else VALUE_STEP_MAX
-                steps = splits.steps().clip(-most, most)
-                forest.tensors["leaves"][forest.count] = rate * steps + 0.0  # no -0
+        _add_levels(forest, rate, sums, samples)
     forest.store("rounds", forest.rounds + 1)
+
+
+def _add_levels(forest: Forest, rate: float, sums: Reals, samples: int) -> None:
+    trees, bias = forest.trees, 0.0
+    gradients, hessians = sums[: math.prod(trees.histograms)].reshape(trees.histograms)
+    if forest.is_fine and not forest.count:
+        forest.store("is_float64", sums[-len(trees.features) :].max() > MISPLACED_MAX * samples)
+        if not trees.target_classes:
+            # The offset has four digits of the target's mean. The first tree adds the rest at once.
+            bias = -math.fsum(gradients[0, 0, 0]) / max(1.0, math.fsum(hessians[0, 0, 0]))
+            bias = min(max(bias, -VALUE_STEP_MAX), VALUE_STEP_MAX)
+            gradients = gradients + bias * hessians
+    for level in range(trees.depth):
+        nodes = slice((1 << level) - 1, (2 << level) - 1)
+        left_over = _left_over(forest, forest.open_tree(level), rate)
+        splits = _Splits(trees, gradients[:, nodes], hessians[:, nodes].clip(0), left_over)
+        forest.split(forest.open_tree(level), nodes, splits.features, splits.right)
+        gains = np.bincount(splits.features.ravel(), splits.gains.ravel(), len(trees.features))
+        forest.tensors["importance"][...] += np.minimum(gains / samples, VALUE_STEP_MAX)
+        if level == trees.depth - 1:
+            most = LOGIT_STEP_MAX if trees.target_classes else VALUE_STEP_MAX
+            steps = splits.steps().clip(-most, most)
+            forest.tensors["leaves"][forest.count] = rate * steps + bias + 0.0  # no -0
 
 
 def hessian_max(trees: Trees) -> float:
@@ -70,10 +91,29 @@ def hessian_max(trees: Trees) -> float:
     return {0: 1.0, 2: 0.25}.get(len(trees.target_classes), 0.5)
 
 
+def _find_fine_bins(forest: Forest, sums: Reals, samples: int, rounds_max: int) -> bool:
+    """Store the cuts of each feature, or the ranges of its next sum; return False if the second sum has to be repeated."""
+    trees, edges, is_binned = forest.trees, forest.edges, forest.whole("is_binned")
+    rounds = int(forest.whole("binning_rounds")[0]) + 1
+    for at in np.flatnonzero(is_binned == 0):
+        cells = cells_of(edges[at] if forest.rounds else None)
+        found = CellCounts.of(sums[at], cells, samples, trees.bins - 1, trees.leaf_rows_min)
+        if not forest.rounds or (found.is_crowded and rounds < rounds_max):
+            edges[at] = found.ranges(trees.bins)
+        else:
+            cuts, edges[at], is_binned[at] = found.cuts(), np.inf, 1
+            edges[at, : len(cuts), 0] = cuts
+    forest.store_edges(edges)
+    forest.store("is_binned", is_binned)
+    forest.store("binning_rounds", rounds)
+    return not forest.rounds or bool(is_binned.all())
+
+
 def _find_bins(forest: Forest, counts: Integers) -> None:
+    """Store the offset, the unit, which features are dates, and all cuts that are keys."""
     trees, cuts = forest.trees, forest.whole("cuts")
     if classes := len(trees.target_classes):
-        rows = (counts[-1, :classes] + 1).tolist()
+        rows = ((counts[-1, :classes] + 1) * np.array(trees.class_weights or 1)).tolist()
         others = rows[0] if trees.outputs == 1 else sum(rows) / classes
         # Rounded, because the last digit of a logarithm differs between machines.
         logits = [round(math.log(one / others), 3) for one in rows[-trees.outputs :]]
@@ -81,8 +121,11 @@ def _find_bins(forest: Forest, counts: Integers) -> None:
     elif forest.rounds:
         _find_unit(forest, finer_cells(cuts[-1]), counts[-1])
     if not forest.rounds:
-        forest.store("dates", 2 * counts[:-1, -1] > counts[:-1, :FIXED].sum(1))
-    for at, name in enumerate((*trees.features, trees.target)):
+        numbers = counts[:-1, : FINE_CELLS if forest.is_fine else FIXED].sum(1)
+        forest.store("dates", 2 * counts[:-1, -1] > numbers)
+    names = (*trees.features, trees.target)
+    for at in range(-len(cuts), 0):
+        name = names[at]
         if name in trees.listed or (forest.rounds and name == trees.target):
             cuts[at] = 0
         elif forest.rounds:
@@ -128,7 +171,7 @@ class _Splits:
 
     def __init__(self, trees: Trees, gradients: Reals, hessians: Reals, left_over: Reals) -> None:
         """``gradients``, ``hessians``: then by feature and bin. ``left_over``: from ``_left_over``."""
-        self._l2 = trees.l2
+        self._l2 = trees.l2 / trees.weight_max
         # A little less, because a sum of exactly so many rows may have been rounded down.
         self._least = (trees.leaf_rows_min - 0.01) * hessian_max(trees)
         is_class = np.array([name in trees.listed for name in trees.features])

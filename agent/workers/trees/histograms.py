@@ -1,13 +1,14 @@
 """What a site computes from its rows: the model's outputs, and its part of a round's sums."""
 
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 from numpy.typing import NDArray
 
 from agent.wire.boosted_trees import BINNING_ROUNDS, CELLS
 from agent.workers.trees.binning import finer_cells, fixed_cells
+from agent.workers.trees.fine_binning import FINE_CELLS, MOST, cells_of, count_values
 from agent.workers.trees.forest import (
     BY_TREE,
     SUMS,
@@ -25,7 +26,7 @@ SUM_MAX: Final = 7.5
 class Rows:
     """Some rows of a site. It keeps their outputs, so that a round only has to add its new trees."""
 
-    def __init__(self, inputs: Floats, targets: Reals) -> None:
+    def __init__(self, inputs: Reals, targets: Reals) -> None:
         """``inputs``: by feature and row; a class is its number, and a missing value NaN."""
         self.inputs, self.targets = inputs, targets
         self._bins: NDArray[np.uint8] = np.zeros((0, 0), np.uint8)
@@ -40,7 +41,7 @@ class Rows:
         """Return logits or values, by output and row; ``advanced`` is called after each tree."""
         known, self._known = self._known, None
         if known is None or not _continues(forest, known):
-            known, self._bins = None, _binned(forest, self.inputs)
+            known, self._bins = None, _binned(forest, self.inputs, forest.input_type)
             self._leaves = np.zeros((forest.trees.outputs, len(self.targets)))
         for tree in range(known.count if known else 0, forest.count):
             leaves = self._nodes(forest, tree, forest.trees.depth) - forest.trees.nodes
@@ -65,30 +66,46 @@ class Rows:
             found = self._counts(forest, dates).ravel()
         else:
             found = self._histograms(forest, advanced).ravel()
+        found = np.pad(found, (0, forest.tensors[SUMS].size - found.size))
+        if forest.is_fine and forest.rounds == BINNING_ROUNDS:
+            exact = _binned(forest, self.inputs, np.float64)
+            found[-len(exact) :] = (exact != _binned(forest, self.inputs, np.float32)).sum(1)
         found /= max(1, samples)
         # Only a site whose targets are far from all others gets here. It then counts as if it had fewer rows.
         found /= max(1.0, np.abs(found).max() / SUM_MAX)
-        return np.pad(found.astype(np.float32), (0, forest.tensors[SUMS].size - found.size))
+        return found.astype(np.float32)
 
     def _counts(self, forest: Forest, dates: NDArray[np.bool_]) -> Reals:
         """Count each column of numbers by cell, and the target's classes. The first sum has room to count the dates."""
         trees, quantiles = forest.trees, forest.whole("cuts")
         counts = np.zeros((len(trees.features) + 1, CELLS))
         names = (*trees.features, trees.target)
+        ranges = forest.edges if forest.is_fine else np.zeros(0)
         for at, (name, values) in enumerate(zip(names, (*self.inputs, self.targets), strict=True)):
-            if name not in trees.listed:
-                edges = finer_cells(quantiles[at]) if forest.rounds else fixed_cells()
+            if name in trees.listed:
+                continue
+            if name == trees.target or not forest.is_fine:
+                own = quantiles[-1 if name == trees.target else at]
+                edges = finer_cells(own) if forest.rounds else fixed_cells()
                 cells = edges.searchsorted(key_of(values[~np.isnan(values)]), "right") - 1
                 counts[at] = np.bincount(cells, minlength=CELLS)[:CELLS]
+            elif not forest.whole("is_binned", at):
+                fine = cells_of(ranges[at] if forest.rounds else None)
+                counts[at, : 3 * FINE_CELLS] = count_values(values, fine)
         if trees.target_classes:
             counts[-1] = np.bincount(self.targets.astype(np.int64), minlength=CELLS)
         if not forest.rounds:
-            counts[:-1, -1] = dates * counts[:-1].sum(1)
+            counts[:-1, -1] = dates * counts[:-1, : FINE_CELLS if forest.is_fine else None].sum(1)
         return counts
 
     def _histograms(self, forest: Forest, advanced: Callable[[float], object]) -> Reals:
         trees = forest.trees
         slopes = _slopes(forest, self.outputs(forest, advanced), self.targets)
+        if trees.class_weights:  # as shares of the largest, so that ``hessian_max`` holds
+            weights = (
+                np.array(trees.class_weights)[self.targets.astype(np.int64)] / trees.weight_max
+            )
+            slopes = slopes[0] * weights, slopes[1] * weights
         sums = np.zeros(trees.histograms)
         for level in range(trees.depth):
             first, count = (1 << level) - 1, 1 << level
@@ -115,21 +132,23 @@ class Rows:
 
 def _continues(forest: Forest, known: Forest) -> bool:
     """Whether ``forest`` has the bins and the finished trees of ``known``."""
-    parts = {"cuts": None} | dict.fromkeys(BY_TREE, known.count)
-    return known.count <= forest.count and all(
-        np.array_equal(known.tensors[name][:end], forest.tensors[name][:end])
-        for name, end in parts.items()
+    has_bins = forest.input_type is known.input_type and np.array_equal(forest.cuts, known.cuts)
+    pairs = ((known.tensors[name], forest.tensors[name]) for name in BY_TREE)
+    return (
+        has_bins
+        and known.count <= forest.count
+        and all(np.array_equal(one[: known.count], other[: known.count]) for one, other in pairs)
     )
 
 
-def _binned(forest: Forest, inputs: Floats) -> NDArray[np.uint8]:
-    trees, cuts = forest.trees, forest.whole("cuts")
+def _binned(forest: Forest, inputs: Reals, rounding: type[np.floating[Any]]) -> NDArray[np.uint8]:
+    trees, cuts = forest.trees, forest.cuts
     bins = np.empty(inputs.shape, np.uint8)
     for at, (name, values) in enumerate(zip(trees.features, inputs, strict=True)):
         if name in trees.listed:
             bins[at] = values
         else:
-            found = cuts[at].searchsorted(key_of(values), "right")
+            found = cuts[at].searchsorted(values.clip(-MOST, MOST).astype(rounding), "right")
             bins[at] = np.where(np.isnan(values), trees.bins - 1, found)
     return bins
 

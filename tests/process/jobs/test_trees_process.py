@@ -28,6 +28,8 @@ def work(tmp_path_factory: pytest.TempPathFactory) -> Path:
     first, second = ((folder / f"visits-{at}.csv").read_text().splitlines() for at in (1, 2))
     for name, share in SHARES.items():
         (folder / f"{name}.csv").write_text("\n".join([first[0], *(first[1:] + second[1:])[share]]))
+    days = "".join(f"{20240101 + at % 31},{100 * (at % 31 == 16)}\n" for at in range(620))
+    (folder / "sales.csv").write_text(f"day,sales\n{days}")
     return folder
 
 
@@ -35,7 +37,10 @@ def work(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def sites(work: Path) -> Iterator[list[Daemon]]:
     def bind(site: Daemon) -> None:
         path = f'path = "{work}/{site.name}.csv"'
-        site.configure(f'[datasets.visits]\n{path}\ntrees = ["*"]\n[datasets.closed]\n{path}')
+        sales = f'[datasets.sales]\npath = "{work}/sales.csv"\ntrees = ["*"]'
+        site.configure(
+            f'[datasets.visits]\n{path}\ntrees = ["*"]\n[datasets.closed]\n{path}\n{sales}'
+        )
 
     with that_met(dict.fromkeys(SHARES, "DE"), bind) as found:
         yield found
@@ -66,6 +71,19 @@ def test_trees_from_secure_sums_answer_by_names(sites: list[Daemon], work: Path)
     sites[1].cli("job", "result", job["id"], "--out", str(work / "result"))
     assert len([*csv.DictReader((work / "result/metrics.csv").read_text().splitlines())]) >= 9
     assert (work / "result/model.onnx").exists()
+
+
+def test_days_that_float32_merges_are_learned_and_served_apart(
+    sites: list[Daemon], work: Path
+) -> None:
+    text = 'name = "sales"\nrecipe = "trees"\ndataset = "sales"\npublish = "sales"\nrounds = 8\nlearning_rate = 0.9'
+    table = '[trees]\ntarget = "sales"\nfeatures = ["day"]\ndepth = 2\n[privacy]\nsecure_sum = true'
+    trained(sites, job_file(work, text, text=table))
+    rows = json.dumps([{"day": 20240100 + day} for day in (16, 17, 18)])
+    _, answers = wait_for(
+        lambda: (found := curl(sites[2], "sales/ask", "-d", rows))[0] == 200 and found
+    )
+    assert [one["sales"] for one in answers] == pytest.approx([0, 100, 0], abs=10)
 
 
 REGIONS = 'regions = ["region-north", "region-south"]\nregion_sites_min = 1'

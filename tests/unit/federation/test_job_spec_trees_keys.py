@@ -32,6 +32,9 @@ def test_the_document_has_the_columns_and_is_closed_to_older_sites() -> None:
 @pytest.mark.parametrize(
     ("table", "keys", "told"),
     [
+        ({"class_weights": {"hihg": 2}}, {}, "names 'hihg', which is not among the classes"),
+        ({"class_weights": {"high": "2"}}, {}, "must be a number from 0.001 to 1000"),
+        ({"class_weights": {"high": 0}}, {}, "must be a number from 0.001 to 1000"),
         ({}, {"trees": None}, "needs the names of its columns"),
         ({}, {"recipe": "mnist-2nn"}, "does nothing without recipe"),
         ({"features": []}, {}, "must name each column"),

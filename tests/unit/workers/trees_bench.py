@@ -103,4 +103,5 @@ def outputs_of(model: Path, inputs: Any) -> np.ndarray:
     import onnxruntime  # noqa: PLC0415 - after ``agent.workers`` has switched off its telemetry
 
     session = onnxruntime.InferenceSession(model, providers=["CPUExecutionProvider"])
-    return session.run(None, {"features": np.asarray(inputs, np.float32)})[0]
+    real = np.float32 if session.get_inputs()[0].type == "tensor(float)" else np.float64
+    return session.run(None, {"features": np.asarray(inputs, real)})[0]

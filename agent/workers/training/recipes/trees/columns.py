@@ -5,7 +5,7 @@ from numpy.typing import NDArray
 from torch import Tensor
 
 from agent.bundles.code_bundle import Classes, CodeBundle
-from agent.bundles.column_kinds import DATES, TEXT, listed_columns
+from agent.bundles.column_kinds import DATES, EXACT, TEXT, listed_columns
 from agent.training.trainer_messages import AttemptFailed
 from agent.wire.boosted_trees import Trees
 from agent.workers.data.column_table import ColumnTable
@@ -17,8 +17,9 @@ def bundle_of(trees: Trees) -> CodeBundle:
     classes = dict(trees.classes)
     if trees.target_classes and "" not in trees.target_classes:
         classes[trees.target] += ("",)
+    types = dict.fromkeys(trees.features if trees.has_fine_bins else (), EXACT) | dict(trees.types)
     return CodeBundle(
-        "", (), classes=tuple(Classes(*one) for one in classes.items()), types=trees.types,
+        "", (), classes=tuple(Classes(*one) for one in classes.items()), types=tuple(types.items()),
         time_column=trees.time_column, group_column=trees.group_column,
     )  # fmt: skip
 
@@ -48,8 +49,7 @@ def rows_of(table: ColumnTable, trees: Trees) -> Rows:
     is_known = np.abs(targets) <= np.finfo(np.float32).max
     if trees.target_classes:
         is_known = targets < len(trees.target_classes)
-    with np.errstate(over="ignore"):  # infinite values go to the outer bins
-        features = np.stack([one[is_known].astype(np.float32) for one in inputs])
+    features = np.stack([one[is_known] for one in inputs], dtype=np.float64)
     return Rows(features, targets[is_known].astype(np.float64))
 
 

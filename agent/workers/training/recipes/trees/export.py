@@ -18,8 +18,7 @@ from agent.serving.named.model_names import (
     Prediction,
     Term,
 )
-from agent.workers.trees.binning import NO_CUT
-from agent.workers.trees.forest import Forest, value_of
+from agent.workers.trees.forest import Forest
 
 INPUT: Final = "features"
 AT_MOST, MEMBER = 0, 6
@@ -31,15 +30,19 @@ def to_onnx(forest: Forest) -> bytes:
     """Return the file. It takes a row of features, where a class is its number, and gives logits or the target's value."""
     trees = forest.trees
     output = "logits" if trees.target_classes else "value"
+    is_float32 = forest.input_type is np.float32
+    taken = TensorProto.FLOAT if is_float32 else TensorProto.DOUBLE
     nodes = [
         helper.make_node("TreeEnsemble", [INPUT], ["leaves"], domain="ai.onnx.ml", **_Ensemble(forest).attributes()),
-        helper.make_node("Add", ["leaves", "offset"], [output]),
+        helper.make_node("Add", ["leaves", "offset"], [output if is_float32 else "sum"]),
     ]  # fmt: skip
+    if not is_float32:
+        nodes.append(helper.make_node("Cast", ["sum"], [output], to=TensorProto.FLOAT))
     graph = helper.make_graph(
         nodes, "trees",
-        [helper.make_tensor_value_info(INPUT, TensorProto.FLOAT, ["n", len(trees.features)])],
+        [helper.make_tensor_value_info(INPUT, taken, ["n", len(trees.features)])],
         [helper.make_tensor_value_info(output, TensorProto.FLOAT, ["n", trees.outputs])],
-        [numpy_helper.from_array(forest.offset.astype(np.float32), "offset")],
+        [numpy_helper.from_array(forest.offset.astype(forest.input_type), "offset")],
     )  # fmt: skip
     opsets = [helper.make_opsetid("", OPSET), helper.make_opsetid("ai.onnx.ml", ML_OPSET)]
     model = helper.make_model(graph, ir_version=IR_VERSION, opset_imports=opsets)
@@ -69,12 +72,13 @@ class _Ensemble:
 
     def __init__(self, forest: Forest) -> None:
         self._forest = forest
-        cuts = forest.whole("cuts")
+        cuts, real = forest.cuts, forest.input_type
         with np.errstate(
             over="ignore"
-        ):  # the unused cuts of a column of classes are the lowest number
-            below = np.nextafter(value_of(cuts).astype(np.float32), np.float32(-np.inf))
-        self._highest = np.pad(np.where(cuts < NO_CUT, below, np.inf), ((0, 0), (0, 1)), constant_values=np.inf)  # fmt: skip
+        ):  # the unused keys of a column of classes are the lowest number
+            below = np.nextafter(cuts.astype(real), real(-np.inf))
+        below = np.where((cuts.astype(real) < cuts) | np.isinf(cuts), cuts.astype(real), below)
+        self._highest = np.pad(below, ((0, 0), (0, 1)), constant_values=np.inf)
         """The highest number of each bin."""
         self._nodes: list[dict[str, Any]] = []
         self._members: list[list[float]] = []
@@ -89,14 +93,15 @@ class _Ensemble:
     def attributes(self) -> dict[str, Any]:
         """Return those of the operator."""
         lists = {f"nodes_{name}": [one[name] for one in self._nodes] for name in self._nodes[0]}
+        real = self._forest.input_type
         outputs, values = zip(*self._leaves, strict=True)
         tensors: dict[str, Any] = {
             "nodes_modes": np.array(lists["nodes_modes"], np.uint8),
-            "nodes_splits": np.array(lists["nodes_splits"], np.float32),
-            "leaf_weights": np.array(values, np.float32),
+            "nodes_splits": np.array(lists["nodes_splits"], real),
+            "leaf_weights": np.array(values, real),
         }
         if self._members:
-            tensors["membership_values"] = np.concatenate(self._members, dtype=np.float32)
+            tensors["membership_values"] = np.concatenate(self._members, dtype=real)
         return {
             **lists, **{name: numpy_helper.from_array(one) for name, one in tensors.items()},
             "leaf_targetids": outputs, "tree_roots": self._roots, "n_targets": self._forest.trees.outputs,

@@ -2,10 +2,12 @@
 
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
 import torch
+from torch.nn.functional import cross_entropy
 
 from agent.foundation.errors import Malformed, UsageError
 from agent.training.code_report_filter import NOT_EQUAL, NOT_RUN, START_DIFFERS
@@ -31,7 +33,8 @@ from agent.workers.sandbox.out_of_memory import is_out_of_memory
 from agent.workers.training.export import ERROR_MAX, OnnxModel
 from agent.workers.training.metric_counting import count_classes, count_values
 from agent.workers.training.recipes.trees.columns import dates_of, rows_of
-from agent.workers.trees.forest import SUMS, Forest, value_of
+from agent.workers.trees.fine_binning import MOST
+from agent.workers.trees.forest import SUMS, Forest
 from agent.workers.trees.histograms import Rows
 
 TRIAL_ROWS = 2000
@@ -78,7 +81,7 @@ class TreesTrainer:
 
     def _first(self, start: Sequence[int]) -> Forest:
         if not start:
-            return Forest.empty(self._trees, self._job.rounds)
+            return Forest.empty(self._trees, self._job.rounds, is_fine=self._trees.has_fine_bins)
         try:
             return self._forest(start[0]).extended(self._job.rounds)
         except Malformed as error:
@@ -104,7 +107,15 @@ class TreesTrainer:
             return EvaluateReply(*count_values([(outputs, targets)]))
         if self._trees.outputs == 1:
             outputs = torch.nn.functional.pad(outputs, (1, 0))
-        return EvaluateReply(*count_classes([(outputs, targets.long())] if len(targets) else []))
+        metrics, counts = count_classes([(outputs, targets.long())] if len(targets) else [])
+        if (
+            self._trees.class_weights and counts.rows
+        ):  # ``best`` must judge by what the trees minimize
+            weights = torch.tensor(self._trees.class_weights, dtype=torch.float64)
+            loss = float(cross_entropy(outputs, targets.long(), weights, reduction="sum"))
+            metrics = tuple((dict(metrics) | {"loss": loss / counts.rows}).items())
+            counts = replace(counts, loss=loss)
+        return EvaluateReply(metrics, counts)
 
     def _held_out(self) -> Rows:
         if not self._rows:
@@ -131,7 +142,7 @@ def _error(content: bytes, forest: Forest, rows: Rows) -> float:
     """Return the largest difference between an ONNX file and the trees, as a share of the largest output."""
     try:
         model = OnnxModel(content)
-        inputs = torch.from_numpy(np.ascontiguousarray(rows.inputs.T))
+        inputs = torch.from_numpy(rows.inputs.T.clip(-MOST, MOST).astype(forest.input_type, "C"))
         given = [*model.run(dict.fromkeys(model.input_names, inputs)).values()]
     except Exception as error:  # noqa: BLE001 - ONNX Runtime's exceptions share no base
         if is_out_of_memory(error):
@@ -143,9 +154,10 @@ def _error(content: bytes, forest: Forest, rows: Rows) -> float:
 def _made_up_rows(forest: Forest) -> Rows:
     """Return rows with every class, missing values, and numbers on both sides of the cuts."""
     trees, random, columns = forest.trees, np.random.default_rng(1), []
-    for name, cuts in zip(trees.features, forest.whole("cuts"), strict=False):
-        numbers = value_of(cuts).astype(np.float32)
-        cells = np.concatenate([numbers, np.nextafter(numbers, np.float32(0)), [np.nan] * 4])
+    for name, cuts in zip(trees.features, forest.cuts, strict=True):
+        numbers = cuts[np.abs(cuts) < MOST].astype(forest.input_type)
+        beside = [np.nextafter(numbers, forest.input_type(end)) for end in (-np.inf, np.inf)]
+        cells = np.concatenate([numbers, *beside, [0, np.inf, np.nan, np.nan]])
         classes = np.arange(len(trees.listed.get(name, ())))
         columns.append(random.choice(classes if len(classes) else cells, TRIAL_ROWS))
-    return Rows(np.array(columns, np.float32), np.zeros(TRIAL_ROWS))
+    return Rows(np.array(columns, np.float64), np.zeros(TRIAL_ROWS))

@@ -15,8 +15,7 @@ from agent.foundation.errors import Malformed
 from agent.training.trainer_messages import AttemptFailed, CheckRequest, EvaluateRequest
 from agent.wire.catalog_documents import Region
 from agent.workers.aggregation.parameter_files import Parameters, parse, write
-from agent.workers.trees.binning import NO_CUT
-from agent.workers.trees.forest import SUMS, Forest, key_of, value_of
+from agent.workers.trees.forest import SUMS, Forest
 from tests.unit.workers.trees_bench import Sites, aggregate, ask, job_of, outputs_of, write_table
 
 SMALL = {"depth": 3, "bins": 16}
@@ -115,12 +114,11 @@ def test_bins_tell_apart_numbers_of_any_size(low: float, step: float, tmp_path: 
 def test_a_frequent_value_leaves_the_bins_to_the_others_and_no_cut_shows_an_extreme(tmp_path):
     x = np.concatenate([np.zeros(2000), np.arange(1, 141), [1e6]])
     sites = sites_of(tmp_path, {"x": x, "y": x}, rounds=3)
-    keys = Forest(sites.job.trees, tensors_of(sites.train())).whole("cuts")[0]
-    rows = np.bincount(keys.searchsorted(key_of(x), "right"))
-    assert keys.max() < NO_CUT
+    cuts = Forest(sites.job.trees, tensors_of(sites.train())).cuts[0]
+    rows = np.bincount(cuts.searchsorted(x, "right"))
     assert rows[0] == 2000
     assert 5 <= rows[1:].min() <= rows[1:].max() <= 32
-    assert value_of(keys).max() < 140
+    assert cuts.max() < 140
 
 
 def test_no_leaf_has_fewer_rows_than_the_job_says(tmp_path: Path) -> None:
