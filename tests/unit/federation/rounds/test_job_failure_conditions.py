@@ -2,6 +2,7 @@
 
 from agent.federation.rounds.job_failure_conditions import AWAY_S, FINAL_S, GIVEN_UP_S, StalledRound
 from agent.federation.rounds.participant import ATTEMPTS_MAX
+from agent.federation.rounds.sum_contribution import FORGOTTEN_SUMS
 from agent.federation.rounds.update_collection import CohortMember
 from agent.federation.state.events import AttemptEnded
 from agent.foundation.state_machine_interface import NEVER
@@ -63,6 +64,14 @@ def test_a_job_waits_for_operators_who_may_still_approve_its_code() -> None:
 def test_a_site_without_data_is_no_reason_to_end_a_job() -> None:
     out = [CohortMember("out", ANNA, reason="no data set 'x' here"), CohortMember("fetched", ME)]
     assert StalledRound().hopeless_because(out, {ME}, NEVER, is_anyone_away=False) == ""
+
+
+def test_a_job_that_cannot_do_without_a_restored_site_ends_and_says_why() -> None:
+    entries = [CohortMember("out", ANNA, reason=FORGOTTEN_SUMS), CohortMember("fetched", ME)]
+    standstill = StalledRound()
+    standstill.hopeless_because(entries, {ME, ANNA}, 0.0, is_anyone_away=False)
+    told = standstill.hopeless_because(entries, {ME, ANNA}, GIVEN_UP_S, is_anyone_away=False)
+    assert "was restored" in told
 
 
 def test_many_reasons_are_told_by_how_many_sites_have_them() -> None:
