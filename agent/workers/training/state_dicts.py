@@ -130,3 +130,15 @@ def _unfit(name: str, why: str) -> AttemptFailed:
         f"{name!r} in the model's state dict cannot travel", why=why,
         mend="make it an attribute, or a buffer with persistent=False", summary=CANNOT_TRAVEL,
     )  # fmt: skip
+
+
+def layer_named(path: str, layer: nn.Module) -> str:
+    """Name a layer for a message; the ``path`` of one in ``nn.Sequential`` is only a number, and that of the model is empty."""
+    return f"{f'layer {path!r}' if path else 'the model itself'} ({type(layer).__name__})"
+
+
+def tensor_named(model: nn.Module, name: str) -> str:
+    """Name a tensor of the model for a message, with its layer."""
+    path = name.rpartition(".")[0]
+    layer = dict(model.named_modules(remove_duplicate=False)).get(path)
+    return repr(name) if layer is None else f"{name!r} of {layer_named(path, layer)}"

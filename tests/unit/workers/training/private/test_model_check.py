@@ -35,4 +35,4 @@ def test_only_what_the_noise_covers_may_learn(
     with pytest.raises(AttemptFailed) as failed:
         check_model(model, share, privacy)
     assert failed.value.summary == refusal
-    assert failed.value.why.startswith("see 0")
+    assert failed.value.why.startswith(("see layer '0' (", "see '0."))
