@@ -24,7 +24,7 @@ DIGITS, FRACTIONS, TIMES, CODES = "digits", "fractions", "times", "codes"
 SERIAL_DATES, SPELLINGS, OTHER_FILES = "serial dates", "spellings", "other files"
 DAMAGED_FILES: Final = "damaged files"
 _CAVEATS: Final[Mapping[str, tuple[str, str]]] = {
-    DIGITS: ("different whole numbers become equal, because they have too many digits", '"int64", or "text"'),
+    DIGITS: ("different whole numbers become equal, because they have too many digits", '"int64", or "text"; "float64" if it has empty cells'),
     FRACTIONS: ("different numbers become equal, because float32 keeps only seven digits", '"float64"'),
     TIMES: ("different times become equal, because float32 has steps of three minutes", '"date"'),
     CODES: ("cells that differ only in zeros, as codes do, become one number", '"text"'),
@@ -40,6 +40,13 @@ _IDLE_GPU: Final[Mapping[str, str]] = {
     "unavailable": "CUDA does not start, or there is no GPU with the number in [training] gpu; run atoll doctor there",
     "unused": "the job's train does not move the model to it",
 }
+MORE_ROWS, FEWER_ROWS, OTHER_ROWS = "more", "fewer", "other"
+ROWS_CHANGED: Final[Mapping[str, str]] = {
+    MORE_ROWS: "has got new rows since it first trained, which only a new job will use",
+    FEWER_ROWS: "trains or evaluates on fewer rows than at first, because some have been changed or deleted",
+    OTHER_ROWS: "has other rows than at first, because its operator has bound other data; earlier rounds may have trained on rows that are held out now",
+}
+"""What each value of ``DataReport.rows`` says about a site."""
 NAMES_SHOWN: Final = 4
 
 

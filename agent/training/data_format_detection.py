@@ -18,7 +18,7 @@ from agent.training.folder_layouts import coco_files, is_yolo
 from agent.training.idx_file_names import TRAINED_ON, find
 
 HEAD_BYTES = 4096
-IMAGE, LABEL, BOXES, LABELS = "image", "label", "boxes", "labels"
+IMAGE, LABEL, BOXES, LABELS, PATH = "image", "label", "boxes", "labels", "path"
 """Columns of folders."""
 GZIP_MAGIC = b"\x1f\x8b"
 
@@ -94,7 +94,7 @@ def _format_of_file(path: Path) -> Format:
     if _is_workbook(path, head):
         return Format.WORKBOOK
     if path.suffix.lower() in (".yaml", ".yml"):
-        why, mend = "it only describes a data set", "name the folder with the images instead"
+        why, mend = "it only describes a data set", "name the folder with both its images and boxes"
         raise FormatUnsupported(f"cannot read {path}", why=why, mend=mend)
     for start, what in _UNSUPPORTED.items():
         if head.startswith(start):
@@ -130,6 +130,7 @@ def _is_workbook(path: Path, head: bytes) -> bool:
 
 def _unsupported(path: Path, why: str) -> FormatUnsupported:
     mend = "save the table as CSV (in Excel: Save as, CSV UTF-8) or Parquet"
+    mend += "; unpack an archive, and name its file or folder" if "archive" in why else ""
     return FormatUnsupported(f"cannot read {path}", why=why, mend=mend)
 
 

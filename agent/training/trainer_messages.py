@@ -131,6 +131,9 @@ class PrepareRequest:
     data: LocalData | None = None
     secret: Annotated[bytes, AtMost(32)] = field(default=b"", repr=False)
     """Seeds this job's random numbers at this site."""
+    row_files: Annotated[int, Range(0, 2)] = 0
+    """So many descriptors follow the others: a file for the list of the job's rows, and that of an earlier reading
+    (``agent.workers.data.job_rows``)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -245,6 +248,8 @@ class PrepareReply:
     samples: Counter
     holdout: Counter
     columns: Annotated[tuple[ColumnInfo, ...], AtMost(COLUMNS_KNOWN_MAX)] = ()
+    rows: Annotated[str, AtMost(16)] = ""
+    """As in ``DataReport``."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -63,6 +63,8 @@ class DataReport:
     misfits: Misfits = omitted(())
     warnings: Warnings = omitted(())
     """In a region's report: what it has found about its sites."""
+    rows: Word = omitted("")
+    """How the data have changed since the site first trained (``column_kinds.ROWS_CHANGED``); empty: not at all."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,7 +22,7 @@ READERS = {
     "drivers/system/keystore.py": {"_read"},
     "drivers/network/gateway_certificate.py": {"_content"},
     "hardware/machine_type_profiles.py": {"_content"},
-    "workers/data/folders.py": {"Folder._text"},
+    "workers/data/folders.py": {"Folder._text", "Folder._key"},
     "workers/data/images/coco.py": {"read_coco"},
     "workers/data/images/yolo.py": {"_text"},
     "training/folder_layouts.py": {"_begins_with_box", "_has_coco_keys"},
@@ -129,8 +129,9 @@ MACHINES = {
     "daemon/core/effect_runner.py": {"_start_of"},  # a blob
     "cli/jobs/trial_runner.py": {"JobTrial.printed"},  # a trainer's log
     "workers/onnx/holdout_accuracy_check.py": {"_read"},
-    "workers/data/idx_images.py": {"_read"},
+    "workers/data/images/idx_images.py": {"_read"},
     "workers/data/workbook.py": {"read_workbook"},
+    "drivers/training/row_files.py": {"RowFiles.opened", "RowFiles.keep"},
     "workers/data/sqlite_query.py": {"_address"},
     "training/data_format_detection.py": {"_format_of_file"},  # first bytes
 }

@@ -20,7 +20,7 @@ from agent.bundles.code_bundle import CodeBundle, declaration, words
 from agent.drivers.system.python_command import module_command, without_python_settings
 from agent.training.trainer_messages import LocalData
 
-AT_EVERY_SITE = {"torch", "numpy", "safetensors"}
+AT_EVERY_SITE = {"torch", "numpy", "safetensors", "PIL"}
 """Modules of every site that trains."""
 OF_SERIES = ("LSTM", "GRU", "RNN", "unfold")
 """Words in code that learns from consecutive rows."""

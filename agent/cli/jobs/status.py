@@ -92,6 +92,7 @@ def show(args: argparse.Namespace) -> int:
     )
     for line in (*_outcome(answer), *_settings(answer)):
         print(line)
+    print("rows: those that each site had when it first trained; later ones need a new job")
     print(f"committee: {clean(answer['committee'])}")
     _print_election(answer.get("election"))
     if answer["state"] not in ENDED:

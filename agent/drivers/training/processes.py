@@ -29,6 +29,7 @@ from agent.drivers.training.code_resource_monitor import LIMITS, CodeLimits
 from agent.drivers.training.fork_server_client import ForkServerClient
 from agent.drivers.training.gate_process import Gate
 from agent.drivers.training.isolated_training import READER, WEIGHT, IsolatedRound
+from agent.drivers.training.row_files import RowFiles
 from agent.drivers.training.secure_sums import SecureSums
 from agent.drivers.training.sum_secrets import SumSecrets
 from agent.drivers.training.trainer_client import (
@@ -264,7 +265,9 @@ class Trainers:
                 plan,
             )
             if job.privacy.is_enforced:
-                return await self._train_isolated(job, trainer, request, base, advanced)
+                isolated = await self._train_isolated(job, trainer, request, base, advanced)
+                await _keep_rows(trainer)
+                return isolated
             await self._require_independent_rows(job, trainer)
             with contextlib.ExitStack() as files:
                 given = [files.enter_context(opened(one)) for one in (base, carried) if one]
@@ -276,6 +279,7 @@ class Trainers:
             update = self._result(job, request.file)
             await trainer.check_update(update, base, has_controls=job.correction != "none")
             metrics = (*trainer.checked(reply.metrics), ("train_s", reply.train_s))
+            await _keep_rows(trainer)
             # Under the trainer's lock, so that the job's code stays suspended.
             if EgressPolicy.of(job, data).is_guarded:
                 update = await self.gate.release(job, round, update, base)
@@ -719,9 +723,10 @@ class Trainers:
             uses_optimizers=_loads_compiler(job, code, processes)
             and (self._memory_bytes is None or self._memory_bytes >= OPTIMIZERS_BYTES_LEAST),
         )
-        if processes == 1:
-            return JobTrainer([await start()], data, code, folder)
-        return JobTrainer(await _start_together(start, processes), data, code, folder)
+        has_rows = data is not None and data.parts == 1 and not (data.is_shard or self._is_trial)
+        rows = RowFiles(self._path(job.id), may_change=not is_alone) if has_rows else None
+        workers = [await start()] if processes == 1 else await _start_together(start, processes)
+        return JobTrainer(workers, data, code, folder, rows)
 
     async def _start_aggregation(self) -> WorkerProcess:
         self._check_open()
@@ -812,6 +817,12 @@ async def _time_for_round(job: Job) -> AsyncIterator[None]:
             what, why=f"the job's round_timeout_s is {job.round_timeout_s:g}",
             mend="submit it again with a longer one, or without", summary=what,
         ) from None  # fmt: skip
+
+
+async def _keep_rows(trainer: JobTrainer) -> None:
+    """Make its rows those of the job. Before its first update, an operator must be able to correct the data."""
+    if trainer.rows is not None:
+        await asyncio.to_thread(trainer.rows.keep)
 
 
 async def _start_together(

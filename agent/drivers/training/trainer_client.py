@@ -12,7 +12,7 @@ import asyncio
 import hmac
 import re
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TypeVar
@@ -28,6 +28,7 @@ from agent.bundles.code_bundle import (
 from agent.drivers.processes.files_passed_to_workers import opened
 from agent.drivers.processes.job_logs import append, shorten
 from agent.drivers.training.code_resource_monitor import CodeLimits, CodeWatch, size_of
+from agent.drivers.training.row_files import RowFiles
 from agent.drivers.training.worker_process import WorkerProcess
 from agent.training.code_report_filter import (
     EXCEEDED,
@@ -144,8 +145,10 @@ class JobTrainer:
         data: LocalData | None,
         code: OwnCode | None,
         folder: Path,
+        rows: RowFiles | None = None,
     ) -> None:
-        """``folder``: the processes' work folder. ``code``: None for a recipe."""
+        """``folder``: the processes' work folder. ``code``: None for a recipe. ``rows``: None takes all rows that there are."""
+        self.rows, self._rows_change = rows, ""
         self.workers, self.data, self.code = workers, data, code
         if len(workers) > 1:
             for one in workers:
@@ -210,7 +213,15 @@ class JobTrainer:
         self._job = job
 
     async def _read_data(self, request: PrepareRequest, code: Sequence[int]) -> None:
-        reply = await self._ask_all(request, code, expect=PrepareReply, timeout_s=PREPARE_S_MAX)
+        # A recipe's trainer that is prepared again keeps its tables.
+        with self.rows.opened() if self.rows and not self.samples else nullcontext(()) as rows:
+            reply = await self._ask_all(
+                replace(request, row_files=len(rows)),
+                [*code, *rows],
+                expect=PrepareReply,
+                timeout_s=PREPARE_S_MAX,
+            )
+        self._rows_change = reply.rows
         self.samples, self.holdout = reply.samples, reply.holdout
         self._columns = reply.columns
 
@@ -226,7 +237,8 @@ class JobTrainer:
         else:
             use = await self.ask(UseRequest(has_gpu), expect=UseReply, timeout_s=PREPARE_S_MAX)
         words = None if self.code is None else self.code.words
-        return await asyncio.to_thread(data_report, self._columns, use, words, policy)
+        report = await asyncio.to_thread(data_report, self._columns, use, words, policy)
+        return replace(report, rows=self._rows_change)
 
     async def ask(
         self,

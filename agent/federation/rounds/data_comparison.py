@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 
-from agent.bundles.column_kinds import caveat_warnings, gpu_warning
+from agent.bundles.column_kinds import ROWS_CHANGED, caveat_warnings, gpu_warning
 from agent.foundation.ids import SiteId
 from agent.training.column_differences import Difference, cause_of_failure, difference
 from agent.wire.data_report import (
@@ -111,6 +111,8 @@ class DataComparison:
             yield found.text
         if not one.region:  # which tells those of each of its sites
             yield from caveat_warnings(self._lists[one.columns])
+        if text := ROWS_CHANGED.get(one.report.rows):
+            yield text
         if text := gpu_warning(one.report.gpu):
             yield text
 

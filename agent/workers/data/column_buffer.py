@@ -2,9 +2,12 @@
 
 from array import array
 from collections.abc import Sequence
+from hashlib import blake2b
+from itertools import compress
 from math import isnan, nan
 from typing import cast
 
+import msgpack
 import numpy as np
 from numpy.typing import NDArray
 
@@ -36,6 +39,8 @@ class Cells:
         """Lines that were left out, each with what is wrong; for this site only."""
         self.rows_packed = max(1, CELLS_UNPACKED_MAX // max(1, len(names)))
         """Rows that are packed together."""
+        self.keys = array("Q")
+        """Of each row; see ``key_of``."""
         self._numbers = array("Q")
         self._rows: list[Sequence[Cell]] = []
 
@@ -49,6 +54,7 @@ class Cells:
         if _is_missing(row[0]) and all(map(_is_missing, row)):
             return
         self._numbers.append(number)
+        self.keys.append(key_of(row))
         self._rows.append(row)
         if len(self._rows) == self.rows_packed:
             self.pack()
@@ -60,9 +66,33 @@ class Cells:
                 parts.append(_packed(cells))
             self._rows = []
 
+    def keep(self, is_kept: NDArray[np.bool_]) -> None:
+        """Drop the other rows; call it after the last ``pack``."""
+        if is_kept.all():
+            return
+        chosen = np.split(is_kept, range(self.rows_packed, self.count, self.rows_packed))
+        for parts in self.columns:
+            parts[:] = [
+                END.join(compress(part.split(END), some)) if isinstance(part, str) else part[some]
+                for part, some in zip(parts, chosen, strict=True)
+                if some.any()
+            ]
+        self.keys, self._numbers = (
+            array("Q", compress(one, is_kept)) for one in (self.keys, self._numbers)
+        )
+
     def place(self, row: int) -> str:
         """Describe where the row with this index is: ``visits.csv line 7``."""
         return f"{self.source} {self.unit} {self._numbers[row]}"
+
+
+def key_of(row: Sequence[object]) -> int:
+    """Return a digest of a row's cells. Empty ones at its end do not count, so that a new column changes no row."""
+    end = len(row)
+    while end and row[end - 1] in (None, ""):
+        end -= 1
+    content = msgpack.packb(row[:end], default=str, unicode_errors="surrogatepass", buf_size=1024)
+    return int.from_bytes(blake2b(content, digest_size=8).digest(), "little")
 
 
 def _is_missing(cell: Cell) -> bool:

@@ -19,7 +19,7 @@ from torch.utils.data import Dataset
 
 from agent.foundation.errors import ConfigError
 from agent.training.code_report_filter import COLUMN_UNCLEAR
-from agent.training.data_format_detection import BOXES, IMAGE, LABEL, LABELS
+from agent.training.data_format_detection import BOXES, IMAGE, LABEL, LABELS, PATH
 from agent.wire.data_report import ColumnInfo
 
 Column = torch.Tensor | list[str] | list[torch.Tensor]
@@ -114,6 +114,8 @@ class ColumnTable(Mapping[str, Column]):
         """Damaged files, or lines and cells that do not fit, each with what is wrong; for this site only."""
         self.is_training = False
         """These rows are trained on, so that ``load`` may augment them."""
+        self.rows_change = ""
+        """Of those: see ``DataReport.rows``."""
         self.texts_used: set[str] = set()
         """Columns of text that were asked for."""
         self.reads = Reads()
@@ -176,6 +178,10 @@ class ColumnTable(Mapping[str, Column]):
         if column is None:
             error = KeyError(name)
             error.add_note(f"the columns are: {', '.join(self._columns)}"[:NOTE_CHARS_MAX])
+            if self.lazy_images is not None and PATH not in self._columns:
+                error.add_note(
+                    f'code that reads table["{PATH}"] can open the files itself, such as masks'
+                )
             raise error
         if isinstance(column, ColumnUnclear):
             raise column

@@ -11,6 +11,7 @@ from agent.bundles.cell_values import OTHERS
 from agent.bundles.code_bundle import CodeBundle, words
 from agent.bundles.column_kinds import (
     DAMAGED_FILES,
+    ROWS_CHANGED,
     GpuState,
     caveat_warnings,
     column_name,
@@ -19,6 +20,7 @@ from agent.bundles.column_kinds import (
 from agent.training.trainer_messages import COLUMNS_KNOWN_MAX, LocalData, UseReply
 from agent.wire.data_report import NAME_CHARS_MAX, ColumnInfo
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
+from agent.workers.data.job_rows import read_rows, write_rows
 from agent.workers.data.local_data import read_local_data
 
 DIGEST_CHARS = 8
@@ -28,12 +30,12 @@ SKIPPED_SHOWN = 20
 
 def read_for_job(
     data: LocalData, bundle: CodeBundle, *, is_recipe: bool, advanced: Callable[[float], object] = lambda _: None,
-    is_lenient: bool = False,
+    is_lenient: bool = False, row_files: Sequence[int] = (),
 ) -> tuple[ColumnTable, ColumnTable]:  # fmt: skip
     """As ``read_local_data``, with what the job says about the data.
 
     ``is_lenient``: a cell that does not fit counts as missing; among classes without one for that, as the first. An error
-    would tell a job with ``epsilon`` exactly whether a row has such a cell.
+    would tell a job with ``epsilon`` exactly whether a row has such a cell. ``row_files``: see ``PrepareRequest``.
     """
     classes = {one.column: one.names for one in bundle.classes}
     closed = {
@@ -44,11 +46,17 @@ def read_for_job(
     # Code that opens the files of a mixed folder itself gets all of them.
     names_paths = source.has_string("path")
     wants_paths = names_paths and not any(map(source.has_string, ("image", "text")))
+    rows = read_rows(data, row_files)
     tables = read_local_data(
         data, classes, bundle.time_column,
         types=dict(bundle.types), group_column=bundle.group_column, wants_paths=wants_paths, may_want_paths=names_paths,
-        is_for_recipe=is_recipe, is_lenient=is_lenient, advanced=advanced,
+        is_for_recipe=is_recipe, is_lenient=is_lenient, advanced=advanced, rows=rows,
+        wants_samples=not wants_paths or "dataset" in source,
     )  # fmt: skip
+    write_rows(rows, row_files)
+    tables[0].rows_change = rows.change
+    if rows.change:
+        print(f"warning: this site {ROWS_CHANGED[rows.change]}")  # noqa: T201 - into the job's log
     for table in tables:
         _merge_others(table, closed)
     for line in skipped_files(tables[0]):
@@ -90,6 +98,7 @@ class DataUse:
         """``tables``: the rows to train on and those held out; none without data."""
         self._infos = tables[0].infos[:COLUMNS_KNOWN_MAX] if tables else ()
         self._reads = [one.reads for one in tables]
+        self.rows = tables[0].rows_change if tables else ""
         self._logged: set[str] = set()
 
     @property

@@ -4,9 +4,13 @@ A subfolder is the label of its files, or says that they are for training or val
 at the start, so that damaged ones are no rows; images are decoded again when the job's code asks for them.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+import os
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from itertools import compress
 from pathlib import Path
 from typing import TypeVar
 
@@ -21,6 +25,7 @@ from agent.training.data_format_detection import (
     IMAGE,
     LABEL,
     LABELS,
+    PATH,
     WITH_BOXES,
     Format,
     files_in,
@@ -30,8 +35,9 @@ from agent.training.data_format_detection import (
     links_out_of,
     samples_among,
 )
-from agent.training.folder_layouts import TRAIN, split_named
+from agent.training.folder_layouts import TRAIN, split_named, split_within
 from agent.wire.data_report import ColumnInfo
+from agent.workers.data.column_buffer import key_of
 from agent.workers.data.column_table import ColumnTable, Stored, rows_of
 from agent.workers.data.errors import DatasetUnreadable, ImagesUnsuitable
 from agent.workers.data.images.coco import read_coco
@@ -41,6 +47,14 @@ from agent.workers.data.images.yolo import read_yolo
 from agent.workers.data.label_encoding import LabelEncoder
 
 T = TypeVar("T")
+NO_CLASSES = f'; if the subfolders are no classes, such as images and masks, have the code open the files in table["{PATH}"]'
+KEY_BYTES = 1 << 18
+"""So much of a file's beginning is compared; videos and scans would take hours."""
+ROLES = re.compile(
+    r"[ _.-]*(?<![a-z])(?:image|img|mask|seg|segmentation|label|annotation|gt)s?(?![a-z])[ _.-]*"
+)
+PAIRED_MAX = 8
+"""Files of one sample: an image, and a mask for each of several classes or annotators."""
 CHANNELS = {"grey": GREY, "rgb": COLOUR}
 NO_SAMPLES = {
     "", ".txt", ".md", ".csv", ".tsv", ".json", ".jsonl", ".xml", ".yaml", ".yml", ".xlsx", ".py", ".log",
@@ -54,9 +68,13 @@ class Folder:
 
     def __init__(
         self, folder: Path, form: Format, classes: Mapping[str, Sequence[str]], types: Mapping[str, str],
-        advanced: Callable[[float], object] = lambda _: None,
+        advanced: Callable[[float], object] = lambda _: None, select: Callable[[list[int]], Iterable[object]] | None = None,
+        *, is_paired: bool = False, has_paths: bool = False,
     ) -> None:  # fmt: skip
         """``form``: one of a folder. ``types``: may name the channels of ``image``. ``advanced``: gets the share read.
+
+        ``select``: tells by their keys which files are rows. ``is_paired``: see ``are_paths_wanted``. ``has_paths``: images and
+        texts get the column ``path`` too.
 
         Raises:
             ClassUndeclared: a subfolder or a box has no class of the job.
@@ -66,12 +84,16 @@ class Folder:
         self._folder, self._advanced = folder, advanced
         files, links = list(files_in(folder)), dict(links_out_of(folder))
         _check_links(folder, links, form)
-        listing = _listing(folder, files, form, classes)
+        listing = _paired(files) if is_paired else _listing(folder, files, form, classes)
         self.samples, self._skipped = listing.samples, listing.skipped
+        if select is not None:
+            self.samples = [*compress(self.samples, select([*map(self._key, self.samples)]))]
+        self.readable: Sequence[int] = range(len(self.samples))
+        """Which of the selected files are ``samples``."""
         self._columns: dict[str, Stored] = {}
+        self._infos: list[ColumnInfo] = []
         if form is Format.FILES:
-            self._columns["path"] = [str(folder / one.file) for one in self.samples]
-            self._infos = [ColumnInfo("path", TEXT)]
+            self._add_paths()
             return
         if form is Format.TEXTS:
             self._columns["text"] = self._read_all(self._text)
@@ -91,6 +113,21 @@ class Folder:
         elif self.samples[0].classes:
             self._columns[LABEL] = torch.tensor([one for (one,) in self._numbers(LABEL, classes)])
             self._infos.append(ColumnInfo(LABEL, CLASSES))
+        if has_paths:
+            self._add_paths()
+
+    def _add_paths(self) -> None:
+        self._columns[PATH] = [str(self._folder / one.file) for one in self.samples]
+        self._infos.append(ColumnInfo(PATH, TEXT))
+
+    def _key(self, sample: Sample) -> int:
+        """Return a digest of what a row is made of; not of the file's date, which a copy changes."""
+        self._advanced(0.0)
+        size, head = 0, b""
+        with suppress(OSError), (self._folder / sample.file).open("rb") as file:  # a damaged one
+            size, head = os.fstat(file.fileno()).st_size, file.read(KEY_BYTES)
+        boxes = b"" if sample.boxes is None else sample.boxes.tobytes()
+        return key_of((os.fsencode(sample.file), sample.split, sample.classes, boxes, size, head))
 
     def table(self, rows: torch.Tensor) -> ColumnTable:
         """Return the rows with these numbers."""
@@ -113,7 +150,7 @@ class Folder:
             self._advanced(at / len(self.samples))
             try:
                 found.append(read(sample))
-                kept.append(sample)
+                kept.append(at)
             except (DatasetUnreadable, OSError) as error:
                 why = error.strerror if isinstance(error, OSError) else error.why
                 self._skipped.append(f"{sample.file}: {why}")
@@ -123,7 +160,7 @@ class Folder:
                 why=next(iter(self._skipped), "it has none"),
                 mend="correct or delete these files; texts must be saved as UTF-8",
             )  # fmt: skip
-        self.samples = kept
+        self.samples, self.readable = [self.samples[at] for at in kept], kept
         return found
 
     def _examine_images(self, channels: int | None, links: Mapping[Path, Path]) -> ImageFiles:
@@ -169,7 +206,8 @@ class Folder:
         names = dict.fromkeys(name for one in self.samples for name in one.classes)
         numbers = {name: encoder.number(name) for name in names}
         if undeclared := [name for name, number in numbers.items() if number < 0]:
-            raise encoder.undeclared(str(self._folder), undeclared)
+            is_open = column == LABEL and not _of_column(classes, column)
+            raise encoder.undeclared(str(self._folder), undeclared, NO_CLASSES if is_open else "")
         return [[numbers[name] for name in one.classes] for one in self.samples]
 
 
@@ -181,6 +219,30 @@ def found_classes(path: Path) -> dict[str, list[str]]:
             if names := sorted({name for one in samples for name in one.classes}):
                 return {LABELS if form in WITH_BOXES else LABEL: names}
     return {}
+
+
+def are_paths_wanted(
+    folder: Path, form: Format, classes: Mapping[str, Sequence[str]], *, wants_samples: bool
+) -> bool:
+    """Whether code that names ``path`` gets nothing else of a folder of images or texts, as it needs for masks."""
+    labels = _of_column(classes, LABEL)
+    if form not in (Format.IMAGES, Format.TEXTS) or labels:
+        return False
+    samples = _listing(folder, list(files_in(folder)), form, classes).samples
+    return not wants_samples or any(one.classes for one in samples)
+
+
+def _paired(files: Sequence[Path]) -> Listing:
+    """List all files, so that an image and its mask are on one side. They have one name, apart from words for their roles."""
+    pairs = [ROLES.sub("", file.stem.casefold()) for file in files]
+    if max(Counter(pairs).values(), default=0) > PAIRED_MAX:  # as in case-7/image.png
+        pairs = [ROLES.sub("", str(file.with_suffix("")).casefold()) for file in files]
+    return Listing(
+        [
+            Sample(file, split_within(file.parts[:-1]), group=(*file.parts[:-1], "")[0], pair=pair)
+            for file, pair in zip(files, pairs, strict=True)
+        ]
+    )
 
 
 def are_subfolders_classes(files: Sequence[Path], classes: Mapping[str, Sequence[str]]) -> bool:

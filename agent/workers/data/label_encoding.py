@@ -26,8 +26,8 @@ class LabelEncoder(ClassNumbers):
         super().__init__(names)
         self._column, self._names = column, names
 
-    def undeclared(self, where: str, cells: Sequence[str]) -> ClassUndeclared:
-        """Return the error for classes that are not declared. Its text is for this site only."""
+    def undeclared(self, where: str, cells: Sequence[str], advice: str = "") -> ClassUndeclared:
+        """Return the error for classes that are not declared. Its text is for this site only, and ends with ``advice``."""
         if cells[0].lower() in MISSING:
             return ClassUndeclared(
                 f"{where} has no value in column {self._column!r}", why="the job expects one of its classes there",
@@ -36,10 +36,12 @@ class LabelEncoder(ClassNumbers):
                 column=self._column,
             )  # fmt: skip
         names = [*self._names, *cells[:CLASSES_SHOWN]]
+        more = len(cells) - CLASSES_SHOWN
+        rest = f" with {more} more that are not shown here" if more > 0 else ""
         return ClassUndeclared(
             f"{where} has {cells[0]!r} in column {self._column!r}, which is not a class of the job",
             why="a job declares all classes, because a site does not tell others which values its data have",
-            mend=f"correct the data, or have the class added to the job file: {declaration({self._column: names})},"
-            f' or "{OTHERS}" for all others',
+            mend=f"correct the data, or have the class added to the job file: {declaration({self._column: names})}{rest},"
+            f' or "{OTHERS}" for all others{advice}',
             column=self._column,
         )

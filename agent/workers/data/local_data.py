@@ -3,6 +3,7 @@
 import re
 import zlib
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from random import Random
 from types import MappingProxyType
@@ -29,20 +30,20 @@ from agent.workers.data.column_type_inference import Typed, columns_of, written_
 from agent.workers.data.delimited_text import read_delimited
 from agent.workers.data.errors import DatasetUnreadable
 from agent.workers.data.holdout import (
+    ROWS_MIN,
     split_as_given,
     split_by_chance,
     split_by_group,
     split_by_time,
 )
-from agent.workers.data.idx_images import read_idx_images
 from agent.workers.data.images.folder_samples import Sample
+from agent.workers.data.images.idx_images import read_idx_images
+from agent.workers.data.job_rows import JobRows, Rows
 from agent.workers.data.json_lines import read_json
 from agent.workers.data.number_and_date_parsing import is_value
 from agent.workers.data.sqlite_query import read_query
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 
-Rows = tuple[torch.Tensor, torch.Tensor]
-"""The numbers of the rows to train on, and of those held out."""
 FOLDER = "folder"
 """The ``group_column`` of a folder of files."""
 PADDING = re.compile(r"^0+(?=\d)|(?<=\d)\.0+$")
@@ -86,9 +87,11 @@ def read_local_data(
     group_column: str = "",
     wants_paths: bool = False,
     may_want_paths: bool = False,
+    wants_samples: bool = True,
     is_for_recipe: bool = False,
     is_lenient: bool = False,
     advanced: Callable[[float], object] = lambda _: None,
+    rows: JobRows | None = None,
 ) -> tuple[ColumnTable, ColumnTable]:
     """Return the rows to train on and those held out, the same at each start and from each format.
 
@@ -99,10 +102,13 @@ def read_local_data(
         types: column name to its type, where that is not the default.
         group_column: rows with one value in it are all held out, or none; also with ``time_column``.
         wants_paths: give a folder of several kinds of files as their paths, even if most are images or texts.
-        may_want_paths: the same for a folder with boxes only, whose files the code may read itself.
+        may_want_paths: the same for a folder with boxes, or with subfolders that the job does not name as classes. Other
+            images and texts get their paths as a further column.
+        wants_samples: with False, those are only paths too, unless the job has classes for them.
         is_for_recipe: refuse labels of IDX files that the shipped recipes do not know.
         is_lenient: a cell that does not fit counts as missing, and a line that does not is left out.
         advanced: called with the share of a folder's files that have been read.
+        rows: those of an earlier reading for the same job; it learns those of the first.
 
     Raises:
         ConfigError: the data cannot be read, or have a class that is not declared. The text is for this site only.
@@ -113,16 +119,40 @@ def read_local_data(
         _check_fit(path, form, data.query, time_column, group_column)
         if form is Format.IDX:
             tables = read_idx_images(data, is_for_recipe=is_for_recipe)
+            if rows:
+                rows.require_same([torch.as_tensor(one[name]) for one in tables for name in one])
+                for one in tables:
+                    one.reads.clear()
         elif path.is_dir():
-            from agent.workers.data.folders import Folder  # noqa: PLC0415 - Pillow
+            from agent.workers.data.folders import Folder, are_paths_wanted  # noqa: PLC0415 - Pillow
 
             form = _format_for_job(path, form, classes, may_want_paths=may_want_paths)
-            folder = Folder(path, form, classes, types, advanced)
-            trained, held = _folder_rows(data, folder.samples, group_column)
+            is_paired = may_want_paths and are_paths_wanted(
+                path, form, classes, wants_samples=wants_samples
+            )
+            folder = Folder(
+                path,
+                Format.FILES if is_paired else form,
+                classes,
+                types,
+                advanced,
+                rows.select if rows else None,
+                is_paired=is_paired,
+                has_paths=may_want_paths,
+            )
+            first = partial(_folder_rows, data, folder.samples, group_column)
+            trained, held = rows.split(first, folder.readable) if rows else first()
             tables = folder.table(trained), folder.table(held)
         else:
             tables = _file_tables(
-                data, form, classes, types, time_column, group_column, is_lenient=is_lenient
+                data,
+                form,
+                classes,
+                types,
+                time_column,
+                group_column,
+                rows or JobRows(data),
+                is_lenient=is_lenient,
             )
     except (OSError, EOFError, zlib.error) as error:  # the last two: damaged gzip
         raise DatasetUnreadable(
@@ -148,12 +178,15 @@ def read_local_data(
 
 def _check_fit(path: Path, form: Format, query: str, time_column: str, group_column: str) -> None:
     if time_column and path.is_dir():
-        raise TimeColumnUnsuitable(time_column, path, "a folder has no such column")
+        raise TimeColumnUnsuitable(
+            time_column, path, "a folder has no such column; leave time_column out"
+        )
     if group_column and form is Format.IDX:
         raise GroupColumnUnsuitable(group_column, path, f"{form} have no groups")
     if group_column and path.is_dir() and column_name(group_column) != FOLDER:
         why = (
-            f'the files of a folder are grouped by their subfolders, with group_column = "{FOLDER}"'
+            f'the files of a folder are grouped by their subfolders, with group_column = "{FOLDER}";'
+            " lay them out as CLASS/GROUP/FILE, or for paths as GROUP/FILE"
         )
         raise GroupColumnUnsuitable(group_column, path, why)
     if query and form not in (Format.SQLITE, Format.WORKBOOK):
@@ -192,6 +225,8 @@ def _folder_rows(data: LocalData, samples: Sequence[Sample], group_column: str) 
         return split_as_given(data, trained, held)
     if group_column:
         return split_by_group(data, [one.group for one in samples])
+    if len({one.pair for one in samples}) >= ROWS_MIN * data.parts:
+        return split_by_group(data, [one.pair for one in samples])
     return split_by_chance(data, [Random(one.file.as_posix()).random() for one in samples])  # noqa: S311 - not a secret
 
 
@@ -208,30 +243,33 @@ def _check_groups(
 
 def _file_tables(
     data: LocalData, form: Format, classes: Mapping[str, Sequence[str]], types: Mapping[str, str], time_column: str,
-    group_column: str, *, is_lenient: bool,
+    group_column: str, job_rows: JobRows, *, is_lenient: bool,
 ) -> tuple[ColumnTable, ColumnTable]:  # fmt: skip
     path = Path(data.path)
     cells = _cells(path, form, data.query, is_lenient=is_lenient)
+    cells.keep(
+        job_rows.select(cells.keys)
+    )  # first, because new rows could give a column another meaning
     random, count = Random(0), cells.count  # noqa: S311 - not a secret
-    grouped = (
-        split_by_group(data, _groups(cells, group_column, is_lenient=is_lenient))
-        if group_column
-        else None
-    )
+    groups = _groups(cells, group_column, is_lenient=is_lenient) if group_column else None
     columns = columns_of(cells, classes, types, time_column, is_lenient=is_lenient)
     skipped = [*cells.skipped, *(one.misfits for one in columns.values() if one.misfits)]
     infos = [
         ColumnInfo(name, one.kind, one.caveat, is_like_cell=is_value(name))
         for name, one in sorted(columns.items())
     ]
-    if time_column and grouped:
+
+    def first_split() -> Rows:
+        grouped = None if groups is None else split_by_group(data, groups)
+        if not time_column:
+            return grouped or split_by_chance(data, [random.random() for _ in range(count)])
         times = _times(columns, time_column, path, is_lenient=is_lenient)
+        if grouped is None:
+            return split_by_time(data, times)
         trained, held = (some[times[some].argsort(stable=True)] for some in grouped)
-        rows = trained, held
-    elif time_column:
-        rows = split_by_time(data, _times(columns, time_column, path, is_lenient=is_lenient))
-    else:
-        rows = grouped or split_by_chance(data, [random.random() for _ in range(count)])
+        return trained, held
+
+    rows = job_rows.split(first_split)
     parts: tuple[dict[str, Column | ColumnUnclear], ...] = ({}, {})
     while columns:  # column by column, so that at most one is in memory twice
         name, column = columns.popitem()

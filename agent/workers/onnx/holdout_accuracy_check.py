@@ -10,7 +10,7 @@ from math import prod
 
 import numpy as np
 
-from agent.workers.data.idx_file import IMAGES_MAGIC, LABELS_MAGIC, Bytes, read_idx
+from agent.workers.data.images.idx_file import IMAGES_MAGIC, LABELS_MAGIC, Bytes, read_idx
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.session import ModelSession
 

@@ -256,6 +256,7 @@ class Trainer:
 
     def _prepare(self, prepare: PrepareRequest, files: list[int]) -> PrepareReply:
         self._job = self._code = self._base = self._trees = None
+        files, row_files = files[: (own := len(files) - prepare.row_files)], files[own:]
         if trees := None if files else prepare.job.trees:
             self._bundle = bundle_of_trees(trees)
         else:
@@ -282,6 +283,7 @@ class Trainer:
                     is_recipe=not prepare.job.code,
                     is_lenient=bool(privacy.epsilon),
                     advanced=self._report_progress,
+                    row_files=row_files,
                 )
             self._data, self._use = prepare.data, DataUse(self._tables)
             self._kept = kept_rows(self._tables[0]) if prepare.job.code else None
@@ -294,7 +296,9 @@ class Trainer:
             self._trees = TreesTrainer(self._job, trees, tables, self._place, self._report_progress)
         if self._tables is None:
             return PrepareReply(0, 0)
-        return PrepareReply(self._tables[0].count, self._tables[1].count, self._use.columns)
+        return PrepareReply(
+            self._tables[0].count, self._tables[1].count, self._use.columns, self._use.rows
+        )
 
     def _load(self) -> LoadReply:
         job = self._prepared_job()

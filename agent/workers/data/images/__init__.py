@@ -1,1 +1,1 @@
-"""Images in files, which are decoded when a job's code asks for them, and the boxes that YOLO and COCO give them."""
+"""Images in IDX files, images in files of their own that are decoded on demand, and the boxes that YOLO and COCO give them."""

@@ -25,6 +25,8 @@ class Sample:
     """The boxes are shares of the image's size, not pixels."""
     size: tuple[int, int] | None = None
     """Width and height of the image on which the boxes were drawn, if that is known."""
+    pair: str = ""
+    """What an image and its mask have in common."""
 
 
 @dataclass(slots=True)

@@ -316,3 +316,41 @@ async def test_nothing_starts_once_closed(tmp_path: Path) -> None:
         await made.aggregation.aggregate(JOB, 1, [WeightedUpdate(update(tmp_path, "u", 1.0), 1)])
     with pytest.raises(AttemptFailed, match="stopping"):
         await made.warm(JOB, LocalData(str(tmp_path)))
+
+
+ROWS_CODE = b"""
+import torch
+def model():
+    return torch.nn.Linear(1, 1)
+def load(table):
+    return table["x"][:, None], table["y"][:, None]
+"""
+
+
+@pytest.mark.usefixtures("forks")
+async def test_a_job_keeps_the_rows_of_its_first_update_after_a_restart(tmp_path: Path) -> None:
+    job, data = replace(JOB, code=bytes(32)), LocalData(str(tmp_path / "t.csv"), holdout=0.2)
+    files = JobFiles(tmp_path / "code")
+    files.code.write_bytes(CodeBundle("a.py", (SourceFile("a.py", ROWS_CODE),)).packed())
+
+    async def start_site_with(numbers: range, *, trains: bool = True) -> tuple:
+        (tmp_path / "t.csv").write_text(
+            "x,y\n" + "".join(f"{one / 512},{one % 3}\n" for one in numbers)
+        )
+        trainers = Trainers(jobs_dir=tmp_path / "jobs")
+        try:
+            first = await trainers.initialise(job, data, files)
+            if not trains:
+                return ()
+            trained = await trainers.train(job, data, 1, first, 0, code=files)
+            return trained.samples, trained.update.read_bytes(), (await trainers.report(job)).rows
+        finally:
+            await trainers.close()
+
+    await start_site_with(range(500, 510), trains=False)
+    samples, update, change = await start_site_with(range(100))
+    assert (samples, change) == (80, "")
+    assert await start_site_with(range(300, -1, -1)) == (80, update, "more")
+    with pytest.raises(AttemptFailed) as raised:
+        await start_site_with(range(90, 200))
+    assert "have been changed or deleted" in raised.value.summary

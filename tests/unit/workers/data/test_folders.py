@@ -5,10 +5,12 @@ import pytest
 import torch
 from PIL import Image
 
+from agent.bundles.code_bundle import Classes, CodeBundle, SourceFile
 from agent.bundles.column_kinds import caveat_warnings
 from agent.foundation.errors import ConfigError
 from agent.training.trainer_messages import LocalData
 from agent.workers.data.column_table import ColumnTable
+from agent.workers.data.data_use import read_for_job
 from agent.workers.data.dataset_summary import check
 from agent.workers.data.label_encoding import ClassUndeclared
 from agent.workers.data.local_data import read_local_data
@@ -271,3 +273,42 @@ def test_a_damaged_text_is_left_out_unless_most_are(tmp_path: Path) -> None:
     (tmp_path / "c.txt").write_bytes(b"M\xfcller")
     with pytest.raises(ConfigError, match=r"2 of the 3 samples.*b\.txt: byte 0xfc is not UTF-8"):
         both(tmp_path)
+
+
+def tables_for(source: str, folder: Path, classes=()) -> tuple:
+    bundle = CodeBundle("model.py", (SourceFile("model.py", source.encode()),), classes=classes)
+    return read_for_job(LocalData(str(folder), holdout=0.3), bundle, is_recipe=False)
+
+
+@pytest.mark.parametrize("source", ['table["path"]', 'table["path"], {"image": 1}, dataset'])
+@pytest.mark.parametrize(
+    ("image", "mask"),
+    [
+        ("images/{}.png", "masks/{}.png"),
+        ("JPEGImages/{}.jpg", "SegmentationClass/{}.png"),
+        ("img/scan_{}.tif", "truth/scan_{}_mask.tif"),
+        ("case-{}/image.png", "case-{}/mask.png"),
+    ],
+)
+def test_an_image_and_its_mask_are_paths_on_one_side(source, image, mask, tmp_path: Path) -> None:
+    for number in range(20):
+        for name, mode in ((image, "RGB"), (mask, "I;16")):
+            (path := tmp_path / name.format(number)).parent.mkdir(exist_ok=True)
+            Image.new(mode, (2, 2)).save(path)
+    sides = [{*table["path"]} for table in tables_for(source, tmp_path)]
+    assert [*map(len, sides)] == [28, 12]
+    for number in range(20):
+        assert any(
+            {str(tmp_path / one.format(number)) for one in (image, mask)} <= side for side in sides
+        )
+
+
+def test_advice_on_a_folder_with_masks_can_be_followed(tmp_path: Path) -> None:
+    for name in ("train/images/1", "train/masks/1", "val/images/2", "val/masks/2"):
+        (path := tmp_path / f"{name}.png").parent.mkdir(parents=True)
+        Image.new("L", (2, 2)).save(path)
+    with pytest.raises(ConfigError, match=r'classes = .*images.*table\["path"\]'):
+        tables_for('table["image"]', tmp_path)
+    for classes in ((), (Classes("label", ("images", "masks")),)):
+        held = tables_for('table["path"]', tmp_path, classes)[1]
+        assert held["path"] == [str(tmp_path / f"val/{one}/2.png") for one in ("images", "masks")]

@@ -20,7 +20,7 @@ from agent.training.code_report_filter import SUMMARIES
 from agent.training.trainer_messages import LocalData
 from agent.workers.data import column_buffer
 from agent.workers.data.column_table import ColumnUnclear
-from agent.workers.data.idx_file import IMAGES_MAGIC, LABELS_MAGIC
+from agent.workers.data.images.idx_file import IMAGES_MAGIC, LABELS_MAGIC
 from agent.workers.data.label_encoding import ClassUndeclared
 from agent.workers.data.local_data import read_local_data
 

@@ -19,7 +19,7 @@ from agent.wire.data_report import ColumnInfo
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.errors import DatasetUnreadable, HoldoutEmpty, ImagesUnsuitable
 from agent.workers.data.holdout import check_divisible, own_rows, split_in_place
-from agent.workers.data.idx_file import IMAGES_MAGIC, LABELS_MAGIC, Bytes, read_idx
+from agent.workers.data.images.idx_file import IMAGES_MAGIC, LABELS_MAGIC, Bytes, read_idx
 
 SIDE_MAX = 256
 RECIPE_CLASSES = 10

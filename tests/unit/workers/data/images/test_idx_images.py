@@ -10,8 +10,8 @@ import pytest
 from agent.foundation.errors import ConfigError
 from agent.training.trainer_messages import LocalData
 from agent.workers.data.errors import DatasetUnreadable, HoldoutEmpty
-from agent.workers.data.idx_file import IMAGES_MAGIC, LABELS_MAGIC
-from agent.workers.data.idx_images import LabelUnknown
+from agent.workers.data.images.idx_file import IMAGES_MAGIC, LABELS_MAGIC
+from agent.workers.data.images.idx_images import LabelUnknown
 from agent.workers.data.local_data import read_local_data
 from tests.unit.workers.recipes_bench import load
 

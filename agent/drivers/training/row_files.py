@@ -1,0 +1,55 @@
+"""The file that lists a job's rows at this site (``agent.workers.data.job_rows``).
+
+It lies beside the trainer's work folder. The trainer gets it as a descriptor, which is closed before the job's code runs.
+"""
+
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from agent.drivers.system.directory_fsync_and_listing import synced
+from agent.training.trainer_messages import AttemptFailed
+
+
+class RowFiles:
+    """Those of one trainer."""
+
+    def __init__(self, folder: Path, *, may_change: bool) -> None:
+        """``folder``: the job's. ``may_change``: False for a trainer that runs beside the one that trains."""
+        self._kept = folder / "rows"
+        self._new = folder / "rows.new" if may_change else Path(os.devnull)
+        self._is_kept = not may_change
+
+    @contextmanager
+    def opened(self) -> Iterator[tuple[int, ...]]:
+        """Open them for ``PrepareRequest.row_files``.
+
+        Raises:
+            AttemptFailed: the disk is full or damaged.
+        """
+        with ExitStack() as stack:
+            with _explained():
+                files = [stack.enter_context(self._new.open("wb", 0))]
+                if self._kept.exists():
+                    files.append(stack.enter_context(self._kept.open("rb", 0)))
+            yield tuple(one.fileno() for one in files)
+
+    def keep(self) -> None:
+        """Store what the trainer has written durably, once. Raises as ``opened``."""
+        if self._is_kept:
+            return
+        with _explained(), self._new.open("rb") as file:
+            os.fsync(file.fileno())
+            self._new.replace(self._kept)
+            self._is_kept = True
+            synced(self._kept.parent)
+
+
+@contextmanager
+def _explained() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        what = "cannot keep the list of the job's rows"
+        raise AttemptFailed(what, why=str(error), summary=what) from None

@@ -1,0 +1,148 @@
+"""Keeps the rows of a job the same each time that a site reads its data set.
+
+Rule: a job has the rows that the site had when it first trained, each on its side and in its place, as far as they still exist.
+A row is known by its *key*, a digest of its cells. So the site keeps no copy of the data, and a row that was deleted is not used again.
+"""
+
+import os
+from collections.abc import Callable, Sequence
+from hashlib import blake2b
+from typing import Final
+
+import msgpack
+import numpy as np
+import torch
+from numpy.typing import NDArray
+
+from agent.bundles.column_kinds import FEWER_ROWS, MORE_ROWS, OTHER_ROWS
+from agent.foundation.errors import ConfigError
+from agent.training.trainer_messages import LocalData
+
+Rows = tuple[torch.Tensor, torch.Tensor]
+"""The numbers of the rows to train on, and of those held out."""
+Keys = NDArray[np.uint64]
+KEY: Final = "<u8"
+VERSION: Final = 1
+"""Of the file: MessagePack of this, the binding's digest, whether the job has had other rows, and three lists of keys."""
+_ODD: Final = np.uint64(0x9E3779B97F4A7C15)
+
+
+class RowsGone(ConfigError):
+    """Too few of a job's rows are left."""
+
+    summary = "most rows that the job had at the site have been changed or deleted"
+    cause = "site"
+
+
+class JobRows:
+    """The rows of one job at this site, during one reading."""
+
+    def __init__(self, data: LocalData, stored: bytes = b"") -> None:
+        """``stored``: what ``packed`` returned after an earlier reading; empty: there was none.
+
+        Raises:
+            RowsGone: it is damaged.
+        """
+        self._data, self._binding = data, blake2b(ascii((data.path, data.query)).encode()).digest()
+        self._first_binding, self._is_replaced = self._binding, False
+        self._sides: list[Keys] = []
+        """The keys of the rows to train on, of those held out, and of unused ones; empty before the first reading."""
+        self._present: Keys = np.zeros(0, KEY)
+        self._change = ""
+        try:
+            if stored:
+                version, self._first_binding, self._is_replaced, *sides = msgpack.unpackb(stored)
+                if version != VERSION:
+                    raise self._gone("a newer version has written their list")
+                trained, held, unused = (np.frombuffer(one, KEY) for one in sides)
+                self._sides = [trained, held, unused]
+        except (ValueError, TypeError):
+            raise self._gone("their list is damaged") from None
+
+    @property
+    def change(self) -> str:
+        """How the data differ from the job's first rows; see ``DataReport.rows``."""
+        return OTHER_ROWS if self._is_replaced else self._change
+
+    def select(self, keys: Sequence[int]) -> NDArray[np.bool_]:
+        """Return which of the data set's rows belong to the job.
+
+        Raises:
+            RowsGone: most are missing, although the operator has bound no other data.
+        """
+        self._present = present = _distinct(np.array(keys, KEY))
+        if self._sides and any(
+            2 * np.isin(one, present).sum() < len(one) for one in self._sides[:2]
+        ):
+            if self._binding == self._first_binding:
+                raise self._gone("most have been changed or deleted since the job began")
+            self._sides, self._first_binding, self._is_replaced = [], self._binding, True
+        if not self._sides:
+            return np.ones(len(present), np.bool_)
+        is_known = np.isin(present, np.concatenate(self._sides))
+        self._present = present[is_known]
+        self._change = "" if is_known.all() else MORE_ROWS
+        return is_known
+
+    def split(self, first: Callable[[], Rows], readable: Sequence[int] | None = None) -> Rows:
+        """Divide the selected rows as before, or else by ``first``; ``readable``: those that are left, if some are damaged.
+
+        Raises:
+            RowsGone: a side has no row.
+        """
+        keys = self._present if readable is None else self._present[np.array(readable, np.int64)]
+        if not self._sides:
+            rows = first()
+            used = [keys[one.numpy()] for one in rows]
+            self._sides = [*used, self._present[~np.isin(self._present, np.concatenate(used))]]
+            return rows
+        order = keys.argsort()
+        left = [one[np.isin(one, keys)] for one in self._sides[:2]]
+        if not all(map(len, left)):
+            raise self._gone("they cannot be read any more")
+        if sum(map(len, left)) < sum(map(len, self._sides[:2])):
+            self._change = FEWER_ROWS
+        trained, held = (torch.from_numpy(order[keys[order].searchsorted(one)]) for one in left)
+        return trained, held
+
+    def require_same(self, tensors: Sequence[torch.Tensor]) -> None:
+        """For data that are read as one block, whose rows are not told apart. Raises as ``select``."""
+        digest = blake2b(digest_size=8)
+        for one in tensors:
+            digest.update(one.contiguous().numpy().data)
+        self.select([int.from_bytes(digest.digest(), "little")])
+        self.split(lambda: (torch.tensor([0]), torch.tensor([0])))
+
+    def packed(self) -> bytes:
+        """Return what the next reading needs."""
+        sides = (one.tobytes() for one in self._sides)
+        return bytes(msgpack.packb([VERSION, self._first_binding, self._is_replaced, *sides]))
+
+    def _gone(self, why: str) -> RowsGone:
+        return RowsGone(
+            f"cannot find the job's rows in {self._data.path}",
+            why=why,
+            mend="put the data back as they were, bind other data, or submit the job again",
+        )
+
+
+def read_rows(data: LocalData, files: Sequence[int]) -> JobRows:
+    """``files``: those for ``PrepareRequest.row_files``, of which the second has the rows of an earlier reading."""
+    if not files[1:]:
+        return JobRows(data)
+    return JobRows(data, os.pread(files[1], os.fstat(files[1]).st_size, 0))
+
+
+def write_rows(rows: JobRows, files: Sequence[int]) -> None:
+    """Write them to the first of ``files``, if there is one. Several processes of a trainer share it, and write the same."""
+    content, at = memoryview(rows.packed() if files else b""), 0
+    while at < len(content):
+        at += os.pwrite(files[0], content[at:], at)
+
+
+def _distinct(keys: Keys) -> Keys:
+    """Give the second and further rows with one key keys of their own."""
+    order = keys.argsort(kind="stable")
+    ordered, repeats = keys[order], np.empty(len(keys), np.uint64)
+    repeats[order] = np.arange(len(keys)) - ordered.searchsorted(ordered)
+    return np.asarray(keys + repeats * _ODD, KEY)
