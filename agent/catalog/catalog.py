@@ -12,8 +12,8 @@ The caller verifies signatures and rejects stamps in the future.
 import hashlib
 import re
 from collections import deque
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, replace
 from typing import Any, Final, TypeAlias, TypeVar, assert_never
 
 from agent.catalog.document_lifetime import KEPT_DAYS, is_forgotten, is_in_use
@@ -200,20 +200,28 @@ class Catalog:
 
     def forget(self, wall_ms: int) -> list[Key]:
         """Remove documents that ended long ago (``is_forgotten``); return their keys."""
-        gone = [
-            (pair, entry)
-            for pair, entry in self._entries.items()
-            if is_forgotten(entry.document, entry.body, wall_ms)
-        ]
-        for pair, entry in gone:
-            self._uncount(entry)
-            del self._entries[pair]
-        if gone:
+        entries = self._entries.values()
+        gone = [one.head.key for one in entries if is_forgotten(one.document, one.body, wall_ms)]
+        self.remove(gone)
+        return gone
+
+    def remove(self, keys: Collection[Key]) -> None:
+        """Remove the documents of these keys, which must be known."""
+        for key in keys:
+            self._uncount(self._entries.pop(_pair(key)))
+        if keys:
             self._sorted = [pair for pair in self._sorted if pair in self._entries]
             self._bodies.clear()
             self._changes.clear()
             self._parts = b""
-        return [entry.head.key for _, entry in gone]
+
+    def restrict(self, body: Body) -> None:
+        """Let this site see a known document as ``body`` (``Orphans.limited``); others get it as it was signed."""
+        pair = _pair(key_of(body))
+        entry = self._entries[pair]
+        self.in_use += is_in_use(body) - is_in_use(entry.body)
+        self._entries[pair] = replace(entry, body=body)
+        self._bodies.pop(type(body), None)
 
     def _uncount(self, entry: CatalogEntry) -> None:
         """Remove an entry from the sums and counts."""

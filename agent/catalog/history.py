@@ -39,6 +39,10 @@ class DocumentHistory:
             },
         )  # fmt: skip
 
+    def newest(self, key: Key) -> Stamp | None:
+        """Return the largest stamp of the documents that were replaced under this key."""
+        return max(self._slots.get(key, {}).values(), default=None)
+
     def forget(self, key: Key) -> list[Delete]:
         """Return the deletions for a removed document."""
         return [Delete(TABLE, (key.kind, key.name, slot)) for slot in self._slots.pop(key, {})]

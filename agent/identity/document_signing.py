@@ -70,7 +70,7 @@ def check_document(
 
     Args:
         document: as received.
-        admins: who may sign now (``TrustLog.admins``).
+        admins: who may sign now (``TrustLog.signers``).
         submitters: those in the catalog.
 
     Raises:

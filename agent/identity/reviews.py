@@ -3,8 +3,8 @@
 Two things must hold for a signature to count at a site. The site's settings name the key, so no admin can make up a reviewer. And the
 key is an admin's, or an admin has added it to the catalog, so no member can fill the catalog with signatures of keys that it makes.
 
-Sites go on taking the documents of a removed key, which count for nothing. Otherwise a site could miss a withdrawal, and the signature
-before it would count again if the key came back.
+Sites go on taking the documents of a removed key, which count only for the code that its removal has kept. Otherwise a site could
+miss a withdrawal, and the signature before it would count again if the key came back.
 """
 
 import hashlib
@@ -17,10 +17,9 @@ from agent.foundation.errors import Malformed, Refused
 from agent.foundation.ids import Digest, short
 from agent.identity.certificates import is_signed_with, key_id
 from agent.wire.catalog_documents import Document, Review, Reviewer, Unsigned
+from agent.wire.limits import REVIEWS_MAX
 from agent.wire.messagepack_codec import pack
 
-REVIEWS_MAX = 5000
-"""Digests of one key: four a working day for five years. They stay in the catalog, which one key must not fill."""
 _MEND = "an admin can let this key review code: atoll reviewer add NAME PUBLIC"
 
 
@@ -87,6 +86,23 @@ class ReviewKeys:
                 found.pop(author, None)
         return found
 
+    def owners(self) -> dict[bytes, str]:
+        """As ``counting``, with the removed keys of which some signatures were kept."""
+        kept = {bytes.fromhex(one.name): one.owner for one in self.reviewers if one.kept}
+        return kept | self.counting()
+
+    def signatures(self, reviews: Iterable[Review]) -> dict[Digest, list[Review]]:
+        """The reviews that approve and count, by code."""
+        found: dict[Digest, list[Review]] = {}
+        counting, counts = self.counting(), dict[bytes, bool]()
+        kept = {(one.key, code) for one in self.reviewers for code in one.kept}
+        for one in reviews:
+            if one.key not in counts:
+                counts[one.key] = id_of(one.key) in counting
+            if one.is_approved and (counts[one.key] or (one.key, one.code) in kept):
+                found.setdefault(one.code, []).append(one)
+        return found
+
     def require_known(self, author: bytes) -> None:
         """Raise ``Refused`` unless the key may sign reviews, or once could."""
         is_admin = author in self.admins or author in self.removed_admins
@@ -117,15 +133,3 @@ class ReviewKeys:
                 f"this key has signed {REVIEWS_MAX:,} digests, which is the limit",
                 mend="use a new key",
             )
-
-
-def signatures(reviews: Iterable[Review], keys: Collection[bytes]) -> dict[Digest, list[Review]]:
-    """The reviews that approve, by code; ``keys``: the ids of those that count."""
-    found: dict[Digest, list[Review]] = {}
-    counts: dict[bytes, bool] = {}
-    for one in reviews:
-        if one.key not in counts:
-            counts[one.key] = id_of(one.key) in keys
-        if one.is_approved and counts[one.key]:
-            found.setdefault(one.code, []).append(one)
-    return found

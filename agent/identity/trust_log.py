@@ -230,6 +230,26 @@ class TrustLog:
             return admins
         return MappingProxyType({key: one for key, one in admins.items() if key not in removed})
 
+    def signers(self) -> Mapping[bytes, Ed25519PublicKey]:
+        """As ``admins``, with the root: it takes over the documents of a removed admin where no other admin's key is at hand."""
+        root = self._conclusion.state.root_key
+        return self.admins() if root is None else {**self.admins(), self._cluster: root}
+
+    def every_admin(self) -> Mapping[bytes, Ed25519PublicKey]:
+        """As ``admins``, with those who once were."""
+        return MappingProxyType(self._tree.every_admin)
+
+    def taken_over_admins(self) -> frozenset[bytes]:
+        """Ids of the removed admins whose documents were signed again."""
+        return self._tree.taken_over
+
+    def lapsed_revocations(self) -> list[RevokeSite]:
+        """Revocations that this site once took, and that are void because the removal of an admin did not know them."""
+        actions = (one.action for one in self._tree.void())
+        return [
+            one for one in actions if isinstance(one, RevokeSite) and one.site not in self.revoked()
+        ]
+
     def revoked(self) -> frozenset[bytes]:
         """Ids (SHA-256 of SPKI) of revoked sites and removed issuers."""
         return self._conclusion.revoked

@@ -15,7 +15,7 @@ from agent.foundation.errors import Malformed
 from agent.identity.certificates import is_signed_with, key_id
 from agent.wire.limits import TRUST_ENTRIES_MAX, TRUST_ENTRY_BYTES_MAX
 from agent.wire.membership_records import Counter, Der, Identifier, Name, Signature, Site
-from agent.wire.messagepack_codec import AtMost, Range, Tagged, pack, unpack
+from agent.wire.messagepack_codec import AtMost, Range, Tagged, omitted, pack, unpack
 
 _DOMAIN = b"atoll trust entry 1\0"
 """Starts with a byte that no packed document or record starts with, so a signature is valid for
@@ -67,6 +67,8 @@ class RemoveAdmin:
     """This admin (SHA-256 of its SPKI) may sign nothing more."""
 
     admin: Identifier
+    is_taken_over: bool = omitted(False)
+    """Its documents that are to stay were signed again, so sites drop the others without waiting for their next start."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,9 @@ everything here is computed from the set of entries and their ancestors (``trust
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
-from agent.identity.trust_log_entries import Action, MendFork, RemoveAdmin
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+
+from agent.identity.trust_log_entries import Action, AddAdmin, Genesis, MendFork, RemoveAdmin
 from agent.identity.trust_log_state import State
 
 
@@ -66,6 +68,10 @@ class Tree:
         self._void: set[bytes] = set()
         self._removals: dict[bytes, set[bytes]] = {}  # admin -> hashes on the paths to its removal
         self._shared: list[LogNode] | None = None
+        self.every_admin: dict[bytes, Ed25519PublicKey] = {}
+        """Public keys by id, of all who are or were admins on any branch."""
+        self.taken_over: frozenset[bytes] = frozenset()
+        """See ``RemoveAdmin.is_taken_over``."""
 
     def is_void(self, author: bytes, parent: LogNode | None) -> bool:
         """Whether a new entry by ``author`` after ``parent`` would be void."""
@@ -79,7 +85,11 @@ class Tree:
             self._void.add(node.digest)
         above = b"" if node.parent is None else node.parent.digest
         self._children.setdefault(above, []).append(node)
+        if isinstance(node.action, Genesis | AddAdmin):
+            self.every_admin.update(node.after.admins)
         if isinstance(node.action, RemoveAdmin):
+            if node.action.is_taken_over:
+                self.taken_over |= {node.action.admin}
             path = {one.digest for one in _path(node)}
             self._removals.setdefault(node.action.admin, set()).update(path)
             self._update_void()
@@ -96,6 +106,10 @@ class Tree:
     def valid(self) -> Iterator[LogNode]:
         """All entries that are not void."""
         return (node for node in self.nodes.values() if node.digest not in self._void)
+
+    def void(self) -> Iterator[LogNode]:
+        """All entries that are void."""
+        return (self.nodes[digest] for digest in sorted(self._void))
 
     def to_share(self) -> list[LogNode]:
         """The entries that other sites need for the same conclusion, in an order in which to append them."""

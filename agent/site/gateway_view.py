@@ -65,8 +65,13 @@ def revoked_sites(site: Site) -> tuple[SiteId, ...]:
 
 
 def policies(site: Site) -> tuple[Policy, ...]:
-    """The active policies."""
-    return tuple(one for one in site.catalog.of_kind(Policy) if one.is_active)
+    """The active policies; one does not lapse because its author has gone."""
+    # An older version may be valid too, and the gateway keeps one policy of each name.
+    orphaned = (
+        replace(one, name=f"{one.name[:57]}.orphan")
+        for _, one in site.removed_keys.orphans.of_kind(Policy)
+    )
+    return tuple(one for one in (*site.catalog.of_kind(Policy), *orphaned) if one.is_active)
 
 
 def _rounded_rtt_ms(rtt_ms: float) -> float:

@@ -7,6 +7,7 @@ takes the next.
 
 from collections import deque
 from collections.abc import Sequence
+from dataclasses import replace
 from random import Random
 from typing import assert_never, cast
 
@@ -27,7 +28,6 @@ from agent.foundation.state_machine_interface import Woke
 from agent.hardware.load_shedding import TRAINING
 from agent.identity.certificates import BACKDATE, Identity
 from agent.identity.known_identities import KnownIdentities
-from agent.identity.reviews import signatures
 from agent.identity.trust_log import TrustLog
 from agent.membership import events as swim_events
 from agent.membership.member_addresses import addresses_of, is_hidden
@@ -187,6 +187,7 @@ class Site:
         )  # fmt: skip
         self.swim, self.discovery = members.swim, members.discovery
         self.state_sync, self.duplicates = members.state_sync, members.duplicates
+        self.removed_keys = self.state_sync.removed_keys
         self.reachability, self.inbound = members.reachability, members.inbound
         self.planner, self.gossip_paths = members.planner, members.gossip_paths
         self.held: set[Digest] = set(stored.blobs)
@@ -392,6 +393,7 @@ class Site:
         return min(
             self._members.wake_at(), self.site_models.wake_at(), self.site_jobs.wake_at(),
             self.site_blobs.wake_at(), self.blob_retention.wake_at(), self.upgrade.wake_at(),
+            self.removed_keys.due_at,
         )  # fmt: skip
 
     @property
@@ -443,6 +445,8 @@ class Site:
 
     def _woke(self, now: float) -> None:
         self._members.woke(now)
+        if now >= self.removed_keys.due_at:
+            self._expel_orphans(now)
         self._outbox += self.site_models.advance(now)
         self.site_blobs.woke(now)
         self.blob_retention.woke(now)
@@ -502,11 +506,10 @@ class Site:
                 for one in () if is_hidden(record) and record.homes else addresses_of(record):
                     where = Endpoint(one.host, one.port, record.endpoint.data_port)
                     self.discovery.learn(where, "book", record.site, now)
-        documents = self.state_sync.restore(stored.documents)
+        self.state_sync.restore(stored.documents)
         self._count_reviews()  # before jobs and models ask; it is no news
-        for _, body in documents:
-            if isinstance(body, Job):
-                self.site_jobs.open(body, now)
+        for body in self.catalog.of_kind(Job):
+            self.site_jobs.open(body, now)
         self.catalog_changed(now)
         self.upgrade.allow(self.settings.only_upgrade, now)
         self._outbox = [e for e in self._outbox if not isinstance(e, Persist) or _is_unsaved(e)]
@@ -593,12 +596,15 @@ class Site:
         self._outbox += effects
         if any(isinstance(body, Review | Reviewer) for _, body in changed):
             self._reviews_changed(now)
+        if any(isinstance(body, Submitter) for _, body in changed):
+            self.removed_keys.keys_changed(now)
         for document, body in changed:
             age_s = self.wall_s(now) - document.stamp.wall_ms / 1000
             self._body_changed(body, now, is_new=age_s < min(NEW_JOB_S, now - self._began_at))
         if changed:
             self._announce_digest(now)
             if has_more:
+                self.removed_keys.more_follows(now)
                 self.site_blobs.schedule_update(now)
             else:
                 self._members.step(swim_events.CatalogGrew(tuple(one for one, _ in changed)), now)
@@ -635,8 +641,24 @@ class Site:
     def catalog_changed(self, now: float) -> None:
         """See ``MembersHost``."""
         self._announce_digest(now)
+        self.removed_keys.keys_changed(now)
         self._reviews_changed(now)  # an admin may be gone
         self.site_blobs.update_models(now)
+
+    def _expel_orphans(self, now: float) -> None:
+        """End what a removed key has signed and nobody has taken over."""
+        expelled = self.removed_keys.expel()
+        self._outbox.append(SettingsArrived())
+        if not expelled:
+            return
+        text = f"{len(expelled)} documents of a removed key were not taken over; see atoll doctor"
+        self._outbox += [Noted(text, is_warning=True), GatewayChanged()]
+        for body in expelled:
+            # Only paused, because an admin may still take it over.
+            if isinstance(body, Job) and not body.is_cancelled:
+                self._job_effects(self.site_jobs.pause(replace(body, is_paused=True), now), now)
+        self.upgrade.schedule_check(now)
+        self.catalog_changed(now)
 
     def _announce_digest(self, now: float) -> None:
         digest = digest8(self.catalog, self.trust)
@@ -720,7 +742,7 @@ class Site:
         self._outbox.append(Resolved(event.token, ("",)))
 
     def _count_reviews(self) -> list[Digest]:
-        signed = signatures(self.catalog.of_kind(Review), self.state_sync.review_keys().counting())
+        signed = self.state_sync.review_keys().signatures(self.catalog.of_kind(Review))
         return self.code_permission.count_reviews(
             signed, self.settings.reviewers, self.settings.reviews_needed
         )

@@ -23,6 +23,7 @@ from agent.wire.limits import (
     MODEL_FILES_MAX,
     OLDER_DOCUMENT_BYTES_MAX,
     OLDER_SITES_MAX,
+    REVIEWS_MAX,
     SETTINGS_CHARS_MAX,
     UPSTREAM_CHARS_MAX,
 )
@@ -471,7 +472,9 @@ class Reviewer:
     owner: Name
     """For display; each site has its own name for the key."""
     is_active: bool = True
-    """False: its reviews count nowhere."""
+    """False: its reviews count nowhere, except those of ``kept``."""
+    kept: Annotated[tuple[BlobDigest, ...], AtMost(REVIEWS_MAX)] = omitted(())
+    """The code whose reviews still count after the key's removal. Older sites count none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -644,7 +647,7 @@ class Document:
 
     stamp: Stamp
     author: Identifier
-    """SHA-256 of the public key (SPKI) of an admin, a ``Submitter`` or a ``Reviewer``."""
+    """SHA-256 of the public key (SPKI) of an admin, the root, a ``Submitter`` or a ``Reviewer``."""
     body: Annotated[bytes, AtMost(DOCUMENT_BYTES_MAX)]
     """``BODIES.pack(...)``."""
     signature: Annotated[bytes, Length(64)] = field(default=b"")

@@ -67,6 +67,9 @@ DOCUMENTS_MAX = 100_000
 """Also counts jobs and withdrawn documents, which the catalog deletes after a while
 (``catalog/document_lifetime.py``). Ten jobs a day are 3,650 a year."""
 
+REVIEWS_MAX = 5000
+"""Digests of one key: four a working day for five years. They stay in the catalog, which one key must not fill."""
+
 DOCUMENTS_PER_REQUEST_MAX = 64
 """Documents that an admin can submit together; checking them takes 10 ms."""
 

@@ -5,6 +5,7 @@ import argparse
 from agent import __version__
 from agent.cli.shared.config_lookup import admin_client, config_path, own_config
 from agent.cli.shared.output import clean, print_json, utc
+from agent.cli.shared.removal_warnings import warn_of_site
 from agent.cli.shared.unexpected_errors import explained
 
 
@@ -80,7 +81,9 @@ def _set_draining(args: argparse.Namespace, *, draining: bool) -> int:
 
 def leave(args: argparse.Namespace) -> int:
     """Say goodbye and stop; `atoll run` brings the site back under the same identity."""
-    admin_client(args).post("/1/leave")
+    client = admin_client(args)
+    warn_of_site(args, client, "this site")
+    client.post("/1/leave")
     if not args.json:
         print("left: the other sites were told, and the agent is stopping")
     return 0

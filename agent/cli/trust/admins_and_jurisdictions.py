@@ -4,22 +4,27 @@ An admin's private key is made where it is used and stays there; what travels is
 """
 
 import argparse
+from collections.abc import Sequence
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
+from agent.catalog.orphans import is_withdrawn
+from agent.cli.shared.catalog_document_submission import unpack_body
+from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
-from agent.cli.shared.output import print_json
+from agent.cli.shared.output import abridged, print_json
+from agent.cli.shared.removal_warnings import NAMES_SHOWN_MAX, warn_first
 from agent.cli.trust.log_changes import print_result, submit_or_write
-from agent.cli.trust.log_files import VerifiedTrustLog, load_log, open_root
+from agent.cli.trust.log_files import VerifiedTrustLog, from_agent, load_log, open_root
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall
-from agent.foundation.errors import NotFound, UsageError
+from agent.foundation.errors import UsageError
 from agent.identity.certificates import key_id
+from agent.identity.document_signing import labels_of
 from agent.identity.jurisdiction_parsing import check_labels
 from agent.identity.trust_log_entries import (
     Action,
     AddAdmin,
-    RemoveAdmin,
     SetGroup,
     SetJurisdictions,
 )
@@ -66,27 +71,6 @@ def add(args: argparse.Namespace) -> int:
     return _change(args, action, text, {"admin": who.hex()})
 
 
-def remove(args: argparse.Namespace) -> int:
-    """Let an admin's key sign nothing more."""
-    known = load_log(args, admin_client(args))
-    found = [key for key in sorted(known.log.admins()) if key.hex().startswith(args.admin)]
-    if not found:
-        raise NotFound(f"there is no admin {args.admin}", mend="`atoll trust` lists them")
-    if len(found) > 1:
-        which = ", ".join(key.hex()[:16] for key in found)
-        raise UsageError(
-            f"{args.admin} matches several admins: {which}", mend="give more of the id"
-        )
-    if len(known.log.admins()) == 1 and not args.yes:
-        raise UsageError(
-            "it is the last admin: nobody could publish models, submit jobs or revoke sites",
-            mend="add another first (atoll admin key, atoll admin add), or repeat it with --yes",
-        )
-    who = found[0].hex()
-    text = f"admin {who[:8]} may no longer sign"
-    return _change(args, RemoveAdmin(found[0]), text, {"admin": who})
-
-
 def set_jurisdictions(args: argparse.Namespace) -> int:
     """Replace the vocabulary of jurisdictions."""
     chosen: tuple[str, ...] = args.labels
@@ -110,9 +94,28 @@ def set_group(args: argparse.Namespace) -> int:
     check_labels(members)
     if name in members:
         raise UsageError(f"{name} cannot be a member of itself")
+    client = admin_client(args)
+    if args.log is None:
+        warn_first(args, _losing_members(client, name, members))
     is_gone = "removed; labels that name it allow nothing"
     text = f"group {name}: {', '.join(members) or is_gone}"
     return _change(args, SetGroup(name, members), text, {"group": name, "members": list(members)})
+
+
+def _losing_members(client: AdminClient, group: str, members: Sequence[str]) -> list[str]:
+    """A warning if the group loses members while documents name it."""
+    present = (one.members for one in from_agent(client).log.groups if one.name == group)
+    if not (lost := sorted(set(next(present, ())) - set(members))):
+        return []
+    rows = client.get("/1/documents")["documents"]
+    bodies = ((row, unpack_body(row["body"])) for row in rows)
+    users = [
+        f"{row['kind']} {row['name']}"
+        for row, body in bodies
+        if group in labels_of(body) and not is_withdrawn(body)
+    ]
+    text = f"{group} loses {', '.join(lost)}, and is named by {abridged(users, NAMES_SHOWN_MAX)}"
+    return [text] if users else []
 
 
 def _change(args: argparse.Namespace, action: Action, text: str, fields: dict[str, object]) -> int:

@@ -12,13 +12,13 @@ from agent.cli.shared.catalog_document_submission import load_signer
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import abridged, clean, print_json
+from agent.cli.shared.removal_warnings import NAMES_SHOWN_MAX, warn_first, warn_of_site
 from agent.cli.trust.log_files import (
     VerifiedTrustLog,
     from_agent,
     from_file,
     load_log,
     open_root,
-    read_entries,
     submit,
     write_entries,
     write_log,
@@ -27,13 +27,14 @@ from agent.drivers.system.clock import wall
 from agent.foundation.errors import Busy, NotFound, Refused, UsageError
 from agent.foundation.ids import SiteId, short
 from agent.identity.issuer_certification import IssuerRequest, certify_request
-from agent.identity.trust_log_entries import RemoveIssuer
+from agent.identity.reviews import id_of
+from agent.identity.trust_log_entries import AddAdmin, AddIssuer, RemoveIssuer, read_entry
 from agent.identity.trust_log_signing import sign_entry, sign_mend, sign_revocation
+from agent.identity.trust_log_tree import Branch, Fork
 from agent.wire.messagepack_codec import unpack
 
 TRIES_MAX = 3
 """Somebody else may change the log between reading and writing."""
-NAMES_SHOWN_MAX = 20
 Sign = Callable[[VerifiedTrustLog], bytes]
 """Signs the entry that follows the log as it is now."""
 
@@ -52,11 +53,12 @@ def revoke(args: argparse.Namespace) -> int:
         raise UsageError(
             f"{who} is this site itself", mend="add --yes to shut it out of the cluster"
         )
+    dependents = warn_of_site(args, client, who, site.hex())
 
     def sign(now_known: VerifiedTrustLog) -> bytes:
         return sign_revocation(now_known.log, site, args.reason, signer, wall(), name)
 
-    known = _append(client, known, sign)
+    known = append_entry(client, known, sign)
     kept = [row for row in known.issuers if row["site"] == site.hex()]
     text = f"{who} is revoked: refused here now, and by every other site as soon as it hears of it"
     if kept:
@@ -64,9 +66,8 @@ def revoke(args: argparse.Namespace) -> int:
             f"\nIt keeps issuer key {kept[0]['id'][:8]}, which still admits and renews others:\n"
             f"  atoll issuer remove {kept[0]['id'][:16]} --root-key FILE"
         )
-    return print_result(
-        args, known, text, {"site": site.hex(), "name": name, "is_issuer": bool(kept)}
-    )
+    fields = {"site": site.hex(), "name": name, "is_issuer": bool(kept), "dependents": dependents}
+    return print_result(args, known, text, fields)
 
 
 def add_issuer(args: argparse.Namespace) -> int:
@@ -89,12 +90,12 @@ def add_issuer(args: argparse.Namespace) -> int:
     who = f"{clean(identity.claims.name)} ({short(identity.site)})"
     fields = {"site": identity.site.hex(), "name": identity.claims.name}
     if args.out is not None or args.request is not None:
-        return _write_entry(args, entry, f"{who} becomes an issuer when this is imported", fields)
+        return write_entry(args, entry, f"{who} becomes an issuer when this is imported", fields)
 
     def sign(now_known: VerifiedTrustLog) -> bytes:
         return certify_request(request, now_known.log, root, wall())[1]
 
-    known = _append(client, known, sign)
+    known = append_entry(client, known, sign)
     text = (
         f"{who} is an issuer: it admits and renews as soon as the log has reached it\n"
         "next       atoll token create there"
@@ -152,6 +153,7 @@ def mend(args: argparse.Namespace) -> int:
     if not 1 <= args.keep <= len(fork.branches):
         raise UsageError(f"there is no branch {args.keep}", mend="see atoll trust")
     branch = fork.branches[args.keep - 1]
+    warn_first(args, _lost_with_branches(fork, branch))
     root = open_root(args)
 
     def sign(now_known: VerifiedTrustLog) -> bytes:
@@ -174,19 +176,24 @@ def export(args: argparse.Namespace) -> int:
     return 0
 
 
-def import_entries(args: argparse.Namespace) -> int:
-    """Give signed entries from a file to the cluster."""
-    client = admin_client(args)
-    if why := submit(client, read_entries(args.file)):
-        raise Refused(
-            "the entry was not accepted",
-            why=why,
-            mend="if the log has changed since it was exported: export, sign and import again",
-        )
-    return print_result(args, from_agent(client), "accepted: every site will have it soon", {})
-
-
 # --- parts ---------------------------------------------------------------------------------------
+def _lost_with_branches(fork: Fork, kept: Branch) -> list[str]:
+    """A warning for each admin and issuer that only a dropped branch has added."""
+    staying = {read_entry(data)[1] for data in kept.entries}
+    dropped = {read_entry(data)[1] for one in fork.branches for data in one.entries} - staying
+    found = [
+        f"admin {short(id_of(one.key))} was added on another branch; to keep its documents, add it again: atoll admin add {one.key.hex()}"
+        for one in dropped
+        if isinstance(one, AddAdmin)
+    ]
+    found += [
+        f"the issuer at site {short(one.site)} was added on another branch, and admits and renews no more; add it again: atoll issuer add"
+        for one in dropped
+        if isinstance(one, AddIssuer)
+    ]
+    return sorted(found)
+
+
 def _request_of(client: AdminClient, site: SiteId | None) -> bytes:
     body = {"site": "" if site is None else site.hex()}
     return base64.b64decode(client.post("/1/trust/issuer-request", body)["request"])
@@ -204,11 +211,11 @@ def submit_or_write(
 ) -> int:
     """Submit the entry and print ``done``; with ``--out`` or ``--log``, write it out and print ``pending``."""
     if args.out is not None or args.log is not None:
-        return _write_entry(args, sign(known), pending, fields)
-    return print_result(args, _append(client, known, sign), done, fields)
+        return write_entry(args, sign(known), pending, fields)
+    return print_result(args, append_entry(client, known, sign), done, fields)
 
 
-def _append(client: AdminClient, known: VerifiedTrustLog, sign: Sign) -> VerifiedTrustLog:
+def append_entry(client: AdminClient, known: VerifiedTrustLog, sign: Sign) -> VerifiedTrustLog:
     """Sign and submit the next entry, again if somebody else was quicker; the log afterwards."""
     for _ in range(TRIES_MAX):
         head = known.log.head
@@ -243,6 +250,10 @@ def _require_consent(
         troubles.append(
             f"{name} signed the certificates of these sites, so they are locked out: {names}"
         )
+    if away := [str(one["name"]) for one in locked if one.get("is_away")]:
+        troubles.append(
+            f"{abridged(away, NAMES_SHOWN_MAX)} cannot be reached, and cannot renew elsewhere before coming back"
+        )
     if len(known.issuers) == 1:
         troubles.append("it is the last issuer: nobody can join or renew afterwards")
     if troubles:
@@ -263,7 +274,7 @@ def _readmission(locked: Sequence[Mapping[str, object]]) -> str:
     )
 
 
-def _write_entry(
+def write_entry(
     args: argparse.Namespace, entry: bytes, text: str, fields: Mapping[str, object]
 ) -> int:
     """Write the signed entry where ``--out`` says, for ``atoll trust import``."""

@@ -1,16 +1,18 @@
 """``atoll reviewer``: whose key may sign the digests of code, and nothing else."""
 
 import argparse
+from collections.abc import Collection
 from dataclasses import replace
 
 from agent.cli.shared.catalog_document_submission import find_bodies, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
-from agent.cli.shared.output import print_json, print_table
+from agent.cli.shared.output import abridged, print_json, print_table
+from agent.cli.shared.removal_warnings import NAMES_SHOWN_MAX, warn_first
 from agent.cli.trust.admins_and_jurisdictions import public_key
 from agent.foundation.errors import NotFound, UsageError
 from agent.identity.reviews import reviewer
-from agent.wire.catalog_documents import Reviewer
+from agent.wire.catalog_documents import Review, Reviewer
 
 
 def add(args: argparse.Namespace) -> int:
@@ -40,18 +42,45 @@ def add(args: argparse.Namespace) -> int:
 
 
 def remove(args: argparse.Namespace) -> int:
-    """Let the signatures of a key count nowhere."""
+    """Let a key sign no more; its signatures count nowhere, unless they are kept."""
     signer, client = load_signer(args), admin_client(args)
     found = [one for one in _known(client) if one.owner == args.name]
     if not found:
         raise NotFound(f"nobody called {args.name} reviews code", mend="see atoll reviewer list")
-    if active := [replace(one, is_active=False) for one in found if one.is_active]:
-        submit_bodies(client, signer, active)
+    reviews = [one for one in find_bodies(client, Review, "review") if one.is_approved]
+    counting = {
+        one: tuple(r.code for r in reviews if r.key == one.key) if one.is_active else one.kept
+        for one in found
+    }
+    digests = sorted({code.hex() for codes in counting.values() for code in codes})
+    if digests and not args.keep_signatures:
+        warn_first(args, _users(client, args.name, digests))
+    wanted = (
+        replace(one, is_active=False, kept=codes if args.keep_signatures else ())
+        for one, codes in counting.items()
+    )
+    submit_bodies(client, signer, [one for one in wanted if one not in found])
     if args.json:
-        print_json({"name": args.name})
+        print_json({"name": args.name, "code": digests, "is_kept": args.keep_signatures})
+    elif args.keep_signatures:
+        print(f"{args.name} may sign no more code; signatures that still count: {len(digests)}")
     else:
         print(f"the signatures of {args.name} count no more; code that needed them stops")
     return 0
+
+
+def _users(client: AdminClient, name: str, digests: Collection[str]) -> list[str]:
+    """A warning that names the models and jobs with this code; none if there are none."""
+    users = []
+    for row in client.get("/1/code")["code"]:
+        if row["digest"] in digests:
+            users += [f"model {one['name']}:{one['version']}" for one in row["models"]]
+            users += [f"job {one['id']}" for one in row["jobs"]]
+    text = (
+        f"{name} has signed the code of {abridged(users, NAMES_SHOWN_MAX)}, which stops where it needs that signature."
+        " Unless the key was stolen, use --keep-signatures"
+    )
+    return [text] if users else []
 
 
 def list_all(args: argparse.Namespace) -> int:

@@ -1,27 +1,23 @@
 """``atoll submitter``: whose key may submit training jobs, and sign nothing else."""
 
 import argparse
-import base64
 from dataclasses import replace
-
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.cli.shared.catalog_document_submission import (
     find_bodies,
     load_signer,
     submit_bodies,
-    submit_signed,
 )
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json, print_table
 from agent.cli.trust.admins_and_jurisdictions import public_key
+from agent.cli.trust.log_files import from_agent
+from agent.cli.trust.takeover import Takeover, print_steps, rows_of
 from agent.foundation.errors import NotFound, RemoteFault, UsageError
 from agent.identity.certificates import key_id
-from agent.identity.document_signing import sign_packed
 from agent.identity.submitters import author_of
-from agent.wire.catalog_documents import Stamp, Submitter
-from agent.wire.limits import DOCUMENTS_PER_REQUEST_MAX
+from agent.wire.catalog_documents import Submitter
 
 
 def add(args: argparse.Namespace) -> int:
@@ -52,30 +48,23 @@ def remove(args: argparse.Namespace) -> int:
     known = {one.name: one for one in _known(client)}.get(args.name)
     if known is None:
         raise NotFound(f"nobody called {args.name} submits jobs", mend="see atoll submitter list")
-    taken_over = 0
+    takeover = Takeover(
+        client, from_agent(client).log.signers() if args.review else {}, [author_of(known)]
+    )
+    versions = takeover.signed("job") if known.is_active else []
+    takeover.review(args, versions)
+    steps = takeover.plan(versions)
+    print_steps(args, steps)
+    takeover.carry_out(signer, steps)
     if known.is_active:
-        taken_over = _take_over(client, signer, author_of(known))
         submit_bodies(client, signer, [replace(known, is_active=False)])
+        steps += takeover.finish(args, signer, steps)
+    kept = sum(step.kept is not None for step in steps)
     if args.json:
-        print_json({"name": args.name, "jobs": taken_over})
+        print_json({"name": args.name, "jobs": kept, "documents": rows_of(steps)})
     else:
-        print(f"{args.name} may no longer submit jobs; jobs that are kept: {taken_over}")
+        print(f"{args.name} may no longer submit jobs; jobs that are kept: {kept}")
     return 0
-
-
-def _take_over(client: AdminClient, signer: Ed25519PrivateKey, author: bytes) -> int:
-    """Sign the jobs of ``author`` again: sites refuse them once its key is removed.
-
-    Each keeps its time, which decides which of several models with one name is the newest.
-    """
-    documents = []
-    for row in client.get("/1/documents", kind="job")["documents"]:
-        if row["author"] == author.hex():
-            just_after = Stamp(row["wall_ms"], row["count"] + 1)
-            documents.append(sign_packed(signer, just_after, base64.b64decode(row["body"])))
-    for first in range(0, len(documents), DOCUMENTS_PER_REQUEST_MAX):
-        submit_signed(client, documents[first : first + DOCUMENTS_PER_REQUEST_MAX])
-    return len(documents)
 
 
 def list_all(args: argparse.Namespace) -> int:

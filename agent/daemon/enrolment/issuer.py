@@ -84,9 +84,9 @@ class EnrolmentIssuer:
         return keys_in_force(self._site.catalog.of_kind(EnrolmentKey))
 
     def has_admin(self, key: EnrolmentKey) -> bool:
-        """Whether the admin who has signed the key's terms still is one; a removed one may have kept its secret."""
+        """Whether the key's terms are signed by somebody who may still sign, or are being taken over."""
         entry = self._site.catalog.get(key_of(key))
-        return entry is not None and entry.document.author in self._site.trust.admins()
+        return entry is not None and entry.document.author in self._site.removed_keys.counting()
 
     def addresses(self) -> tuple[tuple[str, int], ...]:
         """Where issuers can be called; every issuer's best address comes before the second best of any."""

@@ -102,7 +102,7 @@ class SettingsTrials:
         ]
         is_applied = self._is_applied(self.machine.state) and not self._needs_restart
         return SiteView(
-            site.identity.claims, self._file().settings.fleet.labels, documents, site.trust.admins(),
+            site.identity.claims, self._file().settings.fleet.labels, documents, site.removed_keys.counting(),
             site.identities.groups, site.swim.members(), site.identities.get, site.swim.is_isolated,
             self._health.now(is_applied=is_applied), self._why_no_restart,
         )  # fmt: skip

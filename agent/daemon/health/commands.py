@@ -5,6 +5,7 @@ from collections.abc import Sequence
 
 from aiohttp import web
 
+from agent.catalog.orphans import is_withdrawn
 from agent.catalog.settings_documents import values_of
 from agent.config.layers import problems_of_document
 from agent.daemon.admin_context import AdminContext
@@ -66,13 +67,23 @@ class AdminCommands:
         bodies = [self._parts.site.state_sync.check(document) for document in decoded]
         trust = self._parts.trust
         zones = {*zones_of(trust.jurisdictions, trust.groups), *self._places()}
-        for body in bodies:
-            check_labels(labels_of(body), zones)
+        site = self._parts.site
+        # What is only signed again, or withdrawn, must not fail because the cluster has changed since.
+        orphans = {one.body for one, _ in site.removed_keys.orphans}
+        new = [
+            (document, body)
+            for document, body in zip(decoded, bodies, strict=True)
+            if document.body not in orphans
+            and not (
+                (known := site.catalog.get(key_of(body))) and known.document.body == document.body
+            )
+        ]
+        for _, body in new:
+            check_labels(() if is_withdrawn(body) else labels_of(body), zones)
             if isinstance(body, FleetSettings):  # a secret could never be removed from the catalog
                 for problem in problems_of_document(values_of(body)):
                     raise UsageError(f"settings.{body.name} cannot be published", why=problem.told)
-        site = self._parts.site
-        require_readable(zip(decoded, bodies, strict=True), site.swim, site.identities)
+        require_readable(new, site.swim, site.identities)
         token, future = self._parts.effect_runner.expect()
         self._parts.driver.feed(Submitted(token, tuple(decoded)))
         errors = await future

@@ -9,7 +9,7 @@ from agent.daemon.admin_context import AdminContext
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.core.reachability import NAMED_MAX, Check, outbound_check
 from agent.daemon.core.site_names import name_of
-from agent.daemon.health import limit_usage
+from agent.daemon.health import limit_usage, removed_key_checks
 from agent.daemon.health.reload_and_restart import waiting_for_restart
 from agent.drivers.system.clock import monotonic_s
 
@@ -50,6 +50,7 @@ class AdminDoctor:
         checks.append(self._blobs_check())
         checks += [parts.site.duplicates.check(monotonic_s()), *parts.renewing.checks()]
         checks += [*parts.admin_trust.checks(), *parts.applications.checks()]
+        checks += removed_key_checks.checks(parts.site)
         checks += [
             ("code of models", False, text, "its log says why: atoll model logs")
             for text in workers.crash_loops(now)
@@ -129,6 +130,7 @@ class AdminDoctor:
         ]
         mend = "an admin changes the document, or the operator here [fleet]: atoll settings status"
         found += [("fleet settings", text, mend) for text in self._parts.settings_reasons()]
+        found += removed_key_checks.advice(site)
         if waiting := waiting_for_restart(self._parts.needs_restart()):
             found.append(("restart", waiting, f"atoll restart {site.identity.claims.name}"))
         return found + [

@@ -19,7 +19,7 @@ from agent.drivers.mesh.client import MeshClient, RemoteBlobs
 from agent.federation.job_state_machine import JobMachine
 from agent.foundation.errors import Busy, NotFound, Refused, Unreachable, UsageError
 from agent.foundation.ids import ID_BYTES, Digest
-from agent.identity.reviews import id_of, signatures
+from agent.identity.reviews import id_of
 from agent.identity.submitters import author_of
 from agent.site.code_permission import SHOWN_CHARS
 from agent.site.jobs import JOBS_MAX
@@ -67,8 +67,8 @@ class AdminCode:
     def _rows(self, known: dict[Digest, _Users]) -> list[Json]:
         site = self.driver.site
         permission, named = site.code_permission, site.settings.reviewers
-        owners = site.state_sync.review_keys().counting()
-        signed = signatures(site.catalog.of_kind(Review), owners)
+        keys = site.state_sync.review_keys()
+        owners, signed = keys.owners(), keys.signatures(site.catalog.of_kind(Review))
         return [
             {
                 "digest": digest.hex(),

@@ -27,7 +27,7 @@ from agent.daemon.jobs.code_approval import AdminCode, checked_digest
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.foundation.ids import ID_BYTES, Digest
-from agent.identity.reviews import id_of, review, signatures
+from agent.identity.reviews import id_of, review
 from agent.site.code_permission import SHOWN_CHARS
 from agent.site.site import Site
 from agent.wire.catalog_documents import BODIES, Job, Key, ModelVersion, Review, Reviewer
@@ -180,7 +180,7 @@ class AdminReviews:
             if one.family in families and one.code != digest and one.code not in permission.refused
             and (one.at_ms < first_ms or one.is_signed_again)
         ]  # fmt: skip
-        signed, owners = self._signatures(), site.state_sync.review_keys().counting()
+        signed, owners = self._signatures(), site.state_sync.review_keys().owners()
         for one in earlier:
             by = [*permission.reviewed.get(one.code, {}).values()]
             if not site.settings.reviewers:
@@ -209,8 +209,7 @@ class AdminReviews:
                 )  # fmt: skip
 
     def _signatures(self) -> dict[Digest, list[Review]]:
-        keys = self._site.state_sync.review_keys().counting()
-        return signatures(self._site.catalog.of_kind(Review), keys)
+        return self._site.state_sync.review_keys().signatures(self._site.catalog.of_kind(Review))
 
     def draft(self, digest: Digest, author: bytes, *, is_approved: bool) -> Json:
         """The review for the key with the id ``author`` to sign. Keys: bodies [base64].

@@ -10,6 +10,7 @@ from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.core.store_queries import read_rows
 from agent.drivers.database.store import Store
 from agent.foundation.errors import NotFound, UsageError
+from agent.site.mesh.removed_keys import RemovedKeys
 from agent.wire.catalog_documents import (
     ENROLMENT,
     KINDS,
@@ -62,10 +63,20 @@ class AdminCatalog:
 
         async def history(request: web.Request) -> web.Response:
             kind, name = request.query.get("kind", ""), request.query.get("name", "")
-            _check_kind(kind, *KINDS)
+            _check_kind(kind, *KINDS, RELEASE, ENROLMENT, *REVIEW_KINDS)
             return answer({"history": await self.history(Key(kind, name))})
 
         return [web.get("/1/documents", show), web.get("/1/documents/history", history)]
+
+
+def orphan_routes(removed: RemovedKeys) -> list[web.RouteDef]:
+    """The route that lists the documents of removed keys, in the catalog or not."""
+
+    async def show(_: web.Request) -> web.Response:
+        found = (*removed.orphans, *((one.document, one.body) for one in removed.without_signer()))
+        return answer({"documents": [_row(key_of(body), document) for document, body in found]})
+
+    return [web.get("/1/documents/orphans", show)]
 
 
 def _row(key: Key, document: Document) -> Json:

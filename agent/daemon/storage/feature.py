@@ -6,7 +6,7 @@ from agent.config.settings import SiteSettings
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.storage.blob_maintenance import AdminBlobs
 from agent.daemon.storage.blob_scrubbing import BlobScrubbing
-from agent.daemon.storage.catalog_listing import AdminCatalog
+from agent.daemon.storage.catalog_listing import AdminCatalog, orphan_routes
 from agent.daemon.storage.database_copy import AdminDatabase
 from agent.drivers.database.audit_log import AuditLog
 
@@ -25,6 +25,7 @@ def wire_storage(core: Core, audit: AuditLog) -> Feature:
     return Feature(
         routes=[
             *AdminCatalog(site.catalog, core.store).routes(),
+            *orphan_routes(site.removed_keys),
             *AdminBlobs(core.driver, core.effect_runner, blobs).routes(),
             *AdminDatabase(core.store, audit, core.settings.store_path).routes(),
         ],

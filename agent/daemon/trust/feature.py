@@ -11,6 +11,7 @@ from agent.daemon.trust.certificate_renewal import CertificateRenewal, Certifica
 from agent.daemon.trust.issuer_promotion import IssuerSetup
 from agent.daemon.trust.join_server import JoinServer, living_records
 from agent.daemon.trust.log_commands import AdminTrust
+from agent.daemon.trust.site_dependents import SiteDependents
 from agent.drivers.mesh.server import MeshServer
 from agent.identity.expired_certificate_instructions import join_commands
 from agent.wire.mesh_calls import Introduction
@@ -42,7 +43,7 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
     )  # fmt: skip
     issuing = IssuerSetup(site.trust, renewing, joining)
     core.effect_runner.on_trust.append(lambda: driver.spawn(issuing.check_certified()))
-    admin = AdminTrust(site.trust, driver, core.effect_runner, core.mesh, issuing)
+    admin = AdminTrust(site.trust, driver, core.effect_runner, core.mesh, issuing, renewing.away)
 
     def start(server: MeshServer, tell_gateway: Callable[[], None]) -> None:
         driver.spawn(issuing.check_certified())
@@ -50,7 +51,7 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
         renewing.start(site, users)
 
     return TrustFeature(
-        routes=[*joining.routes(), *renewing.routes(), *admin.routes()],
+        routes=[*joining.routes(), *renewing.routes(), *admin.routes(), *SiteDependents(site, core.mesh).routes()],
         questions={"token": joining.token_for_admin},
         calls=[issuing.wrap],
         renewing=renewing, joining=joining, admin=admin, start=start,

@@ -1,7 +1,7 @@
 """Shows and changes the trust log, for the operator."""
 
 import base64
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from aiohttp import web
@@ -17,10 +17,12 @@ from agent.drivers.mesh.client import MeshClient
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, Refused, UsageError
 from agent.foundation.ids import ID_BYTES, SiteId, short
+from agent.identity.certificates import Identity
 from agent.identity.trust_log import TrustLog
 from agent.identity.trust_log_entries import read_entry
+from agent.site.gateway_view import policies
 from agent.site.site_events_and_effects import TrustSubmitted
-from agent.wire.catalog_documents import Policy
+from agent.wire.membership_records import Endpoint
 from agent.wire.mesh_calls import Declined, IssuerKeyOffer, IssuerKeyWanted
 
 ENTRIES_PER_REQUEST_MAX = 64
@@ -42,6 +44,8 @@ class AdminTrust:
     effect_runner: EffectRunner
     mesh: MeshClient
     issuing: IssuerSetup
+    expired: Callable[[], Sequence[tuple[Identity, Endpoint]]]
+    """Sites that are off and no members, because their certificates have expired; they can still renew."""
 
     def trust(self) -> Json:
         """``report`` of the log."""
@@ -49,18 +53,21 @@ class AdminTrust:
         names: dict[bytes, str] = {}
         certified: dict[bytes, list[str]] = {}
         sites: list[Json] = []
-        for identity in (site.identity, *map(site.identities.get, site.swim.members())):
+        members, expired = site.swim.members(), [one for one, _ in self.expired()]
+        here = {site.me, *(key for key, one in members.items() if one.state == "alive")}
+        for identity in (site.identity, *map(site.identities.get, members), *expired):
             if identity is not None:
                 name = names[identity.site] = identity.claims.name
                 certified.setdefault(identity.issuer, []).append(name)
                 row = {"id": identity.site.hex(), "name": name, "issuer": identity.issuer.hex()}
-                sites.append({**row, "self": identity.site == site.me})
+                sites.append(
+                    {**row, "self": identity.site == site.me, "is_away": identity.site not in here}
+                )
         for key in self.trust_log.revoked():
             if (gone := site.identities.known(SiteId(key))) is not None:
                 names[key] = gone.claims.name
-        policies = [one for one in site.catalog.of_kind(Policy) if one.is_active]
         named = {key: sorted(one) for key, one in certified.items()}
-        found = report(self.trust_log, names, named, policies)
+        found = report(self.trust_log, names, named, policies(site))
         mine = self.issuing.issuer
         own = "" if mine is None else mine.hex()
         return {

@@ -8,6 +8,7 @@ because they decide whose passports and documents are valid.
 """
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 
@@ -28,8 +29,19 @@ from agent.membership.events import CATALOG_DIFFERS, PERIODIC, VIEWS_DIFFER
 from agent.membership.swim import Swim
 from agent.site.long_site_lists import reads_long_lists
 from agent.site.mesh.member_sync import MemberSync
+from agent.site.mesh.removed_keys import RemovedKeys
 from agent.site.site_events_and_effects import Noted, Persist, SiteEffect
-from agent.wire.catalog_documents import BODIES, Body, Document, Review, Reviewer, Submitter, key_of
+from agent.wire.catalog_documents import (
+    BODIES,
+    Body,
+    Document,
+    Key,
+    ModelVersion,
+    Review,
+    Reviewer,
+    Submitter,
+    key_of,
+)
 from agent.wire.limits import HEADS_MAX
 from agent.wire.membership_records import Feature, Passport
 from agent.wire.mesh_calls import (
@@ -91,6 +103,7 @@ class StateSync:
         self._me, self._identities = me, identities
         self._swim, self._catalog, self._clock, self._trust = swim, catalog, clock, trust
         self.members = MemberSync(passport, identities, swim, trust)
+        self.removed_keys = RemovedKeys(catalog, trust)
         self._warned: set[str] = set()
         """Warnings of versions published twice; each sync would repeat them."""
         self._print_readers: set[SiteId] = set()
@@ -300,31 +313,32 @@ class StateSync:
             admitted.append(introduction)
         return admitted
 
-    def restore(self, documents: tuple[Document, ...]) -> list[tuple[Document, Body]]:
+    def restore(self, documents: tuple[Document, ...]) -> None:
         """Load the documents from the database.
 
         Their stamps were checked when they arrived. A clock that is behind now (a board without a
         battery, before time synchronisation) must not lose them.
         """
-        taken: list[tuple[Document, Body]] = []
+        orphans = self.removed_keys.orphans
         for _, document in self._admins_first(documents):
             try:
                 # A withdrawal must outlive its key's place in the catalog, which may come back.
                 body = _review_in(document) or self.check(document)
-                if self._catalog.merge(document, body):
-                    taken.append((document, body))
+                if self._catalog.merge(document, orphans.limited(document, body)):
+                    orphans.valid_arrived(document, body)
             except AtollError:
-                continue  # its author is no admin any more
-        if (latest := self._catalog.latest) is not None:
+                with suppress(AtollError):
+                    self.removed_keys.restore(document)
+        stamps = (self._catalog.latest, *(document.stamp for document, _ in orphans))
+        if (latest := max(filter(None, stamps), default=None)) is not None:
             self._clock.observe(latest, latest.wall_ms)
-        return taken
 
     def check(self, document: Document) -> Body:
         """The body of a document, if its author may sign it; errors as ``check_document``."""
         if (review := _review_in(document)) is not None:
             self.review_keys().require_known(document.author)
             return review
-        return check_document(document, self._trust.admins(), self._catalog.of_kind(Submitter))
+        return check_document(document, self._trust.signers(), self._catalog.of_kind(Submitter))
 
     def review_keys(self) -> ReviewKeys:
         """Who may review code."""
@@ -333,8 +347,21 @@ class StateSync:
 
     def _admins_first(self, documents: Sequence[Document]) -> list[tuple[int, Document]]:
         """Documents with their indices; admins' first, because they say who else may sign."""
-        admins = self._trust.admins()
-        return sorted(enumerate(documents), key=lambda one: one[1].author not in admins)
+        signers, former = self._trust.signers(), self._trust.every_admin()
+        return sorted(
+            enumerate(documents),
+            key=lambda one: (one[1].author not in signers, one[1].author not in former),
+        )
+
+    def come_back(self) -> list[Key]:
+        """Documents that were replaced here once, and came back when an earlier release dropped their successor."""
+        return [
+            one.head.key
+            for one in (self._catalog if self._trust.removed_admins() else ())
+            if (replaced := self._history.newest(one.head.key)) is not None
+            and replaced >= one.document.stamp
+            and not isinstance(one.body, ModelVersion)  # the one that was published first wins
+        ]
 
     def forget(self, wall_s: float) -> list[Write]:
         """Remove documents that expired long ago; returns the rows to change."""
@@ -374,6 +401,7 @@ class StateSync:
                     if isinstance(body, Review):
                         self.review_keys().require_allowed(body, self._catalog.of_kind(Review))
                 former = self._catalog.get(key_of(body))
+                body = self.removed_keys.orphans.limited(document, body)
                 is_new = self._catalog.merge(document, body)
             except AtollError as error:
                 errors[index] = str(error)
@@ -384,7 +412,7 @@ class StateSync:
                 assert entry is not None, "merged just now"
                 if former is not None:
                     writes.append(self._history.note(former))
-                writes.append(row_of(entry))
+                writes += [row_of(entry), *self.removed_keys.orphans.valid_arrived(document, body)]
             text = "" if former is None else displaced(former.body, body, is_new=is_new)
             if text and text not in self._warned and len(self._warned) < WARNED_MAX:
                 notes.append(Noted(text, is_warning=True))

@@ -28,7 +28,8 @@ def published(
     found: list[tuple[Job, ModelVersion]] = []
     for machine in machines:
         job, value = machine.job, machine.value
-        if value is not None and value.exported and job.publish and not job.is_cancelled:
+        is_wanted = job.publish and not job.is_cancelled and catalog.get(Key("job", job.id))
+        if value is not None and value.exported and is_wanted:
             found.append((job, _version(job, value.exported, value.exported_bytes, value.round)))
     for job in catalog.of_kind(Job):
         stone = tombstone(job.id) if job.publish and not job.is_cancelled else None

@@ -604,7 +604,7 @@ def trust_atoll(
 ) -> Iterator[Atoll]:  # fmt: skip
     """The command line, asking a site with this trust log; settings and keys are berlin's."""
     path = tmp_path / "fake_trust.sock"
-    routes = [*basic_routes(canned), *AdminTrust.routes(fake_trust)]
+    routes = [*basic_routes(canned), *AdminCatalog.routes(canned), *AdminTrust.routes(fake_trust)]
     server = loop_thread.run(AdminServer.start(path, routes))
     yield lambda *words: bare("--socket", path, "--config", founded, *words)
     loop_thread.run(server.close())

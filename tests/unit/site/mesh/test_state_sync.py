@@ -60,5 +60,6 @@ def test_documents_stamped_far_in_the_future_are_refused_from_others_and_kept_fr
     changed, effects, errors = one.site.state_sync.merge((ahead,), one.site.wall_s(world.now))
     assert (changed, effects) == ([], [])
     assert "in the future" in errors[0]
-    assert len(one.site.state_sync.restore((ahead,))) == 1
+    one.site.state_sync.restore((ahead,))
+    assert one.site.catalog.may_hold(ahead)
     assert one.site.next_stamp(0) > ahead.stamp, "a stamp made here is newer than all that is held"

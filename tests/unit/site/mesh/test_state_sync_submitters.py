@@ -5,6 +5,7 @@ from dataclasses import replace
 from agent.identity.certificates import key_id
 from agent.identity.document_signing import sign_document
 from agent.identity.submitters import own_job_id
+from agent.site.restored_state import StoredState
 from agent.wire.catalog_documents import Stamp, Submitter
 from tests.unit.site.sites_of_one_cluster import World, a_job
 
@@ -18,10 +19,11 @@ def test_a_job_counts_although_its_submitter_is_named_later_in_the_message() -> 
     named = world.keys.document(anna)
     signed = sign_document(key, Stamp(named.stamp.wall_ms, 0), job)
 
-    alone, reader, restarted = (world.add().site.state_sync for _ in range(3))
+    alone, reader = (world.add().site.state_sync for _ in range(2))
     wall_s = named.stamp.wall_ms / 1000
     assert alone.merge((signed,), wall_s)[0] == []
     changed, _, errors = reader.merge((signed, named), wall_s)
     assert [body for _, body in changed] == [anna, job]
     assert errors == ["", ""]
-    assert [body for _, body in restarted.restore((signed, named))] == [anna, job]
+    restarted = world.add(stored=StoredState(documents=(signed, named))).site
+    assert {one.body for one in restarted.catalog} == {anna, job}

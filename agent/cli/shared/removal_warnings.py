@@ -1,0 +1,50 @@
+"""Says what depends on something before it is removed."""
+
+import argparse
+import sys
+from collections.abc import Sequence
+
+from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.output import abridged
+from agent.foundation.errors import NotFound, RemoteFault, UsageError
+
+NAMES_SHOWN_MAX = 20
+
+_OF_A_SITE = {
+    "only_copies": "no other running site has the files of {names}; to keep them, first deploy them at another site"
+    " (atoll apply), or else push them again later",
+    "only_served": "no other site serves {names}",
+    "committees": "it votes in the jobs {names}",
+    "renewals": "it is the only issuer, so these sites cannot renew their certificates without it: {names}"
+    " (atoll issuer add NAME)",
+    "guests": "it is the only site that these can call: {names}",
+}
+
+
+def warn_first(args: argparse.Namespace, warnings: Sequence[str]) -> None:
+    """Print the warnings, and ask a person whether to go on. A script goes on, as it did before there were warnings.
+
+    Raises:
+        UsageError: the person does not agree.
+    """
+    for text in warnings:
+        print(f"atoll: WARNING: {text}", file=sys.stderr)
+    if warnings and not (args.yes or args.json) and sys.stdin.isatty():
+        print("Continue? [y/N] ", end="", file=sys.stderr, flush=True)
+        if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+            raise UsageError("nothing was changed")
+
+
+def warn_of_site(args: argparse.Namespace, client: AdminClient, name: str, site: str = "") -> Json:
+    """As ``warn_first``, for the site with this id in hex, or this one; returns what depends on it."""
+    try:
+        found = client.get("/1/dependents", site=site)
+    except (NotFound, UsageError, RemoteFault):
+        return {}  # an agent of an earlier release
+    warnings = [
+        f"{name}: {text.format(names=abridged(found[key], NAMES_SHOWN_MAX))}"
+        for key, text in _OF_A_SITE.items()
+        if found[key]
+    ]
+    warn_first(args, warnings)
+    return found

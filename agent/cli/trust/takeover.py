@@ -1,0 +1,228 @@
+"""Signs the documents of a key again with another, so that they stay in force when the key is removed.
+
+No site takes a document of a removed key, because nobody can tell an old one from a backdated one. Each new document is
+stamped just after the one that it replaces. So it loses to any real change, and jobs keep their order.
+"""
+
+import argparse
+import base64
+import sys
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from itertools import groupby
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
+
+from agent.catalog.document_lifetime import is_forgotten
+from agent.catalog.hybrid_clock import HybridClock
+from agent.catalog.orphans import is_withdrawn, withdrawn
+from agent.cli.shared.catalog_document_submission import find_bodies, requests_of, submit_signed
+from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.output import abridged
+from agent.cli.trust.takeover_review import Version, read_review, write_review
+from agent.drivers.system.clock import wall_s
+from agent.foundation.errors import AtollError, UsageError
+from agent.identity.document_signing import check_document, sign_packed
+from agent.identity.reviews import id_of
+from agent.wire.catalog_documents import (
+    BODIES,
+    Deployment,
+    Document,
+    EnrolmentKey,
+    ModelVersion,
+    Review,
+    Reviewer,
+    Scope,
+    Stamp,
+    Submitter,
+    key_of,
+)
+
+NAMES_SHOWN_MAX = 20
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """What becomes of one document."""
+
+    present: Version
+    kept: Version | None
+    """The version that stays in force; None: the document is withdrawn."""
+
+    @property
+    def action(self) -> str:
+        """As the command prints it."""
+        if self.kept is None:
+            return "withdrawn"
+        return "kept" if self.kept == self.present else "rolled back"
+
+
+class Takeover:
+    """Plans and carries out the takeover of some keys' documents."""
+
+    def __init__(
+        self,
+        client: AdminClient,
+        admins: Mapping[bytes, Ed25519PublicKey],
+        authors: Iterable[bytes],
+    ) -> None:
+        """``admins``: all whose documents can be checked. ``authors``: the ids of the keys that go."""
+        self._client, self._admins, self._authors = client, admins, set(authors)
+        self.submitters = find_bodies(client, Submitter, "submitter")
+        self._kept: set[str] | None = None
+        """Ids of the versions that a review has kept; None: there is none."""
+
+    def signed(self, kind: str = "") -> list[Version]:
+        """The documents of these keys in the catalog."""
+        rows = self._client.get("/1/documents", kind=kind)["documents"]
+        return self.checked(row for row in rows if bytes.fromhex(row["author"]) in self._authors)
+
+    def checked(self, rows: Iterable[Json]) -> list[Version]:
+        """The documents that their authors have really signed: a compromised site must not get its own signed."""
+        found, now_ms = [], int(wall_s() * 1000)
+        submitters = [replace(one, is_active=True) for one in self.submitters]
+        for row in rows:
+            document = Document(
+                Stamp(row["wall_ms"], row["count"]),
+                bytes.fromhex(row["author"]),
+                base64.b64decode(row["body"]),
+                bytes.fromhex(row["signature"]),
+            )
+            try:
+                body = check_document(document, self._admins, submitters)
+            except AtollError as error:
+                name = abridged([f"{row['kind']} {row['name']}"], 1)
+                print(f"atoll: WARNING: {name} is left out: {error.what}", file=sys.stderr)
+                continue
+            if not is_forgotten(document, body, now_ms):
+                found.append(Version(document, body))
+        return found
+
+    def review(self, args: argparse.Namespace, versions: Sequence[Version]) -> None:
+        """Read the file of ``--review``, if that is given.
+
+        Raises:
+            UsageError: it did not exist, and has been written now.
+        """
+        if args.review is None:
+            return
+        if args.review.exists():
+            self._kept = read_review(args.review)
+            return
+        write_review(args.review, map(self._history, versions), self._authors)
+        raise UsageError(
+            f"nothing is changed yet: {args.review} now lists the {len(versions)} documents of the key",
+            mend="change keep to drop there for what its owner did not sign, and run this again",
+        )
+
+    def plan(self, versions: Iterable[Version]) -> list[Step]:
+        """Decide which version of each document stays."""
+        if (kept := self._kept) is None:
+            return [Step(one, one) for one in versions]
+        steps = []
+        for one in versions:
+            history = [one] if one.id in kept else self._history(one)
+            good = (v for v in history if v.id in kept or v.document.author not in self._authors)
+            steps.append(Step(one, next(good, None)))
+        return steps
+
+    def _history(self, version: Version) -> list[Version]:
+        """The version, and the earlier ones to which it could go back."""
+        key, body = key_of(version.body), version.body
+        if isinstance(body, Review):
+            return [version]
+        try:
+            rows = self._client.get("/1/documents/history", kind=key.kind, name=key.name)["history"]
+        except AtollError:
+            return [version]  # an orphan, or a kind that this agent keeps no history of
+        earlier = [
+            one
+            for one in self.checked(rows)
+            if one.document.stamp < version.document.stamp
+            and key_of(one.body) == key
+            and not (
+                isinstance(one.body, ModelVersion)
+                and isinstance(body, ModelVersion)
+                and one.body.blobs != body.blobs
+            )
+        ]
+        return [version, *earlier]
+
+    def carry_out(self, signer: Ed25519PrivateKey, steps: Sequence[Step]) -> None:
+        """Sign and submit the new documents.
+
+        Raises:
+            Refused: the site did not take one. The command can be repeated.
+        """
+        documents = []
+        for step in steps:
+            present, now_ms = step.present, int(wall_s() * 1000)
+            if isinstance(present.body, Review):
+                continue  # only its own key can sign it; see ``with_kept_reviews``
+            stamp = HybridClock(present.document.stamp).tick(0 if step.kept == present else now_ms)
+            if step.kept is not None:
+                documents.append(sign_packed(signer, stamp, step.kept.document.body))
+            elif is_withdrawn(ended := withdrawn(present.body)):
+                documents.append(sign_packed(signer, stamp, BODIES.pack(ended)))
+        first = 0
+        for request in requests_of((one.body,) for one in documents):
+            submit_signed(self._client, documents[first : first + len(request)])
+            first += len(request)
+
+    def finish(
+        self, args: argparse.Namespace, signer: Ed25519PrivateKey, done: Sequence[Step]
+    ) -> list[Step]:
+        """After the removal, take over what the key has signed since the listing."""
+        seen = {step.present.document for step in done}
+        steps = self.plan(one for one in self.signed() if one.document not in seen)
+        print_steps(args, steps)
+        self.carry_out(signer, steps)
+        return steps
+
+    def warnings(self, steps: Sequence[Step]) -> list[str]:
+        """What the admin may have to do next."""
+        staying = [step.kept for step in steps if step.kept is not None]
+        secrets = [
+            one.name
+            for one in staying
+            if isinstance(one.body, Scope | EnrolmentKey) and one.body.is_active
+        ]
+        retired = {key_of(step.present.body).name for step in steps if step.kept is None}
+        deployed = [
+            name
+            for one in (find_bodies(self._client, Deployment, "deployment") if retired else ())
+            if one.is_active and (name := f"{one.model}:{one.version}") in retired
+        ]
+        texts = (
+            (secrets, "the key's owner may still have the secrets of {}; if that matters, revoke them and create new ones"),
+            (deployed, "a deployment still names {}; remove it: atoll model remove"),
+        )  # fmt: skip
+        return [text.format(abridged(names, NAMES_SHOWN_MAX)) for names, text in texts if names]
+
+
+def with_kept_reviews(client: AdminClient, steps: Iterable[Step], owner: str) -> list[Reviewer]:
+    """The document that lets an admin's kept reviews count after the removal; none if there are none that count now."""
+    bodies = (step.kept.body for step in steps if step.kept is not None)
+    reviews = [one for one in bodies if isinstance(one, Review) and one.is_approved]
+    if not reviews:
+        return []
+    key = reviews[0].key
+    known = (one for one in find_bodies(client, Reviewer, "reviewer") if one.key == key)
+    present = next(known, Reviewer("reviewer", id_of(key).hex(), key, owner))
+    kept = tuple(one.code for one in reviews)
+    return [replace(present, is_active=False, kept=kept)] if present.is_active else []
+
+
+def print_steps(args: argparse.Namespace, steps: Iterable[Step]) -> None:
+    """Print a line for each action and kind; nothing with ``--json``."""
+    named = sorted((step.action, *step.present.name.split(" ", 1)) for step in steps)
+    for (action, kind), group in groupby(() if args.json else named, key=lambda one: one[:2]):
+        names = [one[2] for one in group]
+        shown_max = len(names) if getattr(args, "dry_run", False) else NAMES_SHOWN_MAX
+        print(f"{action:<11} {kind:<10} {abridged(names, shown_max)}", flush=True)
+
+
+def rows_of(steps: Iterable[Step]) -> list[Json]:
+    """The steps for ``--json``."""
+    keyed = ((key_of(step.present.body), step.action) for step in steps)
+    return [{"kind": key.kind, "name": key.name, "action": action} for key, action in keyed]

@@ -1,0 +1,97 @@
+"""The file in which an admin marks what a thief has signed with a stolen key."""
+
+import hashlib
+from collections.abc import Iterable, Sequence
+from dataclasses import fields
+from pathlib import Path
+from typing import NamedTuple
+
+from agent.cli.shared.output import clean, utc
+from agent.cli.shared.text_files import read_text, unwritable
+from agent.foundation.errors import UsageError
+from agent.wire.catalog_documents import Body, Document, Review, key_of
+from agent.wire.messagepack_codec import pack
+
+FILE_BYTES_MAX = 256 << 20
+"""Room for a line about each document of a full catalog."""
+VALUE_CHARS_MAX = 2000
+"""Of one field in a line; a golden question or a list of sites can be far longer."""
+_HEADING = """\
+# Each line is one version of a document, with what it has changed. Replace "keep" by "drop" where the key's owner did
+# not sign it, then run the same command again. A thief can choose the time, so judge by the content.
+# Of each document, the newest version that is kept stays in force. If none is kept, the document is withdrawn.
+# Whatever the key signs from now on, or is missing here, is dropped.
+"""
+
+
+class Version(NamedTuple):
+    """A document whose signature was checked."""
+
+    document: Document
+    body: Body
+
+    @property
+    def id(self) -> str:
+        """Identifies it in the file; long enough that nobody can make another with the same."""
+        return hashlib.sha256(pack(self.document)).hexdigest()[:32]
+
+    @property
+    def name(self) -> str:
+        """Its kind and name, in the words of the commands."""
+        if isinstance(self.body, Review):
+            return f"review {self.body.code.hex()[:12]}"
+        key = key_of(self.body)
+        return f"{'token' if key.kind == 'scope' else key.kind} {key.name}"
+
+
+def write_review(path: Path, histories: Iterable[Sequence[Version]], authors: set[bytes]) -> None:
+    """Write a line for each version by one of ``authors``; a history has its newest version first."""
+    lines = [
+        f"keep {one.id}  {one.name}  {utc(one.document.stamp.wall_ms / 1000)}  {_changes(one, before)}\n"
+        for history in histories
+        for one, before in zip(history, [*history[1:], None], strict=True)
+        if one.document.author in authors
+    ]
+    try:
+        path.write_text(_HEADING + "".join(lines), encoding="utf-8")
+    except OSError as error:
+        raise unwritable(path, error) from error
+
+
+def read_review(path: Path) -> set[str]:
+    """Return the ids of the versions that are kept.
+
+    Raises:
+        UsageError: it is no such file, or a line begins with another word.
+    """
+    text, kept = read_text(path, FILE_BYTES_MAX), set()
+    if not text.startswith(_HEADING.partition(".")[0]):
+        raise UsageError(
+            f"{path} is not a list that --review has written",
+            mend="keep its first line, or name a file that does not exist yet",
+        )
+    for number, line in enumerate(text.splitlines(), 1):
+        match line.split():
+            case ["keep", version, *_]:
+                kept.add(version)
+            case [word, *_] if word != "drop" and not word.startswith("#"):
+                raise UsageError(f"{path}:{number}: a line must begin with keep or drop")
+    return kept
+
+
+def _changes(version: Version, before: Version | None) -> str:
+    found = []
+    for column in fields(version.body):
+        value = getattr(version.body, column.name)
+        former = column.default if before is None else getattr(before.body, column.name, None)
+        if value != former and column.name not in ("kind", "name"):
+            was = "" if before is None else f"{_shown(former)} -> "
+            found.append(f"{column.name}: {was}{_shown(value)}")
+    return clean("; ".join(found))
+
+
+def _shown(value: object) -> str:
+    if isinstance(value, bytes):
+        return value.hex()[:12]
+    text = f"[{', '.join(map(_shown, value))}]" if isinstance(value, tuple) else str(value)
+    return text if len(text) <= VALUE_CHARS_MAX else f"{text[:VALUE_CHARS_MAX]}... (cut)"

@@ -1,0 +1,76 @@
+"""What ``atoll doctor`` says of documents whose keys were removed."""
+
+from collections.abc import Iterable
+
+from agent.catalog.orphans import Grant, is_withdrawn
+from agent.daemon.core.reachability import Check
+from agent.foundation.ids import short
+from agent.site.site import Site
+from agent.wire.catalog_documents import Body, FleetSettings, Key, Policy, key_of
+
+NAMED_MAX = 20
+_ADOPT = "run `atoll admin adopt` here: it lists them, and keeps or withdraws them for all sites"
+
+
+def checks(site: Site) -> list[Check]:
+    """Return a failed check for each kind of loss."""
+    removed = site.removed_keys
+    orphans = [body for _, body in removed.orphans]
+    waiting = removed.counting()
+    doomed = [one.body for one in removed.without_signer() if one.document.author not in waiting]
+    orphaned = set(map(key_of, orphans))
+    found = (
+        (
+            "documents of removed keys",
+            "signed by a removed key, so they end at this site's next start, and new sites lack them",
+            map(key_of, doomed),
+            _ADOPT,
+        ),
+        (
+            "lost documents",
+            "signed by a removed key, and no longer in force",
+            (key_of(one) for one in orphans if not _restricts(one)),
+            _ADOPT,
+        ),
+        (
+            "restrictions of removed keys",
+            "signed by a removed key; what they forbid holds here, but may not at other sites",
+            (key_of(one) for one in orphans if _restricts(one)),
+            _ADOPT,
+        ),
+        (
+            "undone changes",
+            "a change was lost with a removed admin, and the version before it is in force again",
+            (one for one in site.state_sync.come_back() if one not in orphaned),
+            "make the change again, such as `atoll app token revoke NAME --fleet`",
+        ),
+    )
+    return [
+        (name, False, f"{named}: {text}", mend)
+        for name, text, keys, mend in found
+        if (named := _named(keys))
+    ]
+
+
+def advice(site: Site) -> list[tuple[str, str, str]]:
+    """Return name of the check, evidence and remedy for revocations of sites that a removal has voided."""
+    return [
+        (
+            "void revocation",
+            f"a removed admin had revoked {one.name or short(one.site)}, which the removal did not know; that site is admitted",
+            f"if it is to stay out: atoll site revoke {one.site.hex()}",
+        )
+        for one in site.trust.lapsed_revocations()[:NAMED_MAX]
+    ]
+
+
+def _restricts(body: Body) -> bool:
+    if isinstance(body, Policy | FleetSettings):
+        return body.is_active
+    return is_withdrawn(body) if isinstance(body, Grant) else False
+
+
+def _named(keys: Iterable[Key]) -> str:
+    names = sorted(f"{one.kind} {one.name}".replace("scope ", "token ", 1) for one in keys)
+    more = len(names) - NAMED_MAX
+    return ", ".join(names[:NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
