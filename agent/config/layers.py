@@ -111,6 +111,11 @@ def overridden(layers: Layers, name: str) -> str:
     return "; ".join(f"{winner} overrides {_named(units)}" for winner, units in lost.items())
 
 
+def refusal_of(own: OwnFile, body: FleetSettings) -> str:
+    """Say why a site with this file refuses the document, whatever others it has; empty if it does not."""
+    return _judged(own, body)[1]
+
+
 def _judged(own: OwnFile, body: FleetSettings) -> tuple[list[Setting], str]:
     """The document's keys, or why this site refuses it."""
     try:

@@ -13,7 +13,7 @@ LIVE = (
     "alerts", "datasets", "fleet", "log", "review", "storage", "upgrades", "upstreams",
     "serving.blob_bytes_per_s", "serving.code.allowed", "serving.queue_max_s", "serving.server_name",
     "serving.sessions_bytes", "serving.shares", "serving.text_max_s",
-    "page.viewers", "tracing.share", "training.code", "training.enabled", "training.memory_bytes",
+    "listen.http_tokens", "page.viewers", "tracing.share", "training.code", "training.enabled", "training.memory_bytes",
 )  # fmt: skip
 """Keys and whole sections that some ``Feature.reconfigure`` applies. Sockets, shared memory and sandboxes were made for
 most of the others."""

@@ -8,7 +8,8 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from agent.config.layers import Layers, OwnFile, layered, read_own
+from agent.config.layers import Layers, OwnFile, read_own
+from agent.config.protections import protected
 from agent.config.settings import SiteSettings
 from agent.drivers.system import keystore
 from agent.foundation.errors import AtollError, Malformed
@@ -23,8 +24,8 @@ from agent.wire.limits import DOCUMENT_BYTES_MAX, SETTINGS_PER_SITE_MAX
 from agent.wire.messagepack_codec import pack, unpack
 
 FILE_NAME = "fleet-settings"
-BYTES_MAX = 2 * SETTINGS_PER_SITE_MAX * DOCUMENT_BYTES_MAX
-"""Twice what the longest documents take."""
+BYTES_MAX = 6 * SETTINGS_PER_SITE_MAX * DOCUMENT_BYTES_MAX
+"""Room for the longest documents in every list of the state."""
 
 
 def read_state(settings: SiteSettings) -> SettingsState:
@@ -41,7 +42,7 @@ def read_state(settings: SiteSettings) -> SettingsState:
         return SettingsState()
     state = unpack(SettingsState, data, BYTES_MAX)
     state.in_effect()
-    for document in (*state.kept, *state.aside):
+    for document in (*state.kept, *state.aside, *(state.newest or ()), *(state.with_orphans or ())):
         body_of(document)
     return state
 
@@ -55,7 +56,7 @@ def read_layers(path: Path) -> Layers:
     own, state = read_own(path), SettingsState()
     with suppress(OSError, Malformed):
         state = read_state(own.settings)
-    return layered(own, state.in_effect())
+    return protected(own, state.in_effect(), state)
 
 
 class StoredDocuments:
@@ -80,7 +81,7 @@ class StoredDocuments:
             counted = gone_back(counted, why)  # crashes could not be counted
         self.state = to_start_with(counted)
         """What this run begins with."""
-        self.layers = layered(own, self.state.in_effect())
+        self.layers = protected(own, self.state.in_effect(), self.state)
 
     def has(self, state: SettingsState) -> bool:
         """Whether this state is on disk."""

@@ -46,6 +46,7 @@ JOBS_MAX = 10_000
 """Far more jobs than a site trains; bounds the memory that signed jobs can use."""
 MISSED_MAX = 64
 """Calls about unknown jobs that are remembered; a job's document is a few seconds behind such a call."""
+BEHIND = "this site first catches up with the fleet's settings"
 NEW_JOB_S = 30.0
 """A job whose document is older when it arrives may be over already."""
 TERMS_KEY = "job_terms "
@@ -108,6 +109,8 @@ class SiteJobContext:
         """True if another process uses this site's key; both could then run the same round."""
         self.resting_because = ""
         """Why this site does not train for a while; empty if it does."""
+        self.is_behind = False
+        """True while the catalog may have stricter settings than this site runs with."""
 
     def alive(self) -> Mapping[SiteId, float]:
         """Weight in the election of an aggregator by site id, of the living sites that are not draining."""
@@ -155,7 +158,7 @@ class SiteJobContext:
             what = names.get(missing[0], "the job's packages")
             reason = f"this site still fetches {what}"
         reason = reason or ("this site is draining" if self.is_draining else self.resting_because)
-        return reason or self._loss_refusal(job)
+        return reason or self._loss_refusal(job) or BEHIND * self.is_behind
 
     def permissions(self, job: Job) -> set[str]:
         """What the operator allows the job here: ``training``, ``data`` and ``code``."""

@@ -78,6 +78,7 @@ from agent.site.site_events_and_effects import (
     SendReply,
     SettingsArrived,
     SettingsProgressed,
+    SettingsRead,
     SiteEffect,
     SiteEvent,
     StopAnnounced,
@@ -123,16 +124,20 @@ from agent.wire.mesh_calls import (
     InventoriesWanted,
     IssuerKeyWanted,
     ModelReasonWanted,
+    Notice,
     Push,
     ReceiptWanted,
     SiteAsked,
     SyncRequest,
     Testify,
 )
+from agent.wire.secure_sum_messages import MaskWanted
 from agent.wire.statistics_messages import MaskedSumsWanted, StatisticsWanted
 
 CLOCKS_MIN = 2
 """With fewer other clocks to compare with, nobody can say whose clock is wrong."""
+DEFERRED_MAX = 256
+"""Calls for this site's data that wait while it is behind, which takes about a second; further ones are declined."""
 
 
 class Site:
@@ -180,6 +185,8 @@ class Site:
                          | Feature.SETTINGS | Feature.PRIVACY | Feature.FINE_TREES | (Feature.LLAMA_SERVER if settings.abilities.has_llama_server else 0)),
         )  # fmt: skip
         self._outbox: list[SiteEffect] = []
+        self._has_unread_settings = False
+        self._deferred: list[CallReceived] = []
         self._members = members = SiteMembership(
             host=self, record=record, identity=identity, passport=passport, signer=signer,
             settings=swim_settings, identities=identities, trust=trust, catalog=self.catalog,
@@ -363,6 +370,8 @@ class Site:
                 self.site_blobs.rollouts.counts_for_settings = needs_counts
                 self._members.step(swim_events.LocalChanged(settings=progress), now)
                 self._outbox.append(GatewayChanged())
+            case SettingsRead():
+                self._has_unread_settings = False
             case DrainRequested(is_draining):
                 self._job_context.is_draining = is_draining
                 says_draining = is_draining or self._is_gateway_draining
@@ -385,6 +394,7 @@ class Site:
                 self._woke(now)
             case _:
                 assert_never(event)
+        self._wait_or_train(now)
         effects, self._outbox = self._outbox, []
         return effects
 
@@ -405,6 +415,11 @@ class Site:
     def is_draining(self) -> bool:
         """Whether the operator asked this site to take no new work from others."""
         return self._job_context.is_draining
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the catalog may have stricter settings than this site runs with, so that nothing of its data may leave."""
+        return self._has_unread_settings or self._members.is_catching_up
 
     def wall_s(self, now: float) -> float:
         """Unix time; for display, stamps and certificates only."""
@@ -506,6 +521,7 @@ class Site:
                 for one in () if is_hidden(record) and record.homes else addresses_of(record):
                     where = Endpoint(one.host, one.port, record.endpoint.data_port)
                     self.discovery.learn(where, "book", record.site, now)
+        self._job_context.is_behind = self.is_behind
         self.state_sync.restore(stored.documents)
         self._count_reviews()  # before jobs and models ask; it is no news
         for body in self.catalog.of_kind(Job):
@@ -515,7 +531,7 @@ class Site:
         self._outbox = [e for e in self._outbox if not isinstance(e, Persist) or _is_unsaved(e)]
 
     # --- calls from members ----------------------------------------------------------------------
-    def _call_received(self, event: CallReceived, now: float) -> None:
+    def _call_received(self, event: CallReceived, now: float) -> None:  # noqa: C901 - one case a call
         message = event.message
         match message:
             case SyncRequest():
@@ -523,6 +539,10 @@ class Site:
             case Push():
                 self._members.push_received(message, now)
                 self._outbox.append(SendReply(event.call, Done()))
+            case Notice() | MaskWanted() if self.is_behind and len(self._deferred) < DEFERRED_MAX:
+                self._deferred.append(event)  # a refusal would put this site out of the round
+                if self._members.is_catching_up:
+                    self._members.sync_with(event.sender)
             case Have():
                 self.blob_retention.requested(message.blobs, now)
                 held = tuple(digest in self.held for digest in message.blobs)
@@ -596,6 +616,9 @@ class Site:
         self._outbox += effects
         if any(isinstance(body, Review | Reviewer) for _, body in changed):
             self._reviews_changed(now)
+        if any(isinstance(body, FleetSettings) for _, body in changed):
+            self._has_unread_settings = self._job_context.is_behind = True
+            self._outbox.append(SettingsArrived())
         if any(isinstance(body, Submitter) for _, body in changed):
             self.removed_keys.keys_changed(now)
         for document, body in changed:
@@ -634,7 +657,7 @@ class Site:
             case Release():
                 self.upgrade.schedule_check(now)
             case FleetSettings():
-                self._outbox.append(SettingsArrived())
+                pass  # ``take_documents`` reports them before any job sees the change
             case _:
                 assert_never(body)
 
@@ -703,6 +726,16 @@ class Site:
                 self._job_effects(self.site_jobs.rest(), now)
             self._job_effects(self.site_jobs.step_all(job.LookAgain(), now), now)
             self.members_changed(now)
+
+    def _wait_or_train(self, now: float) -> None:
+        was_behind, self._job_context.is_behind = self._job_context.is_behind, self.is_behind
+        if was_behind and not self._job_context.is_behind:
+            self._job_effects(self.site_jobs.step_all(job.LookAgain(), now), now)
+            self.members_changed(now)
+        if self._deferred and not self._job_context.is_behind:
+            deferred, self._deferred = self._deferred, []
+            for event in deferred:
+                self._call_received(event, now)
 
     def _reconfigured(self, event: Reconfigured, now: float) -> None:
         """Let jobs and models begin or stop here as the new settings say."""

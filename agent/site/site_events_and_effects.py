@@ -269,6 +269,11 @@ class InstallerReported:
 
 
 @dataclass(frozen=True, slots=True)
+class SettingsRead:
+    """This site runs with all that the catalog's settings tighten; the answer to ``SettingsArrived``."""
+
+
+@dataclass(frozen=True, slots=True)
 class SettingsProgressed:
     """This site has come further with settings from the catalog."""
 
@@ -309,7 +314,7 @@ SiteEvent = (
     | BlobLoaded | JobEventReceived | ModelReady | ModelFailed | ModelReleased | ModelOverridden | CodeDecided
     | WorkerUp | WorkerDown | LoadMeasured | GatewayViewInUse | PowerMeasured | Throttled
     | InstallerReported | DrainRequested | Recertified | StopAnnounced | LeaveRequested | swim.Heard | swim.SendFailed | swim.PortRefused
-    | swim.LoopLagged | swim.Doubted | HomesChanged | Reconfigured | SettingsProgressed | job.Persisted | Woke
+    | swim.LoopLagged | swim.Doubted | HomesChanged | Reconfigured | SettingsRead | SettingsProgressed | job.Persisted | Woke
 )  # fmt: skip
 
 

@@ -2,7 +2,8 @@
 
 Each change goes through the waves and gates of an upgrade (``release_rollout.py``). A site tries one change at a time, so
 that it knows which one to take back. It keeps the documents that have passed, and runs with those until their
-successors pass. Removing settings is a change like any other.
+successors pass. Removing settings is a change like any other. Only what tightens a protection waits for nothing
+(``agent.config.protections``).
 
 Only a site knows its labels and its file, so it reports whether it takes part. One that refuses a document, or where it
 changes nothing, is in no wave: it would be no evidence.
@@ -105,6 +106,8 @@ class SiteView:
     is_isolated: bool
     health: Health
     why_no_restart: Callable[[], str]
+    orphans: Sequence[Document] = ()
+    """Documents with settings that have left the catalog with their author."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,8 +192,39 @@ class SettingsRollouts:
         """The running site could not take the change."""
         self.state = gone_back(self.state, reason)
 
+    def note_newest(self, view: SiteView) -> None:
+        """Remember the newest documents for this site, whose protections wait for no wave."""
+        state = self.state
+        # A database from a backup has older documents than the state.
+        known = [
+            *(one for one, _ in view.documents),
+            *state.kept,
+            *state.aside,
+            *(state.newest or ()),
+        ]
+        valid = [one for one in known if one.author in view.admins]
+        orphans = [
+            *view.orphans,
+            *(one for one, _ in view.documents if one.author not in view.admins),
+        ]
+        self.state = replace(
+            state,
+            newest=self._newest_for_me(valid, view) if known or orphans else None,
+            with_orphans=self._newest_for_me([*valid, *orphans], view) if orphans else None,
+        )
+
+    def _newest_for_me(self, documents: Sequence[Document], view: SiteView) -> tuple[Document, ...]:
+        # Of equal stamps the first wins, which is the catalog's.
+        in_order = sorted(documents, key=lambda one: one.stamp, reverse=True)
+        newest = {body_of(one).name: one for one in reversed(in_order)}
+        kept = {body_of(one).name for one in self.state.kept}
+        names = sorted(newest, key=lambda name: (name not in kept, name))
+        found = (newest[name] for name in names if _is_for_me(body_of(newest[name]), view))
+        return tuple(found)[: 2 * SETTINGS_PER_SITE_MAX]
+
     def look(self, view: SiteView, now: float) -> None:
         """Advance every rollout."""
+        self.note_newest(view)
         changes = self._changes(view)
         ids = {one.id for one in changes}
         if (trial := self.state.trial) is not None and not any(
@@ -231,11 +265,9 @@ class SettingsRollouts:
         self.state = replace(self.state, aside=aside)
         newest |= {body_of(one).name: (one, body_of(one)) for one in aside}
         passed = {one.name: one.id for one in self.state.outcomes if one.stage is Stage.PASSED}
-        place, labels = place_of(view.claims), {*view.labels, *view.claims.roles}
 
         def is_wanted(document: Document, body: FleetSettings) -> bool:
-            is_for_me = selects_labels(body, labels) and selects_place(body, place, view.groups)
-            return is_for_me and body.is_active and document.author in view.admins
+            return _is_for_me(body, view) and document.author in view.admins
 
         found = []
         for name, (document, signed) in newest.items():
@@ -385,6 +417,12 @@ class SettingsRollouts:
             return LocalVersion("refused", why)
         state: Literal["loading", "ready"] = "loading" if why else "ready"
         return LocalVersion(state, why, view.health.counts, trial.baseline.counts)
+
+
+def _is_for_me(body: FleetSettings, view: SiteView) -> bool:
+    """Whether the document is active, and selects this site."""
+    has_labels = selects_labels(body, {*view.labels, *view.claims.roles})
+    return body.is_active and has_labels and selects_place(body, place_of(view.claims), view.groups)
 
 
 def _withdrawn(body: FleetSettings) -> FleetSettings:

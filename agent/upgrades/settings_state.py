@@ -82,6 +82,11 @@ class SettingsState:
     """Documents that had passed, until the agent did not start; they are tried again one by one."""
     unfinished_starts: int = 0
     """Starts in a row, with documents and without a trial, after which the agent did not run."""
+    newest: tuple[Document, ...] | None = None
+    """The newest documents for this site, passed or not; what they tighten applies (``agent.config.protections``).
+    None: it knows of no document, or an earlier release has written the state."""
+    with_orphans: tuple[Document, ...] | None = None
+    """The same with the documents of removed admins; None: there are none."""
 
     def in_effect(self) -> list[FleetSettings]:
         """Return the documents that the site is to run with."""

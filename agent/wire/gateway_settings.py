@@ -19,7 +19,7 @@ class GatewayLimits:
     """Longest time for the whole answer of a language model."""
     weights: tuple[tuple[str, int], ...] = live(default=())
     """Shares of the site by application; 1 for others."""
-    is_token_required: bool = True
+    is_token_required: bool = live(default=True)
     """Whether requests of applications need a token."""
     server_name: str = live(default="atoll")
     """The server's name in its metadata."""

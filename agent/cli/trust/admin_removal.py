@@ -217,10 +217,11 @@ def _out_of_reach(known: VerifiedTrustLog) -> list[str]:
     away = [str(one["name"]) for one in known.sites if one.get("is_away")]
     if not away:
         return []
-    return [
+    text = (
         f"{abridged(away, NAMES_SHOWN_MAX)} cannot be reached. Whatever the key has signed there and only there is not"
         " taken over; `atoll doctor` there will name it"
-    ]
+    )
+    return [text]
 
 
 def _warn(texts: Sequence[str]) -> None:

@@ -49,18 +49,22 @@ class Reloading:
         """
         async with self._reading:
             try:
-                wanted = await asyncio.to_thread(self.read)
+                wanted = await self._read_latest()
             except AtollError as error:
                 _log.warning("the settings stay as they were: %s", error)
                 raise
-            return self._apply(wanted)
+            return self.apply(wanted)
 
-    async def apply(self, wanted: SiteSettings) -> Outcome:
+    async def _read_latest(self) -> SiteSettings:
+        """Read again if ``apply`` was called meanwhile: what was read before must not undo that."""
+        while True:
+            before = self.wanted
+            wanted = await asyncio.to_thread(self.read)
+            if self.wanted is before:
+                return wanted
+
+    def apply(self, wanted: SiteSettings) -> Outcome:
         """Use the live keys of ``wanted`` from now on; the others keep their values until the site restarts."""
-        async with self._reading:
-            return self._apply(wanted)
-
-    def _apply(self, wanted: SiteSettings) -> Outcome:
         running = running_after(self.running, wanted)
         outcome = Outcome(changed_keys(self.running, running), changed_keys(running, wanted))
         is_news = outcome.needs_restart != self.needs_restart

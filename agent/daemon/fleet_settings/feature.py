@@ -14,8 +14,9 @@ def wire_fleet_settings(core: Core, stored: StoredDocuments, inference: GatewayP
     admin = AdminSettings(core, trials)
     core.reloading.read = trials.read
     core.settings_reasons = admin.reasons
-    core.effect_runner.on_settings = trials.wake
+    core.effect_runner.on_settings = trials.protect
     core.effect_runner.on_trust.append(trials.wake)
+    trials.protect()
     return Feature(
         routes=admin.routes(),
         questions={"settings-origins": admin.origins},

@@ -9,6 +9,7 @@ from agent.catalog.rollout import GONE_BACK
 from agent.catalog.settings_documents import SETTINGS, attempt_id
 from agent.config.layers import Layers, OwnFile, layered, read_own
 from agent.config.live_settings import changed_keys, is_live
+from agent.config.protections import protected
 from agent.config.read import DEFAULT_PATH
 from agent.config.settings import SiteSettings
 from agent.config.stored_documents import StoredDocuments
@@ -18,7 +19,7 @@ from agent.daemon.fleet_settings.health import SiteHealth
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import ConfigError
 from agent.foundation.state_machine_interface import NEVER
-from agent.site.site_events_and_effects import SettingsProgressed
+from agent.site.site_events_and_effects import SettingsProgressed, SettingsRead
 from agent.upgrades.release_rollout import LOOK_PASSED_S
 from agent.upgrades.settings_rollout import SettingsRollouts, SiteView, Verdict
 from agent.upgrades.settings_state import Outcome, SettingsState, packed_progress
@@ -64,6 +65,9 @@ class SettingsTrials:
         self._told = SettingsProgressed(packed_progress(stored.state), needs_counts=False)
         self._logged: tuple[Outcome, ...] = ()
         self._needs_restart = False
+        self._protecting = stored.state
+        """The state whose protections are applied."""
+        self._restarts_to_protect = False
         self._woken = asyncio.Event()
         self.trouble = ""
         """Why a decision cannot be carried out."""
@@ -72,15 +76,37 @@ class SettingsTrials:
         """Look soon, as something has changed."""
         self._woken.set()
 
+    def protect(self) -> None:
+        """Apply what the catalog's documents tighten, before the site does anything else with them."""
+        self.machine.note_newest(self.view())
+        self._apply_protections()
+        self._core.driver.feed(SettingsRead())
+        self.wake()
+
+    def _apply_protections(self) -> None:
+        state, reloading = self.machine.state, self._core.reloading
+        if (state.newest, state.with_orphans) == (
+            self._protecting.newest,
+            self._protecting.with_orphans,
+        ):
+            return
+        before, self._protecting = self.layers().settings, state
+        after = self.layers().settings
+        waiting = reloading.apply(after).needs_restart
+        self._restarts_to_protect |= not {*changed_keys(before, after)}.isdisjoint(waiting)
+
     def read(self) -> SiteSettings:
         """See ``Reloading.read``."""
         own = read_own(self._core.config or DEFAULT_PATH)
-        self._read = (own, layered(own, self._applied).settings)
+        self._read = (own, self._layers_of(own).settings)
         return self._read[1]
 
     def layers(self) -> Layers:
         """Return the settings that were applied last, with their origins."""
-        return layered(self._file(), self._applied)
+        return self._layers_of(self._file())
+
+    def _layers_of(self, own: OwnFile) -> Layers:
+        return protected(own, self._applied, self._protecting)
 
     def _file(self) -> OwnFile:
         own, settings = self._read
@@ -105,6 +131,7 @@ class SettingsTrials:
             site.identity.claims, self._file().settings.fleet.labels, documents, site.removed_keys.counting(),
             site.identities.groups, site.swim.members(), site.identities.get, site.swim.is_isolated,
             self._health.now(is_applied=is_applied), self._why_no_restart,
+            [one for one, _ in site.removed_keys.orphans.of_kind(FleetSettings)],
         )  # fmt: skip
 
     async def run(self) -> None:
@@ -131,6 +158,7 @@ class SettingsTrials:
         if self._core.lifecycle.is_stopping:
             return  # its processes end, which is no fault of a change
         machine.look(self.view(), monotonic_s())
+        self._apply_protections()
         state = machine.state
         self.trouble = ""
         if not self._stored.has(state):
@@ -139,7 +167,8 @@ class SettingsTrials:
         # A change that is not on disk could not be taken back after a crash; going back needs no disk.
         if not self._is_applied(state) and not (self.trouble and state.trial):
             await self._apply(state.in_effect())
-        if self._needs_restart:
+        # A protection that is not on disk would be gone after the restart.
+        if self._needs_restart or (self._restarts_to_protect and self._stored.has(machine.state)):
             await self._restart()
 
     def _is_applied(self, state: SettingsState) -> bool:
@@ -169,7 +198,7 @@ class SettingsTrials:
             try:
                 await reloading.reload()
             except ConfigError:  # somebody has spoilt the file since
-                await reloading.apply(after)
+                reloading.apply(self.layers().settings)
         is_due = self._needs_restart or not {*changed}.isdisjoint(reloading.needs_restart)
         self._needs_restart = is_due and bool(reloading.needs_restart)
 
@@ -191,7 +220,7 @@ class SettingsTrials:
 
     def _at_start(self) -> SiteSettings:
         """The settings that a start would use now."""
-        return layered(read_own(self._core.config or DEFAULT_PATH), self._applied).settings
+        return self._layers_of(read_own(self._core.config or DEFAULT_PATH)).settings
 
     def _why_no_restart(self) -> str:
         """Why a restart would change more than one document does, so that going back might not repair the site."""

@@ -2,8 +2,10 @@
 
 from collections.abc import Iterable
 
+from agent.catalog.document_lifetime import is_forgotten
 from agent.catalog.orphans import Grant, is_withdrawn
 from agent.daemon.core.reachability import Check
+from agent.drivers.system.clock import wall_s
 from agent.foundation.ids import short
 from agent.site.site import Site
 from agent.wire.catalog_documents import Body, FleetSettings, Key, Policy, key_of
@@ -15,7 +17,8 @@ _ADOPT = "run `atoll admin adopt` here: it lists them, and keeps or withdraws th
 def checks(site: Site) -> list[Check]:
     """Return a failed check for each kind of loss."""
     removed = site.removed_keys
-    orphans = [body for _, body in removed.orphans]
+    now_ms = int(wall_s() * 1000)
+    orphans = [body for one, body in removed.orphans if not is_forgotten(one, body, now_ms)]
     waiting = removed.counting()
     doomed = [one.body for one in removed.without_signer() if one.document.author not in waiting]
     orphaned = set(map(key_of, orphans))

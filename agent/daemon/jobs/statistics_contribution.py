@@ -140,8 +140,9 @@ class StatisticsContribution:
 
     async def _offer(self, sender: SiteId, wanted: StatisticsWanted) -> Reply:
         request, who = self.checked(sender, wanted)
-        if (bound := self._settings.datasets.get(request.dataset)) is None:
-            return NoSumsYet(has_data=False)
+        bound = self._settings.datasets.get(request.dataset)
+        if bound is None or self._site.is_behind:
+            return NoSumsYet(has_data=bound is not None)
         what = STATISTICS_OF + request.dataset
         if why := self._refusal(sender, request, bound):
             refusal = RefusedRequests(what, f"site {name_of(self._site, sender)}", f"{who}: {why}")

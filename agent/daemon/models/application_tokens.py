@@ -53,7 +53,7 @@ class AdminApplications:
         self, store: Store, book: TokenStore, listen: ListenPart, site: Site | None
     ) -> None:
         """Not for callers: use ``open``."""
-        self._store, self._book, self._listen, self._site = store, book, listen, site
+        self._store, self._book, self.listen, self._site = store, book, listen, site
         self._changing = asyncio.Lock()
         self._page_token = ""
         self._of_page: tuple[ApplicationToken, ...] = ()
@@ -86,7 +86,7 @@ class AdminApplications:
     @property
     def certificate(self) -> str:
         """File of the certificate that the applications' ports use; empty without TLS."""
-        return str(self._listen.http_certificate or "")
+        return str(self.listen.http_certificate or "")
 
     @property
     def here(self) -> int:
@@ -168,7 +168,7 @@ class AdminApplications:
 
     def checks(self) -> list[Check]:
         """For ``atoll doctor``."""
-        listen, valid = self._listen, len(self.valid()) - len(self._of_page)
+        listen, valid = self.listen, len(self.valid()) - len(self._of_page)
         where = host_port(listen.http_host, listen.http_port)
         count = f"{valid} valid {'token' if valid == 1 else 'tokens'}"
         if listen.is_token_required:

@@ -63,6 +63,13 @@ async def wire_models(
     audit.on_chained = inference.chained
     inference.control_metrics = core.metrics
     tokens.tell = inference.tell_applications
+
+    def reconfigure(settings: SiteSettings) -> None:
+        inference.configure(*of_processes(settings))
+        if settings.listen != tokens.listen:
+            tokens.listen = settings.listen
+            core.driver.spawn(inference.tell_applications())  # the gateway then checks anew
+
     admin, rollouts = AdminModels(core.driver, core.effect_runner, inference), AdminRollouts(site)
     publishing = AdminPublishing(site, core.blobs, core.mesh, inference.workers)
     requests = ClusterModelRequests(site, core.questions, inference.model_requests)
@@ -71,7 +78,7 @@ async def wire_models(
         routes=[route for part in with_routes for route in part.routes()],
         member_questions={QUESTION: requests.answer},
         metrics=[inference.workers.render, rollouts.metrics],
-        reconfigure=[lambda settings: inference.configure(*of_processes(settings))],
+        reconfigure=[reconfigure],
         inference=inference, admin=admin, applications=tokens, requests=requests,
     )  # fmt: skip
 

@@ -169,6 +169,8 @@ class SiteMembership:
         self.state_sync.recertified(passport, identity)
         identities.learn_retired(identity)
         self.is_isolated = False
+        self._was_away = True
+        """True from a start or an isolation until this site has fetched all that one member has."""
         self._homes: tuple[SiteId, ...] = ()
         """As last announced; with homes, a hidden site takes replicas."""
         self.clocks = Clocks()
@@ -179,6 +181,13 @@ class SiteMembership:
         self._fetching_pages_until: dict[SiteId, float] = {}
         """Until when the next page of a sync is expected to be fetched: by a member from here, and by this site from a
         member."""
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether this site may have missed documents, and there is a member to ask."""
+        if not self._was_away or self.is_isolated:
+            return False
+        return any(one.state in ("alive", "suspect") for one in self.swim.members().values())
 
     def wake_at(self) -> float:
         """When the next timer is due."""
@@ -306,13 +315,7 @@ class SiteMembership:
                     self.check_duplicate(record, now, is_live=False)
                     self._emit(GatewayChanged(None if site == self.me else site))
                 case swim_events.IsolationChanged(is_isolated):
-                    self.is_isolated = is_isolated
-                    text = (
-                        "isolated: no other site is heard" if is_isolated else "no longer isolated"
-                    )
-                    self._emit(Noted(text, is_warning=True))
-                    if is_isolated:
-                        self.discovery.retry_soon(now, is_alone=True)
+                    self._isolation_changed(now, is_isolated=is_isolated)
                 case swim_events.IdentityCloned(_, record):
                     if record is not None:
                         self._own_key_duplicated(record, now, is_live=False)
@@ -323,6 +326,16 @@ class SiteMembership:
             self.inbound.members_changed(now, moved)
         if has_record:
             self._host.records_changed(now)
+
+    def _isolation_changed(self, now: float, *, is_isolated: bool) -> None:
+        self.is_isolated = is_isolated
+        text = "isolated: no other site is heard" if is_isolated else "no longer isolated"
+        self._emit(Noted(text, is_warning=True))
+        if is_isolated:
+            self._was_away = True
+            self.discovery.retry_soon(now, is_alone=True)
+        elif self._was_away:
+            self._sync_with_witnesses()
 
     def check_duplicate(self, record: SiteRecord, now: float, *, is_live: bool) -> None:
         """Check whether two processes use one key; ``is_live``: the key's owner sent the record in a call."""
@@ -494,6 +507,8 @@ class SiteMembership:
         has_digests = page == 0 or reply.parts or reply.member_parts
         is_useful = bool(has_learned or errors.count("") or push or has_digests)
         has_more = page < PAGES_MAX and (has_parts if is_complete else is_useful)
+        if who != self.me and not (has_more and reply.has_more):
+            self._was_away = False
         if self._is_fetching_pages(now, but=who):
             has_more = False  # another member sends the same pages; the next sync brings the rest
         if who is not None:

@@ -159,7 +159,7 @@ def test_a_revoked_key_admits_nobody(sites, machines):
     assert "no such enrolment key" in refusal(machines[1], "join", only_at(key, berlin))
 
 
-def test_a_key_ends_with_the_admin_who_made_it(sites, machines):
+def test_a_key_that_nobody_takes_over_ends_with_the_admin_who_made_it(sites, machines):
     berlin = sites[0]
     file, root = (
         str(berlin.folder / "bob.key"),
@@ -170,7 +170,9 @@ def test_a_key_ends_with_the_admin_who_made_it(sites, machines):
     key = berlin.json("enrol", "key", "create", "bob", *PLACE, "--accept-all", "--admin-key", file)[
         "key"
     ]
-    berlin.cli("admin", "remove", bob["admin"], *root)
+    entry = berlin.folder / "removal"
+    berlin.cli("admin", "remove", bob["admin"], "--out", str(entry), *root)
+    berlin.admin.post("/1/trust/entries", {"entries": json.loads(entry.read_text())["entries"]})
     assert keys(berlin)["bob"]["state"] == "admin removed"
     assert "its admin was removed" in refusal(machines[0], "join", only_at(key, berlin))
     assert "who is removed" in refusal(berlin, "enrol", "key", "change", "bob", "--ttl", "1d")

@@ -33,7 +33,7 @@ from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import AtollError, NotFound
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.identity.certificates import key_id
-from agent.identity.document_signing import check_document
+from agent.identity.document_signing import check_document, sign_packed
 from agent.wire.catalog_documents import (
     BODIES,
     Body,
@@ -84,6 +84,7 @@ class CannedSite:
         self.known: list[Body] = []
         """Content of the catalog."""
         self.author = ""
+        self.author_key = None
         """The author of all documents."""
         self.rollout_rows: list[Json] = []
         self.upgrade_row: Json = {"version": "0.1.0", "release": None}
@@ -307,10 +308,15 @@ class CannedSite:
                 "count": 0,
                 "author": self.author,
                 "body": b,
+                "signature": self._signature(base64.b64decode(b)),
             }
             for key, b in rows
             if kind in ("", key.kind) and name in ("", key.name)
         ]
+
+    def _signature(self, body: bytes) -> str:
+        key = self.author_key
+        return sign_packed(key, Stamp(1, 0), body).signature.hex() if key else ""
 
     async def history(self, key: Key) -> list[Json]:
         return self.documents(key.kind, key.name)

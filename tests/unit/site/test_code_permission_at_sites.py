@@ -214,6 +214,16 @@ def test_a_removed_reviewer_counts_no_more_and_can_still_withdraw(reviewed):
     assert not may_run(site)
 
 
+def test_a_removed_reviewer_keeps_only_the_signatures_that_the_removal_names(reviewed):
+    world, site, _ = reviewed
+    bob = replace(reviewer("bob", raw(BOB)), is_active=False)
+    world.submit(site, replace(bob, kept=(CODE,)))
+    site = world.add(stored=remembered(site), again=site, **NAMED)
+    assert may_run(site)
+    world.submit(site, replace(bob, kept=(Digest(bytes(32)),)))
+    assert not may_run(site)
+
+
 def test_nobody_signs_for_a_reviewer_and_a_reviewer_signs_nothing_else(reviewed):
     world, site, approval = reviewed
     admin = world.keys.admin

@@ -230,7 +230,9 @@ def test_settings_are_removed_in_waves_also_those_of_a_removed_admin(text: str |
     assert len(fleet.having("trying")) == 1
     fleet.run(90)
     assert fleet.slots() == {16}
-    assert {one.machine.state for one in fleet.sites} == {SettingsState()}
+    assert {replace(one.machine.state, with_orphans=None) for one in fleet.sites} == {
+        SettingsState(newest=())
+    }
 
 
 def test_a_removed_admin_has_no_say_in_how_their_settings_are_removed() -> None:

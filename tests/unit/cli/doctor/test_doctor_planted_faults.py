@@ -116,7 +116,7 @@ def operations_of(node: Node, listen: ListenPart) -> AdminDoctor:
         renewing=SimpleNamespace(checks=list), audit=SimpleNamespace(head=SimpleNamespace(sequence=0)),
         models=AdminModels(driver, None, inference),  # type: ignore[arg-type]
         applications=AdminApplications(None, TokenStore([]), listen, site),  # type: ignore[arg-type]
-        admin_trust=AdminTrust(site.trust, driver, None, None, SimpleNamespace(trouble="")),  # type: ignore[arg-type]
+        admin_trust=AdminTrust(site.trust, driver, None, None, SimpleNamespace(trouble=""), list),  # type: ignore[arg-type]
     )  # fmt: skip
     return AdminDoctor(parts)
 

@@ -58,6 +58,7 @@ def test_jobs_outlive_the_permission_with_their_time(canned, atoll, founded, adm
     canned.known = [anna.allowed]
     atoll("job", "submit", anna.job, "--admin-key", anna.file, "--config", founded)
     canned.known, canned.author = [anna.allowed, *canned.bodies], anna.author
+    canned.author_key = keystore.load_admin(anna.file)
     admin_of(founded)
     found = atoll("submitter", "remove", "anna", "--config", founded)
     assert "jobs that are kept: 1" in found.out

@@ -16,7 +16,7 @@ async def test_what_needs_a_restart_is_named_until_it_is_taken_back(tmp_path: Pa
     assert await reloading.reload() == Outcome(("serving.queue_max_s",), ("serving.slots",))
     assert given == [parse("[serving]\nqueue_max_s = 3")]
     assert await reloading.reload() == Outcome((), ("serving.slots",))
-    assert await reloading.apply(given[0]) == Outcome((), ())
+    assert reloading.apply(given[0]) == Outcome((), ())
     assert (len(given), reloading.needs_restart) == (1, ())
 
 

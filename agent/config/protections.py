@@ -1,0 +1,184 @@
+"""Applies what the newest documents tighten, ahead of their rollout.
+
+Waves and gates keep a bad setting from harming the fleet. A stricter protection cannot wait for them, and must not go
+back with them. So a site runs with the documents that have passed, and with each stricter value of the newest ones,
+however those fare. A looser value waits for its wave.
+"""
+
+import operator
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from fnmatch import fnmatchcase
+from types import MappingProxyType
+from typing import Any
+
+from agent.catalog.settings_documents import packed_values, values_of
+from agent.config.delegation import ANY
+from agent.config.layers import Layers, OwnFile, layered, refusal_of
+from agent.config.settings import DatasetPart, ReviewPart, UpstreamPart
+from agent.foundation.errors import Malformed
+from agent.foundation.toml_reading import KeyPath
+from agent.upgrades.settings_state import SettingsState, body_of
+from agent.wire.catalog_documents import FleetSettings
+
+IsTighter = Callable[[Any, Any], bool]
+"""Whether the second value forbids something that the first allows."""
+
+
+def _later_in(*order: str) -> IsTighter:
+    return lambda old, new: order.index(new) > order.index(old)
+
+
+def _allows_fewer(old: Sequence[str], new: Sequence[str]) -> bool:
+    return any(one not in new and not any(fnmatchcase(one, each) for each in new) for one in old)
+
+
+def _fewer_places(old: Sequence[str], new: Sequence[str]) -> bool:
+    return bool(new) and not (old and set(old) <= set(new))
+
+
+def _stricter_review(old: ReviewPart, new: ReviewPart) -> bool:
+    return new.needed > old.needed or not old.reviewers_by_key.keys() <= new.reviewers_by_key.keys()
+
+
+def _no_longer_public(old: UpstreamPart, new: UpstreamPart | None) -> bool:
+    return old.public and not (new and new.public)
+
+
+def _is_withdrawn(_: DatasetPart, new: DatasetPart | None) -> bool:
+    return new is None
+
+
+_CODE = _later_in("signers", "approved", "none")
+RULES: Mapping[str, IsTighter] = {
+    "datasets.*": _is_withdrawn,
+    "datasets.*.query": operator.ne,  # nobody can tell whether it leaves out rows
+    "datasets.*.code": _CODE,
+    "datasets.*.jobs": _allows_fewer,
+    "datasets.*.models": _allows_fewer,
+    "datasets.*.statistics": _allows_fewer,
+    "datasets.*.trees": _allows_fewer,
+    "datasets.*.residency": _fewer_places,
+    "datasets.*.privacy.secure_sum": operator.lt,
+    "datasets.*.privacy.sites_min": operator.lt,
+    "datasets.*.privacy.against_code": operator.lt,
+    "datasets.*.privacy.delta": operator.gt,
+    "datasets.*.privacy.epsilon_total": lambda old, new: bool(new and (not old or new < old)),
+    # 0 forbids sharing the noise, and any other number demands that many.
+    "datasets.*.privacy.colluders": lambda old, new: new > old or new == 0 < old,
+    "review": _stricter_review,
+    "training.enabled": operator.gt,
+    "training.code.update_mib": operator.gt,
+    "training.code.processes": operator.gt,
+    "serving.code.allowed": _CODE,
+    "serving.batch_models": _allows_fewer,
+    "listen.http_tokens": _later_in("never", "auto", "always"),
+    "page.viewers": _allows_fewer,
+    "network.relay_in": _fewer_places,
+    "upstreams.*": _no_longer_public,
+    "log.level": lambda old, new: old == "debug" != new,
+}
+"""None of these values can keep the agent from starting, as nothing would take it back."""
+_UNITS = tuple(dict.fromkeys(rule.partition(ANY)[0] + ANY * (ANY in rule) for rule in RULES))
+"""What is taken from a document as a whole: a key, a section or a named table."""
+
+
+def protected(own: OwnFile, documents: Sequence[FleetSettings], state: SettingsState) -> Layers:
+    """Return the settings of the file and ``documents``, with what the newest documents in ``state`` tighten."""
+    layers = layered(own, documents)
+    if state.with_orphans is None and {*map(body_of, state.newest or ())} == {*documents}:
+        return layers
+    # The valid documents come last, so that an orphan allows nothing that they forbid.
+    for newest in (state.with_orphans, state.newest):
+        if newest is not None:
+            layers = _tightened(own, layers, [body_of(one) for one in newest])
+    return layers
+
+
+def _tightened(own: OwnFile, layers: Layers, newest: Sequence[FleetSettings]) -> Layers:
+    units = [(body, dict(_units_in(body))) for body in newest]
+    goal = layered(own, [_acceptable(own, body, found) for body, found in units])
+    # What this site refuses says nothing: it must not count as a return to the default.
+    refused = {unit for _, found in units for unit in found} - {
+        path[:length] for path in goal.given for length in (1, 2, 3)
+    }
+    for rule, is_tighter in RULES.items():
+        for path in _paths(rule, layers.settings):
+            old, new = _at(layers.settings, path), _at(goal.settings, path)
+            is_table_gone = ANY in rule[:-1] and _at(goal.settings, path[:2]) is None
+            if is_table_gone or any(path[: len(one)] == one for one in refused):
+                continue
+            if is_tighter(old, new) and not _is_for_other_file(path, layers, goal):
+                layers = _taken(layers, goal, path)
+    return layers
+
+
+def _is_for_other_file(path: KeyPath, layers: Layers, goal: Layers) -> bool:
+    """Whether it is a query that comes with a new path, which waits for its wave."""
+    file = (*path[:-1], "path")
+    return path[2:] == ("query",) and _at(layers.settings, file) != _at(goal.settings, file)
+
+
+def _units_in(body: FleetSettings) -> Iterator[tuple[KeyPath, Any]]:
+    """Yield the protecting parts of a document, unchecked."""
+    with suppress(Malformed):
+        values = values_of(body)
+        for unit in _UNITS:
+            for path in _paths(unit, values):
+                if (value := _at(values, path)) is not None:
+                    yield path, value
+
+
+def _acceptable(own: OwnFile, body: FleetSettings, units: Mapping[KeyPath, Any]) -> FleetSettings:
+    """The document with those units that the site takes, so that a key which it refuses holds up no protection."""
+
+    def with_only(chosen: Sequence[KeyPath]) -> FleetSettings:
+        values: dict[str, Any] = {}
+        for path in chosen:
+            table = values
+            for name in path[:-1]:
+                table = table.setdefault(name, {})
+            table[path[-1]] = units[path]
+        return replace(body, values=packed_values(values))
+
+    return with_only([path for path in units if not refusal_of(own, with_only([path]))])
+
+
+def _paths(rule: str, settings: Any) -> list[KeyPath]:
+    """The keys that a rule stands for."""
+    section, *below = rule.split(".")
+    if below[:1] != [ANY]:
+        return [(section, *below)]
+    tables = _at(settings, (section,))
+    return [(section, name, *below[1:]) for name in tables] if isinstance(tables, Mapping) else []
+
+
+def _at(table: Any, path: KeyPath) -> Any:
+    """The value in settings or in a document's values; None if there is none."""
+    for name in path:
+        table = table.get(name) if isinstance(table, Mapping) else getattr(table, name, None)
+    return table
+
+
+def _with(table: Any, path: KeyPath, value: Any) -> Any:
+    name = path[0]
+    inner = _with(_at(table, (name,)), path[1:], value) if path[1:] else value
+    if not isinstance(table, Mapping):
+        return replace(table, **{name: inner})
+    return MappingProxyType({key: one for key, one in {**table, name: inner}.items() if one})
+
+
+def _taken(layers: Layers, goal: Layers, path: KeyPath) -> Layers:
+    """Return ``layers`` with the value of ``goal`` at ``path``, and with its origin."""
+
+    def merged(old: Mapping[KeyPath, Any], new: Mapping[KeyPath, Any]) -> dict[KeyPath, Any]:
+        found = {key: one for key, one in old.items() if key[: len(path)] != path}
+        return found | {key: one for key, one in new.items() if key[: len(path)] == path}
+
+    return Layers(
+        _with(layers.settings, path, _at(goal.settings, path)),
+        merged(layers.sources, goal.sources),
+        merged(layers.given, goal.given),
+        layers.refused,
+    )

@@ -1,0 +1,185 @@
+"""Admins leave or lose their keys, and real sites go on as before. The tests build on each other."""
+
+import http.client
+import re
+
+import pytest
+from daemon_cluster import admit, running, that_met, wait_for
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
+
+POLICY = '[policy.german]\nanswer_in = ["DE"]\norigins = ["DE"]\n'
+SETTINGS = """
+[settings.all.listen]
+http_tokens = "always"
+[settings.all.rollout]
+is_paused = true
+"""
+
+
+@pytest.fixture(scope="module")
+def sites():
+    with that_met({"berlin": "DE", "paris": "FR"}) as found:
+        yield found
+
+
+def root(berlin):
+    return "--passphrase-file", str(berlin.folder / "passphrase")
+
+
+def new_admin(berlin, name):
+    made = berlin.json("admin", "key", "--out", str(berlin.folder / f"{name}.key"))
+    berlin.cli("admin", "add", made["public"], *root(berlin))
+    return made["admin"], ("--admin-key", made["file"])
+
+
+def apply(site, text, *key):
+    (site.folder / "catalog.toml").write_text(text)
+    site.cli("apply", str(site.folder / "catalog.toml"), "--yes", *key)
+
+
+def new_token(site, name, *key):
+    return site.json("app", "token", "create", name, "--scope", "read", "--fleet", *key)["token"]
+
+
+def status(site, token=""):
+    connection = http.client.HTTPConnection(site.host, 8000, timeout=60)
+    try:
+        headers = {"Authorization": f"Bearer {token}"} if token else {}
+        connection.request("GET", "/v2/models/stats", headers=headers)
+        return connection.getresponse().status
+    finally:
+        connection.close()
+
+
+def bodies(site):
+    return {
+        (one["kind"], one["name"]): one["body"] for one in site.get("/1/documents")["documents"]
+    }
+
+
+def restart(site):
+    site.stop()
+    site.start().wait_ready()
+
+
+def problems(site):
+    return " ".join(one["evidence"] for one in site.get("/1/doctor")["checks"] if not one["ok"])
+
+
+def test_nothing_changes_when_an_admin_leaves_while_a_site_is_off(sites):
+    berlin, paris = sites
+    leaked = new_token(berlin, "leaked")
+    wait_for(lambda: status(paris, leaked) == 200, 20, "the token", sites)
+    paris.stop()
+    bob, as_bob = new_admin(berlin, "bob")
+    till = new_token(berlin, "till", *as_bob)
+    berlin.cli("app", "token", "revoke", "leaked", "--fleet", *as_bob)
+    berlin.cli(
+        "submitter",
+        "add",
+        "anna",
+        berlin.json("admin", "key", "--out", str(berlin.folder / "anna.key"))["public"],
+        *as_bob,
+    )
+    apply(berlin, POLICY + SETTINGS, *as_bob)
+    wait_for(
+        lambda: status(berlin) == 401,
+        10,
+        "tokens are demanded, though the rollout is paused",
+        sites,
+    )
+    before = bodies(berlin)
+    assert "policy     german" in berlin.cli("admin", "remove", bob, "--dry-run").stdout
+    done = berlin.cli("admin", "remove", bob, *root(berlin))
+    assert "paris cannot be reached" in done.stderr
+    assert "secrets of token till" in done.stderr
+    restart(berlin)
+    paris.start().wait_ready()
+    rome = admit(berlin, "rome", "IT")
+    with running(rome):
+        rome.start().wait_ready()
+        for site in (berlin, paris, rome):
+            wait_for(lambda site=site: bodies(site) == before, 20, "the catalog", [site])
+            answers = lambda site=site: [status(site, one) for one in (till, leaked, "")]  # noqa: E731
+            wait_for(lambda answers=answers: answers() == [200, 401, 401], 20, "the tokens", [site])
+            assert "removed" not in problems(site)
+    berlin.cli("site", "revoke", "rome")
+
+
+def test_a_review_takes_back_what_a_thief_has_signed(sites):
+    berlin, paris = sites
+    carol, as_carol = new_admin(berlin, "carol")
+    own, stolen = (new_token(berlin, name, *as_carol) for name in ("own", "stolen"))
+    policy = bodies(berlin)["policy", "german"]
+    apply(berlin, POLICY.replace('answer_in = ["DE"]', 'answer_in = ["DE", "FR"]'), *as_carol)
+    file = berlin.folder / "review.txt"
+    removal = ("admin", "remove", carol, "--review", str(file), *root(berlin))
+    assert "nothing is changed yet" in berlin.cli(*removal, ok=False).stderr
+    assert "answer_in: [DE] -> [DE, FR]" in file.read_text()
+    later = new_token(berlin, "later", *as_carol)
+    file.write_text(re.sub(r"keep(?=.*(token stolen|policy german))", "drop", file.read_text()))
+    actions = {one["name"]: one["action"] for one in berlin.json(*removal)["documents"]}
+    assert actions == {
+        "own": "kept",
+        "stolen": "withdrawn",
+        "later": "withdrawn",
+        "german": "rolled back",
+    }
+    wait_for(lambda: bodies(paris) == bodies(berlin), 20, "the catalog", sites)
+    wait_for(
+        lambda: [status(paris, one) for one in (own, stolen, later)] == [200, 401, 401],
+        20,
+        "the tokens",
+        sites,
+    )
+    assert bodies(paris)["policy", "german"] == policy
+
+
+def test_documents_that_were_lost_with_an_admin_are_named_and_adopted(sites):
+    berlin, paris = sites
+    dave, as_dave = new_admin(berlin, "dave")
+    token, entry = new_token(berlin, "door", *as_dave), str(berlin.folder / "entry")
+    wait_for(lambda: status(paris, token) == 200, 20, "the token", sites)
+    berlin.cli("admin", "remove", dave, "--out", entry, *root(berlin))
+    assert "take over token door" in paris.cli("trust", "import", entry).stderr
+    wait_for(lambda: "token door" in problems(berlin), 20, "the doctor's warning", sites)
+    restart(berlin)
+    assert "token door: signed by a removed key, and no longer in force" in problems(berlin)
+    assert "--yes" in berlin.cli("admin", "adopt", ok=False).stderr
+    berlin.cli("admin", "adopt", "--yes")
+    wait_for(lambda: status(berlin, token) == 200, 20, "the token", sites)
+    wait_for(lambda: "door" not in problems(berlin) + problems(paris), 20, "the doctor", sites)
+
+
+def test_the_root_takes_over_from_the_last_admin_and_the_next_from_the_root(sites):
+    berlin, paris = sites
+    before, (last,) = bodies(berlin), berlin.json("trust")["admins"]
+    assert "root key signs" in berlin.cli("admin", "remove", last, "--yes", *root(berlin)).stderr
+    restart(paris)
+    cluster = {one["author"] for one in berlin.get("/1/documents")["documents"]}
+    wait_for(
+        lambda: {one["author"] for one in paris.get("/1/documents")["documents"]} == cluster,
+        20,
+        "the root's",
+        sites,
+    )
+    assert bodies(paris) == before
+    assert status(paris) == 401
+    erin, as_erin = new_admin(berlin, "erin")
+    berlin.cli("admin", "adopt", "--yes", *as_erin)
+    assert {one["author"] for one in berlin.get("/1/documents")["documents"]} == {erin}
+
+
+def test_an_import_takes_over_with_the_key_of_another_admin(sites):
+    berlin, _ = sites
+    before, (erin,), entry = (
+        bodies(berlin),
+        berlin.json("trust")["admins"],
+        str(berlin.folder / "entry"),
+    )
+    frank, as_frank = new_admin(berlin, "frank")
+    berlin.cli("admin", "remove", erin, "--out", entry, *root(berlin))
+    berlin.cli("trust", "import", entry, *as_frank)
+    assert bodies(berlin) == before
+    assert {one["author"] for one in berlin.get("/1/documents")["documents"]} == {frank}

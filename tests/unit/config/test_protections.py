@@ -1,0 +1,99 @@
+"""What the newest documents tighten applies ahead of their rollout; what they loosen does not."""
+
+import pytest
+
+from agent.config.layers import layered, parse_own
+from agent.config.origins import with_origins
+from agent.config.protections import RULES, protected
+from agent.upgrades.settings_state import SettingsState
+from tests.settings_documents import document, settings
+
+OWN = parse_own('[fleet]\ndelegate = ["*"]\npaths = ["/srv"]\n')
+SALES = 'datasets.sales.path = "/srv/sales.csv"\n'
+ALICE, BOB = (f'"{name}={digit * 64}"' for name, digit in (("alice", "1"), ("bob", "2")))
+LOOSE_AND_TIGHT = {
+    "datasets.*": (SALES, ""),
+    "datasets.*.code": ('"signers"', '"approved"'),
+    "datasets.*.jobs": ('["a", "b"]', '["a"]'),
+    "datasets.*.models": ('["*"]', '["till"]'),
+    "datasets.*.statistics": ('["*"]', '["price"]'),
+    "datasets.*.trees": ('["price", "age"]', '["price"]'),
+    "datasets.*.residency": ("[]", '["DE"]'),
+    "datasets.*.privacy.secure_sum": ("false", "true"),
+    "datasets.*.privacy.sites_min": ("2", "3"),
+    "datasets.*.privacy.against_code": ("false", "true"),
+    "datasets.*.privacy.delta": ("1e-4", "1e-6"),
+    "datasets.*.privacy.epsilon_total": ("8.0", "2.0"),
+    "datasets.*.privacy.colluders": ("1", "2"),
+    "review": (f"review.reviewers = [{ALICE}, {BOB}]", f"review.reviewers = [{ALICE}]"),
+    "training.enabled": ("true", "false"),
+    "training.code.update_mib": ("200", "1"),
+    "training.code.processes": ("2", "1"),
+    "serving.code.allowed": ('"approved"', '"none"'),
+    "serving.batch_models": ('["*"]', "[]"),
+    "listen.http_tokens": ('"auto"', '"always"'),
+    "page.viewers": (f"[{ALICE}]", "[]"),
+    "network.relay_in": ('["DE", "FR"]', '["DE"]'),
+    "upstreams.*": (
+        'upstreams.big.url = "https://example.com/v1"\nupstreams.big.public = true',
+        "",
+    ),
+    "log.level": ('"debug"', '"info"'),
+}
+
+
+def running(passed, newest, orphan=None, own=OWN):
+    orphans = None if orphan is None else (document(settings(orphan)),)
+    state = SettingsState(newest=(document(settings(newest)),), with_orphans=orphans)
+    return protected(own, [settings(passed)], state)
+
+
+def alone(text):
+    found = layered(OWN, [settings(text)])
+    assert not found.refused
+    return found.settings
+
+
+@pytest.mark.parametrize("rule", sorted(RULES.keys() - {"datasets.*.query"}))
+def test_a_tighter_value_applies_at_once_and_a_looser_one_waits(rule):
+    loose, tight = (
+        text
+        if rule in ("review", "datasets.*", "upstreams.*")
+        else f"{SALES}{rule.replace('*', 'sales')} = {text}"
+        for text in LOOSE_AND_TIGHT[rule]
+    )
+    assert alone(loose) != alone(tight)
+    assert running(loose, f"{tight}\nserving.slots = 2").settings == alone(tight)
+    assert running(tight, loose).settings == alone(tight)
+
+
+def test_a_query_applies_at_once_unless_it_is_for_another_file():
+    before, after = (f'datasets.a.path = "/srv/a.db"\ndatasets.a.query = "{one}"' for one in "xy")
+    assert running(before, after).settings == alone(after)
+    assert running(before, after.replace("a.db", "b.db")).settings == alone(before)
+
+
+@pytest.mark.parametrize("other", ["serving.of_a_later_release = 1", 'log.level = "debug"'])
+def test_a_key_that_the_site_refuses_holds_up_no_floor(other):
+    own = parse_own('[fleet]\ndelegate = ["datasets"]\npaths = ["/srv"]\n')
+    layers = running(SALES, f"{SALES}datasets.sales.privacy.secure_sum = true\n{other}", own=own)
+    shown = {one["key"]: one for one in with_origins(layers, is_for_operator=True)}
+    floor = shown["datasets.sales.privacy.secure_sum"]
+    assert (floor["value"], floor["origin"]) == (True, "settings.shops")
+
+
+def test_a_table_that_the_site_refuses_does_not_count_as_withdrawn():
+    assert running(SALES, 'datasets.sales.path = "/elsewhere.csv"').settings == alone(SALES)
+
+
+def test_the_file_wins_as_it_does_over_any_document():
+    own = parse_own("training.enabled = true")
+    assert running("", "training.enabled = false", own=own).settings.training.enabled
+
+
+def test_a_removed_admins_document_keeps_its_restrictions_and_allows_nothing():
+    valid = f'{SALES}datasets.sales.jobs = ["a"]'
+    orphan = f'{SALES}datasets.sales.jobs = ["b"]\nlisten.http_tokens = "always"\ndatasets.more.path = "/srv/more.csv"'
+    assert running(valid, valid, orphan).settings == alone(
+        f'{valid}\nlisten.http_tokens = "always"'
+    )
