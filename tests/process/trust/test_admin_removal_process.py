@@ -58,6 +58,11 @@ def bodies(site):
     }
 
 
+def authors(site):
+    rows = site.get("/1/documents")["documents"]
+    return {one["author"] for one in rows if one["kind"] != "review"}
+
+
 def restart(site):
     site.stop()
     site.start().wait_ready()
@@ -136,6 +141,50 @@ def test_a_review_takes_back_what_a_thief_has_signed(sites):
     assert bodies(paris)["policy", "german"] == policy
 
 
+def test_code_keeps_the_signatures_of_people_who_leave(sites):
+    berlin, paris = sites
+    admin, as_admin = new_admin(berlin, "gina")
+    hans = berlin.json("admin", "key", "--out", str(berlin.folder / "hans.key"))
+    berlin.cli("reviewer", "add", "hans", hans["public"], *as_admin)
+    (code := berlin.folder / "serve.py").write_text(
+        "def answer(text: str) -> str:\n    return text\n"
+    )
+    pushed = ("model", "push", str(code), "--name", "echo", "--sites", "berlin", "--no-check")
+    digest = berlin.json(*pushed, *as_admin)["digest"]
+    for key in (hans["file"], as_admin[1]):
+        berlin.cli("code", "approve", digest, "--fleet", "--key", key)
+
+    def signers(site):
+        return {one["key"] for row in site.get("/1/code")["code"] for one in row["reviews"]}
+
+    berlin.cli("admin", "remove", admin, *root(berlin))
+    berlin.cli("reviewer", "remove", "hans", "--keep-signatures")
+    restart(paris)
+    wait_for(
+        lambda: signers(paris) == signers(berlin) == {admin, hans["admin"]},
+        20,
+        "the signatures",
+        sites,
+    )
+    assert "signed the code of model echo:1" in berlin.cli("reviewer", "remove", "hans").stderr
+    assert signers(berlin) == {admin}
+
+
+def test_a_site_that_closes_names_what_only_it_has(sites):
+    berlin, paris = sites
+    wait_for(lambda: "paris" in berlin.alive() and "berlin" in paris.alive(), 20, "met", sites)
+    assert not any(paris.get("/1/dependents").values())
+    asked = lambda: paris.get("/1/dependents", site=berlin.get("/1/status")["site"])  # noqa: E731
+    wait_for(lambda: asked()["only_served"] == ["echo:1"], 20, "the model", sites)
+    assert asked()["only_copies"] == ["echo:1"]
+    warned = berlin.cli("leave").stderr
+    assert "has the files of echo:1" in warned
+    assert "only issuer" in warned
+    berlin.process.wait(30)
+    restart(berlin)
+    wait_for(lambda: "paris" in berlin.alive() and "berlin" in paris.alive(), 20, "met", sites)
+
+
 def test_documents_that_were_lost_with_an_admin_are_named_and_adopted(sites):
     berlin, paris = sites
     dave, as_dave = new_admin(berlin, "dave")
@@ -157,9 +206,9 @@ def test_the_root_takes_over_from_the_last_admin_and_the_next_from_the_root(site
     before, (last,) = bodies(berlin), berlin.json("trust")["admins"]
     assert "root key signs" in berlin.cli("admin", "remove", last, "--yes", *root(berlin)).stderr
     restart(paris)
-    cluster = {one["author"] for one in berlin.get("/1/documents")["documents"]}
+    roots = authors(berlin)
     wait_for(
-        lambda: {one["author"] for one in paris.get("/1/documents")["documents"]} == cluster,
+        lambda: authors(paris) == roots,
         20,
         "the root's",
         sites,
@@ -168,7 +217,7 @@ def test_the_root_takes_over_from_the_last_admin_and_the_next_from_the_root(site
     assert status(paris) == 401
     erin, as_erin = new_admin(berlin, "erin")
     berlin.cli("admin", "adopt", "--yes", *as_erin)
-    assert {one["author"] for one in berlin.get("/1/documents")["documents"]} == {erin}
+    assert authors(berlin) == {erin}
 
 
 def test_an_import_takes_over_with_the_key_of_another_admin(sites):
@@ -182,4 +231,4 @@ def test_an_import_takes_over_with_the_key_of_another_admin(sites):
     berlin.cli("admin", "remove", erin, "--out", entry, *root(berlin))
     berlin.cli("trust", "import", entry, *as_frank)
     assert bodies(berlin) == before
-    assert {one["author"] for one in berlin.get("/1/documents")["documents"]} == {frank}
+    assert authors(berlin) == {frank}

@@ -205,6 +205,8 @@ def test_a_site_that_was_off_for_too_long_is_told_how_to_join_again(
                 let_end(hub, paris, days=100)
                 book_holds(hub, paris)
                 hub.start().wait_ready()
+                retiring = hub.cli("issuer", "remove", "berlin", ok=False).stderr
+                assert "paris cannot be reached" in retiring, "though it is no member now"
                 paris.start().wait_ready()
                 back_with_a_new_token(hub, paris)
 

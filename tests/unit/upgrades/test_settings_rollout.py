@@ -10,6 +10,7 @@ import pytest
 from agent.catalog.rollout_gates import RequestCounts
 from agent.catalog.settings_documents import attempt_id
 from agent.config.layers import layered, parse_own
+from agent.config.protections import protected
 from agent.daemon.fleet_settings.trials import judge, stage_word
 from agent.identity.claims import Claims
 from agent.membership.member import Member
@@ -189,6 +190,24 @@ def test_a_site_that_becomes_unhealthy_or_fails_requests_goes_back(worse, told) 
     fleet.run(80)
     assert (fleet.stages(), fleet.slots()) == (["failed", "stopped"], {16})
     assert told in fleet.having("failed")[0].machine.state.outcomes[0].reason
+
+
+def test_what_a_failed_change_tightens_stays_until_an_admin_loosens_it() -> None:
+    fleet = Fleet(SHOP, SHOP)
+
+    def trains() -> set[bool]:
+        states = (one.machine.state for one in fleet.sites)
+        layers = (protected(parse_own(SHOP), one.in_effect(), one) for one in states)
+        return {one.settings.training.enabled for one in layers}
+
+    fleet.publish(f"{CUTS_OFF}\ntraining.enabled = false")
+    fleet.run(1)
+    assert (fleet.stages(), trains()) == (["waiting", "waiting"], {False})
+    fleet.run(80)
+    assert (fleet.stages(), trains()) == (["failed", "stopped"], {False})
+    fleet.publish(FEW_SLOTS)
+    fleet.run(40)
+    assert trains() == {True}
 
 
 def test_a_problem_from_before_is_not_the_fault_of_a_change() -> None:

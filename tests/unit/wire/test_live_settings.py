@@ -14,11 +14,11 @@ def test_the_same_settings_change_nothing() -> None:
 
 
 def test_live_fields_are_taken_and_the_others_are_kept_and_named() -> None:
-    limits = GatewayLimits(queue_max_s=2.0, is_token_required=False)
+    limits = GatewayLimits(queue_max_s=2.0, quiet_runs=1)
     wanted = replace(RUNNING, limits=limits, trace_share=0.5, grpc_port=9)
     found, refused = updated(RUNNING, wanted, "gateway")
     assert found == replace(RUNNING, limits=GatewayLimits(queue_max_s=2.0), trace_share=0.5)
-    assert refused == ["gateway.limits.is_token_required", "gateway.grpc_port"]
+    assert refused == ["gateway.limits.quiet_runs", "gateway.grpc_port"]
 
 
 def test_a_table_that_gains_or_loses_an_entry_is_kept_whole() -> None:

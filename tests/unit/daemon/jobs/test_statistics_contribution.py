@@ -49,7 +49,7 @@ class PlayedSite:
             me=ME, identity=SimpleNamespace(claims=SimpleNamespace(name="a", jurisdiction="DE")),
             identities=SimpleNamespace(groups=(Group("EU", ("DE", "FR")),)), trust=SimpleNamespace(admins=dict),
             catalog=SimpleNamespace(of_kind=lambda _: self.submitters), settings=SimpleNamespace(can_train=True),
-            signer=PlayedSigner(ME),
+            signer=PlayedSigner(ME), is_behind=False,
         )  # fmt: skip
         bound = DatasetPart(Path("/d"), residency=("EU",), statistics=("*",))
         settings = SimpleNamespace(datasets={"d": bound}, training=TrainingPart())

@@ -41,8 +41,10 @@ def test_a_version_name_is_the_jobs_id() -> None:
     [("", "onnx"), ("language", "language"), ("pipeline", "pipeline"), ("code", "onnx"), ("gguf", "onnx")],
 )  # fmt: skip
 def test_a_job_publishes_only_kinds_that_need_no_approval(wanted: str, kind: str) -> None:
-    one = World().add()
+    world = World()
+    one = world.add()
     job = replace(a_job("job", one.site.me), publish="m", publish_as=wanted)
+    world.submit(one, job)
     value = SimpleNamespace(exported=Digest(bytes(32)), exported_bytes=3, round=1)
     ((version, _),) = published(
         [SimpleNamespace(job=job, value=value)], one.site.catalog, lambda _: None
