@@ -107,7 +107,7 @@ class Takeover:
         if args.review is None:
             return
         if args.review.exists():
-            self._kept = read_review(args.review)
+            self._kept = read_review(args.review, self._authors)
             return
         write_review(args.review, map(self._history, versions), self._authors)
         raise UsageError(

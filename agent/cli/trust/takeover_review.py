@@ -53,21 +53,21 @@ def write_review(path: Path, histories: Iterable[Sequence[Version]], authors: se
         if one.document.author in authors
     ]
     try:
-        path.write_text(_HEADING + "".join(lines), encoding="utf-8")
+        path.write_text(f"{_title(authors)}\n" + _HEADING + "".join(lines), encoding="utf-8")
     except OSError as error:
         raise unwritable(path, error) from error
 
 
-def read_review(path: Path) -> set[str]:
+def read_review(path: Path, authors: set[bytes]) -> set[str]:
     """Return the ids of the versions that are kept.
 
     Raises:
-        UsageError: it is no such file, or a line begins with another word.
+        UsageError: it is no list for these keys, so that it would drop everything; or a line begins with another word.
     """
     text, kept = read_text(path, FILE_BYTES_MAX), set()
-    if not text.startswith(_HEADING.partition(".")[0]):
+    if not text.startswith(_title(authors)):
         raise UsageError(
-            f"{path} is not a list that --review has written",
+            f"{path} is not a list that --review has written for this key",
             mend="keep its first line, or name a file that does not exist yet",
         )
     for number, line in enumerate(text.splitlines(), 1):
@@ -77,6 +77,10 @@ def read_review(path: Path) -> set[str]:
             case [word, *_] if word != "drop" and not word.startswith("#"):
                 raise UsageError(f"{path}:{number}: a line must begin with keep or drop")
     return kept
+
+
+def _title(authors: set[bytes]) -> str:
+    return f"# Signed by {', '.join(sorted(one.hex()[:16] for one in authors))}."
 
 
 def _changes(version: Version, before: Version | None) -> str:

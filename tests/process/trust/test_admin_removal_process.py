@@ -122,6 +122,9 @@ def test_a_review_takes_back_what_a_thief_has_signed(sites):
     removal = ("admin", "remove", carol, "--review", str(file), *root(berlin))
     assert "nothing is changed yet" in berlin.cli(*removal, ok=False).stderr
     assert "answer_in: [DE] -> [DE, FR]" in file.read_text()
+    (other,) = set(berlin.json("trust")["admins"]) - {carol}
+    mistaken = berlin.cli("admin", "remove", other, *removal[3:], ok=False)
+    assert "for this key" in mistaken.stderr, "the list would drop all that the other has signed"
     later = new_token(berlin, "later", *as_carol)
     file.write_text(re.sub(r"keep(?=.*(token stolen|policy german))", "drop", file.read_text()))
     actions = {one["name"]: one["action"] for one in berlin.json(*removal)["documents"]}
