@@ -86,7 +86,7 @@ def import_entries(args: argparse.Namespace) -> int:
     actions = (read_entry(one)[1] for one in entries)
     going = {one.admin for one in actions if isinstance(one, RemoveAdmin)} & log.admins().keys()
     steps: list[Step] = []
-    signer = None
+    takeover, signer = None, None
     if going and _fits(log, entries):
         takeover, signer = _takeover(client, log, going), _other_admin(args, log, going)
         if signer is not None:
@@ -105,7 +105,7 @@ def import_entries(args: argparse.Namespace) -> int:
             why=why,
             mend="if the log has changed since it was exported: export, sign and import again",
         )
-    if signer is not None:
+    if takeover and signer:
         steps += takeover.finish(args, signer, steps)
     text = "accepted: every site will have it soon"
     return print_result(args, from_agent(client), text, {"documents": rows_of(steps)})
