@@ -55,7 +55,7 @@ HEAR = {
 TRAIN = {
     "Package": "atoll-train",
     "Depends": "atoll",
-    "Description": "PyTorch and Opacus, with which a site of Atoll trains models",
+    "Description": "PyTorch, with which a site of Atoll trains models",
 }
 SERVE_ON_GPU = {
     "Package": "atoll-gpu",
@@ -132,8 +132,7 @@ def library_packages(
     own = _names(site / PACKAGES)
     tree, _ = _libraries(site, AUDIO, extras["audio"], own)
     yield write(tree, folder, HEAR, restart, *compression)
-    wanted = [*extras["train"], *extras["privacy"]]
-    tree, trained = _libraries(site, TRAINING, wanted, own, *_torch_for_cpu())
+    tree, trained = _libraries(site, TRAINING, extras["train"], own, *_torch_for_cpu())
     if any(name.startswith("nvidia") for name in trained):
         sys.exit("PIP_FIND_LINKS names no PyTorch for the CPU; without it, pytorch.org's is taken")
     yield write(tree, folder, TRAIN, restart, *compression)

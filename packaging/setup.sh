@@ -142,7 +142,7 @@ install_models() { pip_install --no-deps --ignore-requires-python "$@"; }
 
 install_everything() {
   say "setup: installing Python packages for development and tests (minutes the first time)"
-  pip_install --editable '.[train,privacy,demo,dev]'
+  pip_install --editable '.[train,demo,dev]'
   install_models "${MODELS[@]}"
   # The reference of the accountant's tests. It asks for an attrs of 2023, and works with the pinned one.
   pip_install --no-deps dp-accounting

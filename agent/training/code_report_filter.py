@@ -60,19 +60,21 @@ TRAINED_NOT_SHARED: Final = (
     "with epsilon, every trained parameter must be shared: add it to share, or freeze it"
 )
 NOISY_CONSTANTS: Final = 'with unit "shard" or "site", all that is shared gets noise: leave buffers and frozen parameters out of share'
-MORE_SAMPLES: Final = "with epsilon, load must return samples, and at most one for each row"
+MORE_SAMPLES: Final = "with epsilon, load must return at most one sample for each row: give rare classes more weight with data.gradients(class_weights=...)"
+ONE_ROW: Final = "with epsilon, load gets one row at a time, and this one needs several: use constants instead of statistics, class_weights instead of resampling, and no squeeze()"
+KEEPS_ITERATOR: Final = "with epsilon, the code may keep no iterator or generator outside its functions, because it would carry one row to the next"
+NOT_WEIGHTS: Final = "class_weights needs a number from 0 up for each class, not all 0, and each row's target must be the number of one class"
 NO_ROWS: Final = (
     "with epsilon, train gets no rows: write `for _ in data.gradients(): optimizer.step()`"
 )
 STEPS_SPENT: Final = "data.gradients() gives all steps of a round, and can be called only once; set epochs in the job file"
 BUILT_WITHOUT_DATA: Final = "with epsilon, the model is built without data: write its sizes into Model, which takes no table"
 EXPORTED_WITHOUT_DATA: Final = "with epsilon, the model is exported without data: define example, which returns a made-up input"
-ACROSS_ROWS: Final = "with epsilon, load and evaluate must convert each row by itself, and this code computes across rows"
-ROWS_UNCHECKED: Final = "with epsilon, load must convert each row by itself; to test that, it must also take a sample of at least 12 rows"
+ACROSS_ROWS: Final = "with epsilon, load and evaluate must convert each row by itself, and this code computes across rows: use constants instead of statistics, and class_weights instead of resampling"
 ROWS_TOGETHER: Final = 'group_column and time_column go with epsilon only if unit = "site"'
 OF_PRIVACY: Final = frozenset(
     {KEEPS_STATISTICS, CHANGES_BUFFERS, TRAINED_NOT_SHARED, NOISY_CONSTANTS, MORE_SAMPLES, NO_ROWS, STEPS_SPENT,
-     ROWS_TOGETHER, BUILT_WITHOUT_DATA, EXPORTED_WITHOUT_DATA}
+     ONE_ROW, ACROSS_ROWS, KEEPS_ITERATOR, NOT_WEIGHTS, ROWS_TOGETHER, BUILT_WITHOUT_DATA, EXPORTED_WITHOUT_DATA}
 )  # fmt: skip
 SUMMARIES: Final = OF_PRIVACY | frozenset(
     {COLUMN_UNCLEAR, NOTHING_SHARED, NO_METRICS, NO_MODEL, NEEDS_DATA, CANNOT_TRAVEL, DIVERGED, NO_LOSS, MISSING_VALUES, NOT_PAIRS, OWN_LOOP,

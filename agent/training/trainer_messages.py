@@ -229,6 +229,9 @@ class UseRequest:
 class LoadCheckRequest:
     """Instead of ``LoadRequest``: find out if ``load`` computes across rows; answered by ``LoadCheckReply``."""
 
+    is_made_up: bool = False
+    """On made-up rows with the data's columns, so that the answer tells of no row."""
+
 
 # --- trainer -> control --------------------------------------------------------------------------
 @dataclass(frozen=True, slots=True)

@@ -50,7 +50,6 @@ from agent.training.budget.plan import Plan, plan_for
 from agent.training.code_report_filter import (
     ACROSS_ROWS,
     NO_EXAMPLE_HERE,
-    ROWS_UNCHECKED,
     START_DIFFERS,
 )
 from agent.training.egress_policy import EgressPolicy, withhold
@@ -304,15 +303,14 @@ class Trainers:
         return TrainingResult(update, WEIGHT, ())
 
     async def _require_independent_rows(self, job: Job, trainer: JobTrainer) -> None:
-        """The noise of DP-SGD and of its metrics hides one sample, so a row may change no other sample than its own."""
+        """Refuse code that computes across made-up rows: DP-SGD gives it one row at a time, so it would learn nonsense."""
         if trainer.has_independent_rows or not (
             job.privacy.is_dp_sgd and trainer.code and trainer.data
         ):
             return
-        verdict = (await self.check_load(job, trainer.data, trainer.code.files)).verdict
-        if verdict != "independent":
-            what = ROWS_UNCHECKED if verdict == "unknown" else ACROSS_ROWS
-            raise AttemptFailed(what, summary=what, cause="code")
+        found = await self.check_load(job, trainer.data, trainer.code.files, is_made_up=True)
+        if found.verdict not in ("independent", "unknown"):
+            raise AttemptFailed(ACROSS_ROWS, summary=ACROSS_ROWS, cause="code")
         trainer.has_independent_rows = True
 
     async def evaluate(
@@ -395,14 +393,16 @@ class Trainers:
                 return await slot.trainer.report(policy, has_gpu=self._has_gpu)
         return None
 
-    async def check_load(self, job: Job, data: LocalData, code: JobFiles) -> LoadCheckReply:
+    async def check_load(
+        self, job: Job, data: LocalData, code: JobFiles, *, is_made_up: bool = False
+    ) -> LoadCheckReply:
         """Find out in a separate process whether the code's ``load`` computes across rows.
 
         Raises:
             AttemptFailed: the code cannot be imported, or exceeds a limit.
         """
         async with self._single_use_trainer(job, data, code, is_loaded=False) as trainer:
-            request = LoadCheckRequest()
+            request = LoadCheckRequest(is_made_up)
             return await trainer.ask(request, expect=LoadCheckReply, timeout_s=PREPARE_S_MAX)
 
     async def build(self, job: Job, code: JobFiles, data: LocalData | None = None) -> LoadReply:
@@ -852,7 +852,7 @@ def _for_result(job: Job, data: LocalData | None) -> LocalData | None:
 
 
 def _loads_compiler(job: Job, code: OwnCode | None, processes: int) -> bool:
-    """Opacus and DistributedDataParallel load PyTorch's compiler, too; the default training does not use it."""
+    """``torch.func`` and DistributedDataParallel load PyTorch's compiler, too; the default training does not use it."""
     return job.privacy.is_dp_sgd or (
         code is not None and ("optim" in code.words or (processes > 1 and "train" in code.words))
     )

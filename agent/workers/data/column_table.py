@@ -9,6 +9,7 @@ from collections.abc import (
     Iterator,
     KeysView,
     Mapping,
+    MutableMapping,
     Sequence,
 )
 from pathlib import Path
@@ -105,7 +106,7 @@ class ColumnTable(Mapping[str, Column]):
         skipped: Sequence[str] = (),
     ) -> None:
         """``count``: number of rows. ``infos``: what the columns hold. An unclear column is raised when it is used."""
-        self._columns = {
+        self._columns: MutableMapping[str, Stored] = {
             name.casefold(): columns[name] for name in sorted(columns, key=str.casefold)
         }
         self.count = count
@@ -156,6 +157,18 @@ class ColumnTable(Mapping[str, Column]):
         kept = {name: one for name, one in self._columns.items() if name not in without}
         columns = {name: rows_of(one, rows) for name, one in kept.items()}
         return ColumnTable(columns, len(rows), self.infos)
+
+    def row(self, number: int, count: int = 1) -> "ColumnTable":
+        """Return a table of one row, or of ``count`` from there on; it is quick however many columns there are."""
+        table = ColumnTable({}, count, self.infos)
+        table._columns = _CopiedRows(self._columns, range(number, number + count))
+        table.is_training = self.is_training
+        return table
+
+    @property
+    def stored(self) -> Mapping[str, Stored]:
+        """The columns as they are kept; this counts as no read."""
+        return self._columns
 
     @property
     def lazy_images(self) -> LazyImages | None:
@@ -212,6 +225,40 @@ class ColumnTable(Mapping[str, Column]):
     def __len__(self) -> int:
         """Return the number of columns."""
         return len(self._columns)
+
+
+class _CopiedRows(MutableMapping[str, Stored]):
+    """Some rows of a table's columns, each copied when it is first asked for."""
+
+    def __init__(self, columns: Mapping[str, Stored], rows: range) -> None:
+        self._columns, self._rows = columns, rows
+        self._copies: dict[str, Stored] = {}
+
+    def __getitem__(self, name: str) -> Stored:
+        if name not in self._copies:
+            column, rows = self._columns[name], self._rows
+            if isinstance(column, torch.Tensor):
+                column = column[rows.start : rows.stop].clone()
+            elif isinstance(column := rows_of(column, rows), list):
+                column = [*map(_copy, column)]
+            self._copies[name] = column
+        return self._copies[name]
+
+    def __setitem__(self, name: str, column: Stored) -> None:
+        self._copies[name] = column
+
+    def __delitem__(self, name: str) -> None:
+        raise TypeError("a table keeps its columns")
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._columns)
+
+    def __len__(self) -> int:
+        return len(self._columns)
+
+
+def _copy(cell: Any) -> Any:
+    return cell.clone() if isinstance(cell, torch.Tensor) else cell
 
 
 def rows_of(column: Stored, rows: Sequence[int]) -> Stored:

@@ -1,4 +1,4 @@
-"""Finds out by experiment whether a job's ``load`` computes across rows, for ``atoll job try``.
+"""Finds out by experiment whether a job's ``load`` computes across rows, to tell its author.
 
 Theory of operation. ``load`` runs on a sample of the table, then with the sample's last third changed, then with its first
 third changed. If each row is converted by itself, every row of the first result is also in one of the other two, in

@@ -117,9 +117,12 @@ from agent.workers.training.naming.row_tables import (
     real_sample,
     table_of,
 )
-from agent.workers.training.private.dp_sgd import PrivateData, train_privately, unchanged
+from agent.workers.training.private.clipped_gradients import unchanged
+from agent.workers.training.private.dp_sgd import PrivateData, train_privately
+from agent.workers.training.private.made_up_tables import made_up_tables
 from agent.workers.training.private.model_check import check_model
 from agent.workers.training.private.row_counts import count_predicted_rows, count_rows
+from agent.workers.training.private.row_samples import RowSamples
 from agent.workers.training.private.shard_files import read_shard, rows_of_shard, write_shard
 from agent.workers.training.recipes import shipped as recipes
 from agent.workers.training.recipes.trees.columns import bundle_of as bundle_of_trees
@@ -200,6 +203,8 @@ class Trainer:
         self._use = DataUse()
         self._loaded: tuple[Any, Any] = (None, None)
         """What the job's code has made of the tables."""
+        self._samples: Sequence[RowSamples] = ()
+        """Instead, with DP-SGD, whose code never gets more than a row."""
 
     def answer(self, message: object, descriptors: list[int]) -> object:
         """Return the reply to ``message``.
@@ -229,8 +234,8 @@ class Trainer:
                 return self._load()
             case UseRequest(has_gpu), []:
                 return self._use.reply(has_gpu=has_gpu)
-            case LoadCheckRequest(), []:
-                return self._check_load()
+            case LoadCheckRequest(is_made_up), []:
+                return self._check_load(is_made_up=is_made_up)
             case ShardRequest(number, key, file), []:
                 return self._write_shard(number, key, file)
             case InitialiseRequest(file, needs_example), [*start]:
@@ -314,7 +319,9 @@ class Trainer:
         code = JobCode(self._bundle, self._source)
         if job.correction == "scaffold" and code.function("train"):
             raise AttemptFailed(OWN_LOOP, mend="leave out correction, or train", summary=OWN_LOOP)
-        if self._tables is not None:
+        if self._tables is not None and job.privacy.is_dp_sgd:
+            self._samples = self._row_samples(code, self._tables, self._bundle)
+        elif self._tables is not None:
             if (load := code.function("load")) is None:
                 self._loaded = self._tables
             else:
@@ -341,9 +348,27 @@ class Trainer:
             )
         return reply
 
+    def _row_samples(
+        self, code: JobCode, tables: Sequence[ColumnTable], bundle: CodeBundle
+    ) -> list[RowSamples]:
+        load = code.function("load")
+        if load is None and self._has_predict and self._prepared_job().evaluate_only:
+            return []
+        try:
+            with code.reported():
+                return [
+                    RowSamples(load or (lambda table: table), one, made_up_tables(one, bundle))
+                    for one in tables
+                ]
+        except AttemptFailed:
+            _explain_classes(tables[0], [one.column for one in bundle.classes])
+            raise
+
     def _initial_for_privacy(self) -> nn.Module:
         """Build the model, and fail now if it cannot have the job's privacy, or be published without data."""
         job, code = self._prepared_job(), self._loaded_code()
+        if job.code and code.builder and takes_table(code.builder):
+            raise AttemptFailed(BUILT_WITHOUT_DATA, summary=BUILT_WITHOUT_DATA)
         try:
             model = self._initial()[0]
         except AttemptFailed as error:
@@ -413,11 +438,13 @@ class Trainer:
         assert self._bundle is not None, "prepared together with the job"
         return FineTuned(model, self._bundle, self._source, self._loaded_code().variables)
 
-    def _check_load(self) -> LoadCheckReply:
+    def _check_load(self, *, is_made_up: bool) -> LoadCheckReply:
         if self._bundle is None or self._tables is None:
             raise UsageError("this trainer was given no data")
         self._seal(self._linked_images())
-        return check_load(self._bundle, self._source, self._tables[0])
+        table = self._tables[0]
+        table = made_up_tables(table, self._bundle)[0] if is_made_up else table
+        return check_load(self._bundle, self._source, table)
 
     def _linked_images(self) -> Sequence[Path]:
         images = self._tables[0].lazy_images if self._tables else None
@@ -547,12 +574,11 @@ class Trainer:
 
     def _train_with_dp_sgd(self, model: nn.Module, train: TrainRequest, checkpoint: Path) -> None:
         job, code = self._prepared_job(), self._loaded_code()
-        assert self._tables is not None, "the caller has checked it"
-        rows, plan = self._tables[0].count, train.plan
+        plan = train.plan
         assert plan is not None, "a job with epsilon has one"
         plan = replace(plan, deviation=0.0) if train.is_noiseless else plan
         data = PrivateData(
-            model, self._loaded[0], rows, job, plan, self._report_progress, is_strict=train.is_trial
+            model, self._samples[0], job, plan, self._report_progress, is_strict=train.is_trial
         )
         if (own := code.function("train")) is None:
             train_privately(model, data, job.learning_rate)
@@ -580,8 +606,7 @@ class Trainer:
         self._seed("evaluate", round_)
         with code.reported(), torch.no_grad():
             if self._prepared_job().privacy.is_dp_sgd:
-                with unchanged(model):  # it is trained next, and leaves
-                    return EvaluateReply((), self._count_privately(model))
+                return EvaluateReply((), self._count_privately(model))
             if self._bundle is not None and self._held_out is not None:
                 return EvaluateReply(
                     *evaluate_with_predict(
@@ -595,14 +620,16 @@ class Trainer:
     def _count_privately(self, model: nn.Module) -> MetricCounts | None:
         code, bundle = self._loaded_code(), self._bundle
         if bundle is None or self._held_out is None:
-            return count_rows(model, self._loaded[1], code.function("evaluate"))
-        with suppress(Exception):  # no row may decide whether there are counts
-            made_up = made_up_sample(self._use.columns, bundle, self._exporter(model).input_shape())
-            predictor = Predictor(
-                code.predict, bundle, model, table_of(made_up.columns, made_up.rows)
-            )
-            return count_predicted_rows(model, predictor, self._held_out)
-        return None
+            own, example = code.function("evaluate"), code.function("example")
+            return count_rows(model, self._samples[1], own, example)
+        predictor, made_up = None, ColumnTable({}, 0)
+        with unchanged(model), suppress(Exception):
+            sample = made_up_sample(self._use.columns, bundle, self._exporter(model).input_shape())
+            made_up = table_of(sample.columns, sample.rows)
+            predictor = Predictor(code.predict, bundle, model, made_up)
+        if predictor is None:
+            return None
+        return count_predicted_rows(model, predictor, self._held_out, made_up)
 
     def _evaluate_result(self, parameters: Parameters) -> EvaluateReply:
         """Evaluate parameters, and find out whether others would get the same without what stays here."""

@@ -114,7 +114,7 @@ def test_an_attempt_that_fails_is_charged_once(sites: list[Daemon], where: str) 
     if where == "gate":
         file.write_text(f"{file.read_text()}secure_sum = true\nchange_max = 0.001\n")
     else:
-        picky = "def load(table):\n    assert table['age'].max() < 2\n"
+        picky = "def load(table):\n    table['weight']\n"
         code = file.with_suffix(".py")
         code.write_text(code.read_text().replace("def load(table):\n", picky))
     job = hub.json("job", "submit", str(file))["id"]

@@ -4,8 +4,8 @@ The job's own ``train`` gets ``PrivateData`` in place of its rows. It runs in th
 guards against mistakes and not against the code's author.
 """
 
-from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+import math
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import NoReturn
 
@@ -13,93 +13,105 @@ import torch
 from torch import Tensor, nn
 
 from agent.training.budget.plan import Plan
-from agent.training.code_report_filter import (
-    CHANGES_BUFFERS,
-    MORE_SAMPLES,
-    NO_ROWS,
-    STEPS_SPENT,
-)
+from agent.training.code_report_filter import NO_ROWS, NOT_WEIGHTS, STEPS_SPENT
 from agent.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job
 from agent.workers.system_noise import add_noise, poisson_sample
-from agent.workers.training.default_loop import count_of, device_of, pairs_of, scaled
+from agent.workers.training.default_loop import device_of, scaled
 from agent.workers.training.model_outputs import prediction
 from agent.workers.training.private.clipped_gradients import ClippedGradients
+from agent.workers.training.private.row_samples import Pair, RowSamples
 
 Loss = Callable[[Tensor, Tensor], Tensor]
 
 ROWS_AT_ONCE = 256
-"""A larger batch is computed in parts, because most layers need memory for a gradient of each row."""
-TRIAL_ROWS = 4
-"""Enough to show that a model mixes rows."""
+"""A larger batch is computed in parts, to limit the memory for its samples."""
 
 
 class PrivateData:
     """A site's rows for one round, of which ``train`` gets only noisy gradients."""
 
     def __init__(
-        self, model: nn.Module, data: object, rows: int, job: Job, plan: Plan,
+        self, model: nn.Module, samples: RowSamples, job: Job, plan: Plan,
         advanced: Callable[[float], object] = lambda _: None, *, is_strict: bool = False,
     ) -> None:  # fmt: skip
-        """``data``: what ``load`` has made of ``rows`` rows. ``advanced``: gets the completed share of the steps.
-
-        ``is_strict``: as for ``ClippedGradients``.
-
-        Raises:
-            AttemptFailed: the data are not ``(inputs, targets)``, or none, or more than the rows.
-        """
-        self._count = count_of(data)
-        if not 0 < self._count <= rows:
-            raise AttemptFailed(MORE_SAMPLES, summary=MORE_SAMPLES)
-        self._model, self._data, self._job, self._plan = model, data, job, plan
+        """``advanced``: gets the completed share of the steps. ``is_strict``: as for ``ClippedGradients``."""
+        self._model, self._samples, self._job, self._plan = model, samples, job, plan
         self._advanced, self._is_used, self._is_strict = advanced, False, is_strict
-        # Neither the size of a batch nor the number of rows that ``load`` has kept may show in a gradient.
-        self._expected_rows = plan.rate * rows
+        # Neither the size of a batch nor the number of rows that ``load`` keeps may show in a gradient.
+        self._expected_rows = plan.rate * max(1, samples.count)
         self.steps = plan.steps
         """How often ``gradients`` gives some."""
 
-    def gradients(self, loss: Loss | None = None) -> Iterator[int]:
+    def gradients(
+        self, loss: Loss | None = None, class_weights: Sequence[float] | Tensor | None = None
+    ) -> Iterator[int]:
         """For each step of the round, set the parameters' ``grad`` and give the step's number, from 0.
 
         ``loss``: gets the outputs and the targets of one row, as a batch; None: as in the default training.
+        ``class_weights``: one for each class. A row's clipped gradient is multiplied by its class's, divided by the largest.
 
         Raises:
-            AttemptFailed: it was called before in this round, or the model keeps something of its inputs.
+            AttemptFailed: it was called before in this round, the weights are unfit, or the model keeps something of its inputs.
         """
         if self._is_used:
             raise AttemptFailed(STEPS_SPENT, summary=STEPS_SPENT)
         self._is_used = True
-        return self._steps(partial(_losses, self._model, loss))
+        weights = [] if class_weights is None else [float(one) for one in class_weights]
+        if class_weights is not None and not (
+            any(weights) and all(0 <= one < math.inf for one in weights)
+        ):
+            raise AttemptFailed(NOT_WEIGHTS, summary=NOT_WEIGHTS)
+        shares = {number: one / max(weights) for number, one in enumerate(weights)}
+        return self._steps(partial(_loss_of_row, self._model, loss), shares)
 
-    def _steps(self, losses: Callable[[Tensor, Tensor], Tensor]) -> Iterator[int]:
-        model, job, plan = self._model, self._job, self._plan
-        trial = self._batch(torch.arange(min(TRIAL_ROWS, self._count)))
-        with unchanged(model):
-            clipped = ClippedGradients(
-                model, job.privacy.clip, trial, losses, is_strict=self._is_strict
-            )
+    def _steps(
+        self, losses: Callable[[Tensor, Tensor], Tensor], shares: dict[int, float]
+    ) -> Iterator[int]:
+        job, plan, samples = self._job, self._plan, self._samples
+        trial = None if samples.trial is None else self._joined([samples.trial])
+        if shares and trial is not None and trial[1].numel() != 1:
+            raise AttemptFailed(NOT_WEIGHTS, summary=NOT_WEIGHTS)
+        clipped = ClippedGradients(
+            self._model, job.privacy.clip, trial, losses, is_strict=self._is_strict
+        )
         trained = clipped.trained
         starts = [one.detach().clone() for one in trained] if job.proximal else []
-        with closing(clipped):
-            for step in range(plan.steps):
-                rows = torch.from_numpy(poisson_sample(self._count, plan.rate))
-                totals = [torch.zeros(one.shape) for one in trained]
-                with unchanged(model):
-                    for some in torch.split(rows, ROWS_AT_ONCE) if len(rows) else ():
-                        for total, one in zip(totals, clipped.of(*self._batch(some)), strict=True):
-                            total.add_(one.cpu())
-                for parameter, total in zip(trained, totals, strict=True):
-                    add_noise(total.view(-1).numpy(), plan.deviation)
-                    parameter.grad = total.div_(self._expected_rows).to(parameter)
-                for parameter, start in zip(trained, starts, strict=bool(starts)):
-                    parameter.grad.add_(parameter.detach() - start, alpha=job.proximal)  # type: ignore[union-attr]
-                yield step
-                self._advanced((step + 1) / plan.steps)
+        for step in range(plan.steps):
+            totals = [torch.zeros(one.shape) for one in trained]
+            for inputs, targets in self._batches(poisson_sample(samples.count, plan.rate).tolist()):
+                weights = self._weights(targets, shares) if shares else None
+                for total, one in zip(totals, clipped.of(inputs, targets, weights), strict=True):
+                    total.add_(one.cpu())
+            for parameter, total in zip(trained, totals, strict=True):
+                add_noise(total.view(-1).numpy(), plan.deviation)
+                parameter.grad = total.div_(self._expected_rows).to(parameter)
+            for parameter, start in zip(trained, starts, strict=bool(starts)):
+                parameter.grad.add_(parameter.detach() - start, alpha=job.proximal)  # type: ignore[union-attr]
+            yield step
+            self._advanced((step + 1) / plan.steps)
 
-    def _batch(self, rows: Tensor) -> tuple[Tensor, Tensor]:
-        inputs, targets = pairs_of(self._data, rows)
-        device = device_of(self._model)
-        return scaled(inputs.to(device)), targets.to(device)
+    def _batches(self, rows: list[int]) -> Iterator[Pair]:
+        """Yield the rows' samples. Only those of one shape and type are joined, because padding would change a row by another."""
+        for at in range(0, len(rows), ROWS_AT_ONCE):
+            alike: dict[object, list[Pair]] = {}
+            for pair in self._samples.of(rows[at : at + ROWS_AT_ONCE], is_strict=self._is_strict):
+                alike.setdefault(tuple((one.shape, one.dtype) for one in pair), []).append(pair)
+            yield from map(self._joined, alike.values())
+
+    def _joined(self, pairs: Sequence[Pair]) -> Pair:
+        inputs, targets = (
+            torch.cat(some).to(device_of(self._model)) for some in zip(*pairs, strict=True)
+        )
+        return scaled(inputs), targets
+
+    def _weights(self, targets: Tensor, shares: dict[int, float]) -> Tensor:
+        """Return each row's share of the largest weight; 0 if its target is not one of the classes."""
+        rows = targets.reshape(len(targets), -1).tolist()
+        found = [shares.get(one[0]) if len(one) == 1 else None for one in rows]
+        if self._is_strict and None in found:
+            raise AttemptFailed(NOT_WEIGHTS, summary=NOT_WEIGHTS)
+        return torch.tensor([one or 0.0 for one in found])
 
     def _refuse(self, *_: object) -> NoReturn:
         raise AttemptFailed(NO_ROWS, summary=NO_ROWS)
@@ -116,33 +128,10 @@ def train_privately(model: nn.Module, data: PrivateData, learning_rate: float) -
                 one.add_(one.grad, alpha=-learning_rate)  # type: ignore[arg-type]
 
 
-def _losses(model: nn.Module, loss: Loss | None, inputs: Tensor, targets: Tensor) -> Tensor:
-    """Return the loss of each row. The job's own function sees one row at a time, so that it cannot mix them."""
+def _loss_of_row(model: nn.Module, loss: Loss | None, inputs: Tensor, targets: Tensor) -> Tensor:
     outputs = prediction(model(inputs))
     if loss is not None:
-        rows = zip(torch.split(outputs, 1), torch.split(targets, 1), strict=True)
-        return torch.stack([loss(*one).mean() for one in rows])
+        return loss(outputs, targets).mean()
     if targets.is_floating_point():
-        each = nn.functional.mse_loss(outputs.reshape(targets.shape), targets, reduction="none")
-    else:
-        each = nn.functional.cross_entropy(outputs, targets.long(), reduction="none")
-    return each.reshape(len(targets), -1).mean(1)
-
-
-@contextmanager
-def unchanged(model: nn.Module) -> Iterator[None]:
-    """Refuse a model that changes in this block, where it sees rows: the change would have no noise."""
-
-    def tensors() -> list[Tensor]:
-        return [one.detach() for one in (*model.parameters(), *model.buffers())]
-
-    before = [one.clone() for one in tensors()]
-    yield
-    after = tensors()
-    if len(after) != len(before) or not all(map(_is_same, before, after)):
-        raise AttemptFailed(CHANGES_BUFFERS, summary=CHANGES_BUFFERS)
-
-
-def _is_same(one: Tensor, other: Tensor) -> bool:
-    other = other.to(one.device)
-    return torch.equal(one, other) or torch.equal(one.nan_to_num(), other.nan_to_num())
+        return nn.functional.mse_loss(outputs.reshape(targets.shape), targets)
+    return nn.functional.cross_entropy(outputs, targets.long(), reduction="none").mean()

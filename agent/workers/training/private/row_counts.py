@@ -1,11 +1,12 @@
 """Counts a classifier's answers for a job with DP-SGD, so that one held-out row moves at most one count.
 
-The model gets one row at a time, because it might mix them. Nothing about a row may decide whether this fails or gives counts:
+The model gets one row at a time, and what the code remembers of it is undone. Nothing about a row may decide whether this fails or gives counts:
 the aggregator chooses the parameters, and could make them overflow for a single person. A row that fails is in no count.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import torch
@@ -15,25 +16,33 @@ from torch.utils.data import TensorDataset
 from agent.bundles.code_bundle import CLASSES_MAX
 from agent.wire.mesh_calls import MetricCounts
 from agent.workers.data.column_table import ColumnTable
-from agent.workers.data.samples import is_dataset
 from agent.workers.training.answers.model_call import calling
 from agent.workers.training.answers.predict_evaluation import Predictor
-from agent.workers.training.default_loop import count_of, device_of, pairs_of, scaled
+from agent.workers.training.default_loop import device_of, scaled
 from agent.workers.training.metric_counting import count_classes
 from agent.workers.training.metrics_validation import as_logits
 from agent.workers.training.model_outputs import prediction
+from agent.workers.training.private.clipped_gradients import unchanged
+from agent.workers.training.private.dp_sgd import ROWS_AT_ONCE
+from agent.workers.training.private.row_samples import ROW_ERRORS, RowSamples
+from agent.workers.training.private.saved_state import SavedState
 
 Answer = tuple[Tensor, str, Tensor]
 """The scores of one row, whether they are ``logits`` or ``probabilities``, and its target."""
 
 
 def count_rows(
-    model: nn.Module, data: object, own: Callable[..., Any] | None
+    model: nn.Module,
+    samples: RowSamples,
+    own: Callable[..., Any] | None,
+    example: Callable[[], Any] | None = None,
 ) -> MetricCounts | None:
-    """Return the counts; None unless the model gives one class for a row. ``own``: the job's ``evaluate``.
+    """Return the counts; None unless the model gives one class for a made-up row.
+
+    ``own``: the job's ``evaluate``. ``example``: the job's, which stands in if ``load`` keeps no made-up row.
 
     Raises:
-        AttemptFailed: the data are not ``(inputs, targets)``.
+        AttemptFailed: the made-up row changes a buffer or a parameter.
     """
 
     def answer(inputs: Tensor, targets: Tensor) -> Answer:
@@ -41,48 +50,63 @@ def count_rows(
             kind = "values" if targets.is_floating_point() else "logits"
             return prediction(model(scaled(inputs.to(device_of(model))))).cpu(), kind, targets
         found = own(
-            model, TensorDataset(inputs, targets) if is_dataset(data) else (inputs, targets)
+            model, TensorDataset(inputs, targets) if samples.is_dataset else (inputs, targets)
         )
         kind = next(one for one in ("logits", "probabilities", "values") if one in found)
         return torch.as_tensor(found[kind]).cpu(), kind, torch.as_tensor(found["targets"]).cpu()
 
-    if not (count := count_of(data)):
-        return None
-    blank, classes = [torch.zeros_like(one) for one in pairs_of(data, slice(1))], 0
-    with suppress(Exception):
-        scores, kind, target = answer(*blank)
+    state, classes = SavedState(model, own), 0
+    with unchanged(model), suppress(*ROW_ERRORS):
+        inputs, targets = samples.trial or (example()[:1], torch.zeros(1, dtype=torch.int64))  # type: ignore[misc]
+        scores, kind, target = answer(inputs.clone(), torch.zeros_like(targets))
         classes = max(2, scores.numel()) if kind != "values" and target.numel() == 1 else 0
-    return _counted(lambda row: answer(*pairs_of(data, slice(row, row + 1))), count, classes)
+    state.restore()
+    if not (classes and samples.count):
+        return None
+    rows = range(samples.count)
+    pairs = (
+        pair for at in rows[::ROWS_AT_ONCE] for pair in samples.of(rows[at : at + ROWS_AT_ONCE])
+    )
+    return _counted((partial(answer, *pair) for pair in pairs), classes, state)
 
 
 def count_predicted_rows(
-    model: nn.Module, predictor: Predictor, table: ColumnTable
+    model: nn.Module, predictor: Predictor, table: ColumnTable, made_up: ColumnTable
 ) -> MetricCounts | None:
-    """As ``count_rows``, for the first answer of ``predict`` that is a class; ``predictor`` was tried on made-up rows."""
+    """As ``count_rows``, for the first answer of ``predict`` that is a class; ``predictor`` was tried on ``made_up``."""
     entry = next((one for one in predictor.entries if one.classes), None)
+    if entry is None or not table.count:
+        return None
 
-    def answer(row: int) -> Answer:
-        returned = predictor.returned(calling(model), table, [row])
-        ((logits, target),) = predictor.scored(returned, table, [row], [entry] if entry else [])
+    def answer(row: ColumnTable) -> Answer:
+        returned = predictor.returned(calling(model), row, [0])
+        ((logits, target),) = predictor.scored(returned, row, [0], [entry])
         return logits, "logits", target
 
-    return _counted(answer, table.count, len(entry.classes)) if entry and table.count else None
+    state, first = SavedState(model), made_up.row(0)
+    first.reads = table.reads  # other sites are told which columns the code reads
+    with suppress(*ROW_ERRORS):
+        answer(first)
+    state.restore()
+    answers = (partial(answer, table.row(row)) for row in range(table.count))
+    return _counted(answers, len(entry.classes), state)
 
 
-def _counted(answer: Callable[[int], Answer], count: int, classes: int) -> MetricCounts | None:
-    if not classes:
-        return None
+def _counted(
+    answers: Iterable[Callable[[], Answer]], classes: int, state: SavedState
+) -> MetricCounts | None:
     rows = []
-    for row in range(count):
-        with suppress(Exception):
-            scores, kind, target = answer(row)
+    for answer in answers:
+        with suppress(*ROW_ERRORS):
+            scores, kind, target = answer()
             logits = as_logits(scores.reshape(1, -1), kind).view(1, classes).float()
             if (
                 logits.isfinite().all()
                 and (wanted := int(target)) == target
                 and 0 <= wanted < classes
             ):
-                rows.append((logits, torch.tensor([wanted])))
+                rows.append((logits.clone(), torch.tensor([wanted])))
+        state.restore()
     if not rows:
         zeros = (0,) * (classes if classes <= CLASSES_MAX else 1)
         return MetricCounts(0, 0.0, 0.0, zeros, zeros, zeros)

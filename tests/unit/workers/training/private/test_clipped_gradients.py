@@ -1,7 +1,5 @@
 """Whatever the model, the sum is that of single rows' gradients, each cut to the norm."""
 
-import sys
-
 import pytest
 import torch
 from torch import Tensor, nn
@@ -33,19 +31,28 @@ FAST = {
     ),
     "frozen": lambda: nn.Sequential(linear().requires_grad_(False), linear()),
     "unused": lambda: Wrapped(lambda x, one, _: one(x), linear(), linear()),
-}
-SLOW = {
     "mixes rows": lambda: Wrapped(lambda x, one: one(x + x.mean(0)), linear()),
+    "mixes only large rows": lambda: Wrapped(lambda x, one: one(torch.where(x > 5, x.mean(0), x)), linear()),
     "weight used outside its layer": lambda: Wrapped(lambda x, one: one(x) @ one.weight, linear()),
     "layer used twice": lambda: Wrapped(lambda x, one: one(one(x)), linear()),
+    "tied": lambda: nn.Sequential(*[linear()] * 2),
     "rows cut up": lambda: Wrapped(lambda x, one: one(x.view(-1, 4)).view(-1, 16), nn.Linear(4, 4)),
-    "rows second": lambda: Wrapped(
-        lambda x, one: one(x.view(-1, 4, 4).transpose(0, 1)).transpose(0, 1).flatten(1), nn.Linear(4, 4)
-    ),
+    "attention": lambda: Wrapped(lambda x, one: one(x, x, x)[0], nn.MultiheadAttention(16, 2)),
     "lstm": lambda: Wrapped(
         lambda x, one: one(x.view(-1, 4, 4))[0].flatten(1), nn.LSTM(4, 4, batch_first=True)
     ),
 }  # fmt: skip
+
+
+def holding_its_weight() -> nn.Module:
+    weight = (layer := linear()).weight
+    return Wrapped(lambda x, one: one(x) @ weight, layer)
+
+
+SLOW = {
+    "branches": lambda: Wrapped(lambda x, one: one(x - x.mean(0) if x.max() > 5 else x), linear()),
+    "holds its weight": holding_its_weight,
+}
 
 
 def clipped_sum(build) -> None:
@@ -68,12 +75,10 @@ def clipped_sum(build) -> None:
     for _ in range(2):
         found = torch.cat([one.flatten() for one in clipped.of(inputs, targets)])
         assert torch.allclose(found, wanted, atol=1e-5)
-    clipped.close()
-    assert not any(one._forward_hooks or one._backward_hooks for one in model.modules())
 
 
 @pytest.mark.parametrize("name", FAST)
-def test_opacus_takes_usual_models(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_usual_models_get_many_rows_at_once(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     clipped_sum(FAST[name])
     assert capsys.readouterr().out == ""
 
@@ -83,21 +88,14 @@ def test_other_models_get_their_rows_one_by_one(
     name: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     clipped_sum(SLOW[name])
-    assert capsys.readouterr().out.startswith(f"{ONE_BY_ONE} cannot take this model")
+    assert capsys.readouterr().out.startswith(ONE_BY_ONE)
 
 
-def test_a_site_without_opacus_gets_the_same_sum(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setitem(sys.modules, "opacus.grad_sample", None)
-    clipped_sum(FAST["linear"])
-    assert capsys.readouterr().out.startswith(f"{ONE_BY_ONE} is not installed")
-
-
-def test_dropout_stays_on_and_does_not_slow_it_down(capsys: pytest.CaptureFixture[str]) -> None:
-    model, rows = nn.Sequential(linear(), nn.Dropout(), linear()), torch.randn(4, 16)
-    ClippedGradients(model, CLIP, (rows, rows), lambda inputs, _: model(inputs).sum(1))
-    assert model[1].training
+def test_each_row_has_a_dropout_of_its_own(capsys: pytest.CaptureFixture[str]) -> None:
+    model, rows = nn.Sequential(nn.Dropout(), nn.Linear(16, 1)), torch.ones(400, 16)
+    found = ClippedGradients(model, 100, None, lambda inputs, _: model(inputs)).of(rows, rows)[0]
+    assert ((found > 250) & (found < 550)).all()
+    assert found.std() > 0
     assert capsys.readouterr().out == ""
 
 
@@ -107,21 +105,36 @@ def test_a_row_without_a_finite_gradient_counts_as_zero_unless_that_is_to_be_rep
 
     def total(inputs: Tensor, **keys: bool) -> Tensor:
         clipped = ClippedGradients(model, CLIP, (rows, rows), lambda x, _: model(x).sum(1), **keys)
-        found = clipped.of(inputs, inputs)[0]
-        clipped.close()
-        return found
+        return clipped.of(inputs, inputs)[0]
 
     assert torch.allclose(total(spoiled), total(rows), atol=1e-6)
     assert total(spoiled, is_strict=True).isnan().any()
 
 
-def test_opacus_is_checked_again_while_a_layer_of_zeros_hides_others(
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    model = Wrapped(lambda x, one, last: last(one(x) @ one.weight), linear(), linear())
-    rows, last = torch.randn(4, 16), model.layers[1].weight.data.zero_()
+class Remembering(nn.Linear):
+    """Subtracts the largest input so far, but only after one that the trial does not have."""
+
+    def __init__(self, place: str) -> None:
+        super().__init__(16, 16)
+        self.place, self.attribute, self.list = place, 0.0, []
+        self.register_buffer("buffer", torch.zeros(()))
+
+    def forward(self, inputs: Tensor) -> Tensor:
+        if (largest := float(inputs.max())) > 100:
+            if self.place == "buffer":
+                self.buffer.data += largest
+            elif self.place == "list":
+                self.list.append(largest)
+            else:
+                self.attribute = largest
+        return super().forward(2 * inputs - self.attribute - self.buffer - sum(self.list))
+
+
+@pytest.mark.parametrize("place", ["buffer", "list", "attribute"])
+def test_a_row_changes_neither_later_rows_nor_later_steps(place: str) -> None:
+    model, rows = Remembering(place), torch.randn(50, 16)
     clipped = ClippedGradients(model, CLIP, (rows, rows), lambda x, _: model(x).sum(1))
-    assert capsys.readouterr().out == ""
-    last += 1
-    clipped.of(rows, rows)
-    assert capsys.readouterr().out.startswith(ONE_BY_ONE)
+    before = clipped.of(rows, rows)[0]
+    more = torch.cat([torch.full((1, 16), 500.0), rows])
+    assert 0 < (clipped.of(more, more)[0] - before).norm() <= CLIP + 1e-4
+    assert torch.equal(clipped.of(rows, rows)[0], before)

@@ -10,10 +10,12 @@ from opacus.optimizers import DPOptimizer
 from torch import Tensor, nn
 
 from agent.training.budget.plan import plan_for
-from agent.training.code_report_filter import CHANGES_BUFFERS, MORE_SAMPLES, NO_ROWS, STEPS_SPENT
+from agent.training.code_report_filter import CHANGES_BUFFERS, NO_ROWS, NOT_WEIGHTS, STEPS_SPENT
 from agent.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Privacy
+from agent.workers.data.column_table import ColumnTable
 from agent.workers.training.private.dp_sgd import ROWS_AT_ONCE, PrivateData, train_privately
+from agent.workers.training.private.row_samples import RowSamples
 from tests.unit.workers import recipes_bench
 
 pytestmark = pytest.mark.slow
@@ -27,8 +29,18 @@ def rows(count: int = ROWS) -> tuple[Tensor, Tensor]:
     return torch.randn(count, 8), torch.randint(3, (count,))
 
 
-def noiseless(model: nn.Module, data: object, job=JOB) -> PrivateData:
-    return PrivateData(model, data, ROWS, job, replace(plan_for(job, ROWS), deviation=0.0))
+def samples(data: tuple[Tensor, Tensor], kept: int = ROWS) -> RowSamples:
+    def load(table: ColumnTable) -> tuple[Tensor, Tensor]:
+        is_kept = table["number"] < kept
+        return table["x"][is_kept], table["y"][is_kept]
+
+    count = len(data[0])
+    table = ColumnTable({"x": data[0], "y": data[1], "number": torch.arange(count)}, count)
+    return RowSamples(load, table, [table.row(0, 2)])
+
+
+def noiseless(model: nn.Module, data: tuple, job=JOB, kept: int = ROWS) -> PrivateData:
+    return PrivateData(model, samples(data, kept), job, replace(plan_for(job, ROWS), deviation=0.0))
 
 
 @pytest.mark.filterwarnings("ignore:Full backward hook")
@@ -54,7 +66,7 @@ def test_without_noise_it_trains_as_opacus_does() -> None:
 def test_every_step_has_the_planned_noise_also_if_it_draws_no_row() -> None:
     job, model = replace(JOB, epochs=1, batch=1), nn.Linear(8, 4000)
     plan = plan_for(job, 40)
-    data = PrivateData(model, rows(40), 40, job, plan)
+    data = PrivateData(model, samples(rows(40)), job, plan)
     found = [model.weight.grad.clone() for _ in data.gradients(lambda outputs, _: 0 * outputs)]
     assert len(found) == data.steps == plan.steps == 40
     assert [float(one.std()) for one in found] == pytest.approx([plan.noise * 0.5] * 40, rel=0.03)
@@ -62,8 +74,7 @@ def test_every_step_has_the_planned_noise_also_if_it_draws_no_row() -> None:
 
 def test_a_step_draws_rows_at_the_planned_rate_and_divides_by_the_expected_number() -> None:
     model, job = nn.Linear(1, 1, bias=False), replace(JOB, epochs=30, batch=30)
-    kept = torch.ones(ROWS // 2, 1), torch.ones(ROWS // 2)  # load has dropped every second row
-    data = noiseless(model, kept, job)
+    data = noiseless(model, (torch.ones(ROWS, 1), torch.ones(ROWS)), job, kept=ROWS // 2)
     drawn = torch.tensor(
         [float(model.weight.grad) * 30 / 0.5 for _ in data.gradients(lambda out, _: out)]
     )
@@ -105,10 +116,26 @@ def test_the_code_gets_neither_rows_nor_more_steps() -> None:
     assert failed.value.summary == STEPS_SPENT
 
 
-@pytest.mark.parametrize("count", [0, ROWS + 1])
-def test_load_may_not_multiply_rows_or_drop_all(count: int) -> None:
-    with pytest.raises(AttemptFailed, match=MORE_SAMPLES):
-        noiseless(nn.Linear(8, 3), rows(count))
+def test_class_weights_apply_after_clipping_and_no_row_exceeds_the_clip() -> None:
+    model, targets = nn.Linear(4, 1, bias=False), torch.arange(ROWS) % 4
+    data = noiseless(model, (100 * torch.eye(4)[targets], targets))
+    next(data.gradients(lambda outputs, _: outputs, class_weights=[1, 10, 0]))
+    assert (model.weight.grad[0] * 4).tolist() == pytest.approx([0.05, 0.5, 0, 0], abs=1e-5)
+
+
+@pytest.mark.parametrize("weights", [[], [0, 0], [1, -1], [1, torch.nan], [1, torch.inf]])
+def test_unfit_class_weights_are_refused(weights: list[float]) -> None:
+    with pytest.raises(AttemptFailed) as failed:
+        noiseless(nn.Linear(8, 3), rows()).gradients(class_weights=weights)
+    assert failed.value.summary == NOT_WEIGHTS
+
+
+def test_samples_of_different_lengths_are_not_padded() -> None:
+    model, table = nn.Linear(1, 1, bias=False), ColumnTable({"n": torch.arange(ROWS) % 3}, ROWS)
+    uneven = RowSamples(lambda row: (torch.ones(1, 1 + int(row["n"]), 1) / 8, row["n"]), table)
+    data = PrivateData(model, uneven, JOB, replace(plan_for(JOB, ROWS), deviation=0.0))
+    next(data.gradients(lambda outputs, _: outputs.sum()))
+    assert float(model.weight.grad) == pytest.approx(2 / 8)
 
 
 class Remembering(nn.Linear):

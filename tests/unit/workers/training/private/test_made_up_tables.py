@@ -1,0 +1,24 @@
+import torch
+
+from agent.bundles.code_bundle import Classes, CodeBundle, SourceFile
+from agent.workers.data.column_table import ColumnTable
+from agent.workers.training.private.made_up_tables import made_up_tables
+
+SOURCE = SourceFile("main.py", b"WARD, YEAR = 'north', 2024")
+BUNDLE = CodeBundle("main.py", (SOURCE,), classes=(Classes("Ill", ("a", "b", "c")),))
+
+
+def made_up(count: int, cell: int) -> list[dict]:
+    numbers = torch.full((count,), cell)
+    columns = {"ill": numbers, "year": numbers.double(), "ward": [str(cell)] * count}
+    tables = made_up_tables(ColumnTable(columns, count), BUNDLE)
+    assert [one["year"].dtype for one in tables] == [torch.float64] * 2
+    return [{name: [*map(str, cells)] for name, cells in one.items()} for one in tables]
+
+
+def test_the_cells_come_from_the_job_and_not_from_the_rows() -> None:
+    varied, labels = found = made_up(5, 1)
+    assert found == made_up(9, 2)
+    assert "north" in varied["ward"]
+    assert any("2024" in one for one in varied["year"])
+    assert [len({*one["ill"]}) for one in (varied, labels)] == [3, 2]
