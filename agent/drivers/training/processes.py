@@ -487,7 +487,7 @@ class Trainers:
                     raise OutOfMemory(what, why=error.what, summary=what) from None
         answers = reply.answers if reply.answers in (PREDICT, NAMES, *FALLBACKS) else ""
         made = Exported(self._result(job, request.file), reply.error_max, reply.mixes_rows, answers)
-        if data is not None or answers in ("", TENSORS):
+        if data is not None or code is None or answers in ("", TENSORS):
             return made
         verdict = await self.check(job, None, parameters, made.path, code)
         if verdict.limits(fallback):

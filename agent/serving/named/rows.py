@@ -5,7 +5,7 @@ import re
 from base64 import b64decode
 from collections.abc import Mapping
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from difflib import get_close_matches
 from typing import Any, Final, TypeAlias
 
@@ -31,7 +31,7 @@ Row: TypeAlias = dict[str, Cell | bytes]
 NAMES_SHOWN: Final = 30
 SHOWN_CHARS: Final = 40
 FLOAT32_MAX: Final = 3.4e38
-DAY_S: Final = 86_400
+EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
 """JSON can have half of a character, which UTF-8 cannot."""
 _EXPECTED: Final = {
@@ -142,7 +142,7 @@ def _days(value: Any) -> float | None:
         moment = datetime.fromisoformat(value.strip())
     except (AttributeError, ValueError):
         return None
-    return moment.replace(tzinfo=moment.tzinfo or UTC).timestamp() / DAY_S
+    return (moment.replace(tzinfo=moment.tzinfo or UTC) - EPOCH) / timedelta(days=1)
 
 
 def _class(column: Column, value: Any) -> int | None:

@@ -9,7 +9,7 @@ import mmap
 from base64 import b64encode
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from functools import partial
 from io import BytesIO
 from pathlib import Path
@@ -25,6 +25,7 @@ from agent.foundation.errors import AtollError
 from agent.serving.form_data import FormField
 from agent.serving.named.model_names import CLASS, DATE, IMAGE, Column, ModelNames, Prediction
 from agent.serving.named.questions import Message, read_question
+from agent.serving.named.rows import EPOCH
 from agent.serving.onnx.joined_files import split
 from agent.serving.onnx.metadata_props import read_notes
 from agent.serving.plain_output_conversion import JSON
@@ -49,7 +50,6 @@ JSON_BYTES_A_NUMBER = 32
 """More than the longest float takes."""
 HEAD_BYTES = 1 << 16
 REFUSAL_CHARS_MAX = 300
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def served_rows(
@@ -109,7 +109,7 @@ def _sent(column: Column, table: ColumnTable, row: int) -> Any:
         return column.classes[int(number)]
     if math.isnan(number):
         return None
-    return (_EPOCH + timedelta(days=number)).isoformat() if column.type == DATE else number
+    return (EPOCH + timedelta(days=number)).isoformat() if column.type == DATE else number
 
 
 def _picture(column: Column, table: ColumnTable, row: int) -> bytes:

@@ -1,5 +1,6 @@
 """Answers a trainer's requests for a job with trees, which has no PyTorch model."""
 
+import mmap
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -9,6 +10,7 @@ import numpy as np
 import torch
 from torch.nn.functional import cross_entropy
 
+from agent.bundles.answer_checks import HELD_OUT, NAMES
 from agent.foundation.errors import Malformed, UsageError
 from agent.training.code_report_filter import NOT_EQUAL, NOT_RUN, START_DIFFERS
 from agent.training.trainer_messages import (
@@ -27,12 +29,14 @@ from agent.training.trainer_messages import (
 )
 from agent.wire.boosted_trees import TREES, Trees
 from agent.wire.catalog_documents import Job
-from agent.workers.aggregation.parameter_files import Parameters, mapped, read, write
+from agent.workers.aggregation.parameter_files import Parameters, read, write
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
+from agent.workers.training.answers.answer_numbers import shortened, unpacked
 from agent.workers.training.export import ERROR_MAX, OnnxModel
 from agent.workers.training.metric_counting import count_classes, count_values
-from agent.workers.training.recipes.trees.columns import dates_of, rows_of
+from agent.workers.training.metrics_validation import as_logits
+from agent.workers.training.recipes.trees.columns import bundle_of, dates_of, rows_of
 from agent.workers.trees.fine_binning import MOST
 from agent.workers.trees.forest import SUMS, Forest
 from agent.workers.trees.histograms import Rows
@@ -69,8 +73,7 @@ class TreesTrainer:
             case EvaluateRequest(), [parameters]:
                 return self._evaluate(self._forest(parameters))
             case CheckRequest(), [parameters, exported]:
-                error = _error(bytes(mapped(exported)), self._forest(parameters), self._held_out())
-                return CheckReply(error <= ERROR_MAX)
+                return self._check(self._forest(parameters), exported)
             case ExportRequest(file=file), [parameters]:
                 return self._export(self._forest(parameters), file)
             case _:
@@ -117,6 +120,32 @@ class TreesTrainer:
             counts = replace(counts, loss=loss)
         return EvaluateReply(metrics, counts)
 
+    def _check(self, forest: Forest, exported: int) -> CheckReply:
+        """Compare the file's outputs, and then the answers that the held-out rows get as requests; no code can have left anything."""
+        from agent.workers.training.answers.served_rows import served_rows  # noqa: PLC0415 - it loads ONNX Runtime
+
+        file = mmap.mmap(exported, 0, prot=mmap.PROT_READ)
+        if _error(bytes(file), forest, self._held_out()) > ERROR_MAX:
+            return CheckReply(agrees=False)
+        if not (table := self._tables[1]).count:
+            return CheckReply(agrees=True)
+        served = served_rows(file, table, bundle_of(self._trees), Path(), is_pipeline=False)
+        cells = np.stack(
+            [np.asarray(table[name]) for name in self._trees.features], dtype=np.float64
+        )
+        outputs = torch.from_numpy(Rows(cells, np.zeros(table.count)).outputs(forest).T)
+        wanted = as_logits(outputs, "logits").softmax(1) if self._trees.target_classes else outputs
+        room = ERROR_MAX * max(1, float(outputs.abs().max()))
+        is_infinite = np.isinf(cells).sum(0) > 0  # requests cannot have such a row
+        answers = zip(
+            unpacked(memoryview(served))[1][0], shortened(wanted), is_infinite, strict=True
+        )
+        agrees = all(
+            is_left_out or (one.numbers is not None and np.allclose(one.numbers, right, 0, room))
+            for one, right, is_left_out in answers
+        )
+        return CheckReply(agrees, rows=HELD_OUT if agrees else "")
+
     def _held_out(self) -> Rows:
         if not self._rows:
             raise UsageError("this trainer was given no data")
@@ -130,7 +159,7 @@ class TreesTrainer:
             what = f"the exported trees differ by {error:.3g} of their largest output"
             raise AttemptFailed(what, why=f"the limit is {ERROR_MAX}", summary=NOT_EQUAL)
         self._place(file).write_bytes(content)
-        return Written(error)
+        return Written(error, answers=NAMES)
 
     def _write(self, forest: Forest, file: str) -> Written:
         with self._place(file).open("wb") as out:

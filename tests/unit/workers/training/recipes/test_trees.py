@@ -12,7 +12,7 @@ from sklearn.metrics import roc_auc_score
 from agent.cli.jobs.model_use import names_in
 from agent.federation.state.region import regional
 from agent.foundation.errors import Malformed
-from agent.training.trainer_messages import AttemptFailed, CheckRequest, EvaluateRequest
+from agent.training.trainer_messages import AttemptFailed, CheckReply, CheckRequest, EvaluateRequest
 from agent.wire.catalog_documents import Region
 from agent.workers.aggregation.parameter_files import Parameters, parse, write
 from agent.workers.trees.forest import SUMS, Forest
@@ -273,3 +273,13 @@ def test_parameters_without_room_get_no_more_trees(tmp_path: Path) -> None:
     sites.first, sites.job = lambda: first, replace(sites.job, rounds=9)
     with pytest.raises(Malformed, match="no room"):
         sites.train()
+
+
+def test_a_request_with_a_time_falls_into_the_bin_of_its_row(tmp_path: Path):
+    random = np.random.default_rng(1)
+    moments = np.datetime64("2024-03-01") + random.integers(0, 10**12, 24).astype("timedelta64[us]")
+    chosen = random.integers(0, len(moments), 400)
+    columns = {"time": moments[chosen], "y": chosen % 2 * 100 + chosen}
+    sites = sites_of(tmp_path, columns, (0.9,), holdout=0.3, rounds=20)
+    model = sites.export(final := sites.train())
+    assert ask(sites.trainers[0], CheckRequest(), final, model) == CheckReply(True, rows="held-out")
