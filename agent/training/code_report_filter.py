@@ -70,11 +70,15 @@ NO_ROWS: Final = (
 STEPS_SPENT: Final = "data.gradients() gives all steps of a round, and can be called only once; set epochs in the job file"
 BUILT_WITHOUT_DATA: Final = "with epsilon, the model is built without data: write its sizes into Model, which takes no table"
 EXPORTED_WITHOUT_DATA: Final = "with epsilon, the model is exported without data: define example, which returns a made-up input"
+TAKES_CELLS: Final = (
+    "under a privacy floor or in a protected job, the shared parameters may not depend on the cells of Model's table:"
+    " take sizes from classes, and means from the job's statistics"
+)
 ACROSS_ROWS: Final = "with epsilon, load and evaluate must convert each row by itself, and this code computes across rows: use constants instead of statistics, and class_weights instead of resampling"
 ROWS_TOGETHER: Final = 'group_column and time_column go with epsilon only if unit = "site"'
 OF_PRIVACY: Final = frozenset(
     {KEEPS_STATISTICS, CHANGES_BUFFERS, TRAINED_NOT_SHARED, NOISY_CONSTANTS, MORE_SAMPLES, NO_ROWS, STEPS_SPENT,
-     ONE_ROW, ACROSS_ROWS, KEEPS_ITERATOR, NOT_WEIGHTS, ROWS_TOGETHER, BUILT_WITHOUT_DATA, EXPORTED_WITHOUT_DATA}
+     ONE_ROW, ACROSS_ROWS, KEEPS_ITERATOR, NOT_WEIGHTS, ROWS_TOGETHER, TAKES_CELLS, BUILT_WITHOUT_DATA, EXPORTED_WITHOUT_DATA}
 )  # fmt: skip
 SUMMARIES: Final = OF_PRIVACY | frozenset(
     {COLUMN_UNCLEAR, NOTHING_SHARED, NO_METRICS, NO_MODEL, NEEDS_DATA, CANNOT_TRAVEL, DIVERGED, NO_LOSS, MISSING_VALUES, NOT_PAIRS, OWN_LOOP,

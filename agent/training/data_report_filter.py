@@ -13,6 +13,8 @@ from agent.training.egress_policy import GUARDED, EgressPolicy
 from agent.training.trainer_messages import UseReply
 from agent.wire.data_report import COLUMNS_MAX, ColumnInfo, DataReport
 
+LOOKED_UP_MAX = 2000
+"""As many columns as an exported model can name."""
 DROPPED_MAX = 4
 """Code that copies the table and names more columns than this lists its features, and not what it leaves out."""
 
@@ -31,23 +33,16 @@ def data_report(
         words: those of the job's own code; None for a recipe, which reads only columns that the job names.
         policy: says which names and warnings may leave.
     """
-    source, by_name = words and words.casefold(), set(use.by_name)
+    by_name = set(use.by_name)
     places = [*dict.fromkeys(at for at in use.read if at < len(columns))]
-    # Each look at the source takes time, and a table may have thousands of columns.
-    looked_up = {*places[:COLUMNS_MAX], *[at for at in places if at in by_name][:COLUMNS_MAX]}
-    names = (columns[at].name for at in looked_up)
-    named = {name for name in names if source is None or source.has_string(name)}
-    told = policy.told_names(columns, named)
+    told = told_columns(columns, use, words, policy)
     read: list[ColumnInfo] = []
     unnamed: list[int] = []
     for at in places:
-        one = columns[at]
-        is_in_source = source is None or one.name in named
-        name = one.name if one.name in told else f"number {at + 1}"
-        if not is_in_source and at not in by_name:
+        one = told[at]
+        if not one.is_named and at not in by_name:
             unnamed.append(len(read))
-        caveat = "" if policy.has_noise else one.caveat  # one cell causes it
-        read.append(ColumnInfo(name, one.kind, caveat, is_named=is_in_source and at in by_name))
+        read.append(replace(one, is_named=one.is_named and at in by_name))
     if use.is_copied and len(read) - len(unnamed) > min(DROPPED_MAX, len(unnamed)):
         for at in unnamed:
             read[at] = replace(read[at], seems_unused=True)
@@ -56,3 +51,25 @@ def data_report(
         caveat = next((one.caveat for one in rest if one.caveat), "")
         read[COLUMNS_MAX:] = [ColumnInfo(f"{len(rest)} more, digest {digest}", "several", caveat)]
     return DataReport(tuple(read), use.gpu)
+
+
+def told_columns(
+    columns: Sequence[ColumnInfo], use: UseReply, words: Words | None, policy: EgressPolicy
+) -> tuple[ColumnInfo, ...]:
+    """Return all columns as others may know them, with ``is_named`` if the source has the name; arguments as for ``data_report``."""
+    source = words and words.casefold()
+    # Each look at the source takes time, and a table may have thousands of columns.
+    places = (use.read, use.by_name, range(len(columns)))
+    looked_up = {at for some in places for at in some[:LOOKED_UP_MAX] if at < len(columns)}
+    names = (columns[at].name for at in looked_up)
+    named = {name for name in names if source is None or source.has_string(name)}
+    told = policy.told_names(columns, named)
+    return tuple(
+        ColumnInfo(
+            one.name if one.name in told else f"number {at + 1}",
+            one.kind,
+            "" if policy.has_noise else one.caveat,  # one cell causes it
+            is_named=source is None or one.name in named,
+        )
+        for at, one in enumerate(columns)
+    )

@@ -20,6 +20,7 @@ from typing import Self
 
 from agent.bundles.column_kinds import DATES, EMPTY, NUMBERS, TEXT
 from agent.bundles.error_summary import summary_of
+from agent.training.export_verdict import Verdict
 from agent.training.trainer_messages import AttemptFailed, LocalData
 from agent.wire.catalog_documents import Job
 from agent.wire.data_report import ColumnInfo
@@ -37,12 +38,20 @@ class EgressPolicy:
     """The data set has a floor, or the job is protected."""
     has_noise: bool = False
     """Nothing exact may tell of a single cell."""
+    has_secure_sum: bool = False
+    """No figure of this site's rows may leave by itself."""
 
     @classmethod
     def of(cls, job: Job, data: LocalData | None) -> Self:
         """The rules for a job at a site with these data."""
         has_floor = data is not None and data.has_floor
-        return cls(job.is_protected or has_floor, bool(job.privacy.epsilon))
+        return cls(job.is_protected or has_floor, bool(job.privacy.epsilon), job.privacy.secure_sum)
+
+    def told_verdict(self, verdict: Verdict) -> Verdict:
+        """Return what may leave of the check of an export on this site's rows."""
+        if self.has_secure_sum and verdict.difference and not verdict.rows:  # it names a metric
+            return Verdict("other results than the model that was evaluated")
+        return verdict
 
     def told_names(
         self, columns: Sequence[ColumnInfo], named: Container[str], *, are_all_allowed: bool = False

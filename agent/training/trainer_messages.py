@@ -17,7 +17,7 @@ from agent.foundation.errors import UsageError
 from agent.training.budget.plan import Plan
 from agent.training.secure_sums.worker_messages import AddWords, UnmaskSum
 from agent.wire.catalog_documents import RANGES_MAX, SHARDS_MAX, Job
-from agent.wire.data_report import ColumnInfo, Columns
+from agent.wire.data_report import COLUMNS_MAX, ColumnInfo, Columns
 from agent.wire.membership_records import Counter
 from agent.wire.mesh_calls import MetricCounts
 from agent.wire.messagepack_codec import AtMost, Range, Tagged, omitted
@@ -37,6 +37,8 @@ Metrics = Annotated[tuple[tuple[Annotated[str, AtMost(32)], float], ...], AtMost
 COLUMNS_KNOWN_MAX = 65_536
 """More than a human has genes; further columns are not compared between sites."""
 ColumnNumbers = Annotated[tuple[Counter, ...], AtMost(COLUMNS_KNOWN_MAX)]
+AllColumns = Annotated[tuple[ColumnInfo, ...], AtMost(COLUMNS_KNOWN_MAX)]
+Shape = Annotated[tuple[Counter, ...], AtMost(16)]
 PublishedKind = Literal["", "language", "pipeline"]
 """As ``Job.publish_as``."""
 SILENCE_S_MIN = 60.0
@@ -60,6 +62,33 @@ class LocalData:
     """The file was written for ``ShardRequest``, and all its rows are trained on."""
     has_floor: bool = omitted(False)
     """The operator demands some protection for it (``agent.training.egress_policy``)."""
+
+
+@dataclass(frozen=True, slots=True)
+class InputSpec:
+    """An input of a model, without its values."""
+
+    name: FileName
+    dtype: Annotated[str, AtMost(16)]
+    """As PyTorch names it: ``float32``."""
+    shape: Shape
+    """Of one row."""
+
+
+InputSpecs = Annotated[tuple[InputSpec, ...], AtMost(COLUMNS_MAX)]
+
+
+@dataclass(frozen=True, slots=True)
+class DataOutline:
+    """All that a process without rows is told about a site's data, so that it can make some up."""
+
+    columns: AllColumns
+    """With the names that may leave."""
+    is_folder: bool = False
+    image_size: Shape = ()
+    """Height and width, if all images have the same."""
+    inputs: InputSpecs = ()
+    """As in ``InputsReply``."""
 
 
 class AttemptFailed(UsageError):
@@ -131,6 +160,8 @@ class PrepareRequest:
     data: LocalData | None = None
     secret: Annotated[bytes, AtMost(32)] = field(default=b"", repr=False)
     """Seeds this job's random numbers at this site."""
+    outline: DataOutline | None = None
+    """Instead of ``data``."""
     row_files: Annotated[int, Range(0, 2)] = 0
     """So many descriptors follow the others: a file for the list of the job's rows, and that of an earlier reading
     (``agent.workers.data.job_rows``)."""
@@ -226,6 +257,11 @@ class UseRequest:
 
 
 @dataclass(frozen=True, slots=True)
+class InputsRequest:
+    """Tell the types and shapes of what the model gets for a row; answered by ``InputsReply``."""
+
+
+@dataclass(frozen=True, slots=True)
 class LoadCheckRequest:
     """Instead of ``LoadRequest``: find out if ``load`` computes across rows; answered by ``LoadCheckReply``."""
 
@@ -250,9 +286,18 @@ class PrepareReply:
 
     samples: Counter
     holdout: Counter
-    columns: Annotated[tuple[ColumnInfo, ...], AtMost(COLUMNS_KNOWN_MAX)] = ()
+    columns: AllColumns = ()
     rows: Annotated[str, AtMost(16)] = ""
     """As in ``DataReport``."""
+    image_size: Shape = ()
+    """As in ``DataOutline``."""
+
+
+@dataclass(frozen=True, slots=True)
+class InputsReply:
+    """What the model takes; empty if the code has ``example``, or if that cannot be found out."""
+
+    inputs: InputSpecs = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -492,12 +537,13 @@ TO_TRAINER = Tagged(
         11: LoadCheckRequest,
         12: ServeRequest,
         20: ShardRequest,
+        30: InputsRequest,
     }
 )
 FROM_TRAINER = Tagged(
     {
         1: TrainerReady, 2: PrepareReply, 3: Written, 4: TrainReply, 5: RequestFailed, 6: EvaluateReply, 7: TrainProgress,
-        8: LoadReply, 9: CheckReply, 10: UseReply, 11: LoadCheckReply,
+        8: LoadReply, 9: CheckReply, 10: UseReply, 11: LoadCheckReply, 30: InputsReply,
     }
 )  # fmt: skip
 TO_AGGREGATION = Tagged(

@@ -493,10 +493,6 @@ class EffectRunner:
             difference, fallback, rows = await self._trainers.check(
                 effect.regional or effect.job, self._required_data(effect.job), *files, code
             )
-            if (
-                difference and effect.job.privacy.secure_sum and not rows
-            ):  # it names this site's own metrics
-                difference = "other results than the model that was evaluated"
             event = job.Checked(
                 effect.model, "differs" if difference else "agrees", difference, fallback, rows
             )

@@ -60,6 +60,7 @@ from agent.training.trainer_messages import (
     AttemptFailed,
     CheckReply,
     CheckRequest,
+    DataOutline,
     EvaluateReply,
     EvaluateRequest,
     ExportRequest,
@@ -91,7 +92,8 @@ recipes would have it too."""
 EXPORT_S_MAX = 300.0
 """Typically 6 s on a desktop, forty times that on a busy small board."""
 FILE_BYTES_MAX = 9 << 30
-WORK, SERVING = "work", "serving"
+WORK, SERVING, RESULT = "work", "work.serving", "work.result"
+"""Folders of a job's trainers, which all print to ``work.log``. No process with rows can write to the last."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -349,13 +351,14 @@ class Trainers:
         Raises:
             AttemptFailed: it cannot be run, or the process failed.
         """
-        if data is not None and job.privacy.is_enforced:  # as in ``evaluate``
+        policy = self._policy(job, data)
+        if data is not None and (job.privacy.is_enforced or policy.has_noise):  # a verdict has none
             return Verdict()
         given = [parameters, model]
         if code is not None and job.publish_as != "language":
             given.append(await self._serve(job, data, model, code))
         holder = (
-            self._single_use_trainer(job, None, code)
+            self._result_trainer(job, None, code)
             if data is None
             else self._warm_trainer(job, data, code)
         )
@@ -365,9 +368,14 @@ class Trainers:
                 reply = await trainer.ask(
                     CheckRequest(), descriptors, expect=CheckReply, timeout_s=EXPORT_S_MAX
                 )
-        if reply.figure and reply.figure[0][0] not in built_in_metrics.NAMES:
-            trainer.checked(reply.figure)
-        return verdict_of(reply)
+            if reply.figure and reply.figure[0][0] not in built_in_metrics.NAMES:
+                trainer.checked(reply.figure)
+        return policy.told_verdict(verdict_of(reply))
+
+    def _policy(self, job: Job, data: LocalData | None) -> EgressPolicy:
+        """For what is told about the data. In a trial they are the author's own, who needs all warnings and figures."""
+        policy = EgressPolicy.of(job, data)
+        return EgressPolicy(policy.is_guarded) if self._is_trial else policy
 
     async def _serve(self, job: Job, data: LocalData | None, model: Path, code: JobFiles) -> Path:
         """Return the file with what requests get. Its process has a folder of its own, without what training has left."""
@@ -386,9 +394,7 @@ class Trainers:
         async with self._locked(slot):
             if slot.trainer is None or not all(one.is_alive for one in slot.trainer.workers):
                 return None
-            policy = EgressPolicy.of(job, slot.trainer.data)
-            if self._is_trial:  # the author needs the warnings about his own data
-                policy = replace(policy, has_noise=False)
+            policy = self._policy(job, slot.trainer.data)
             with contextlib.suppress(AttemptFailed):
                 return await slot.trainer.report(policy, has_gpu=self._has_gpu)
         return None
@@ -435,10 +441,11 @@ class Trainers:
         if start is not None:
             await asyncio.to_thread(_check_start, start, job)
         needs_example = bool(code and job.publish and not job.publish_as) and data is None
-        data = _for_result(job, data)
         holder = (
-            self._single_use_trainer(job, data, code)
-            if data is None or job.privacy.is_enforced
+            self._result_trainer(job, data, code)
+            if data is None
+            or job.privacy.is_enforced
+            or (code and EgressPolicy.of(job, data).is_guarded)
             else self._warm_trainer(job, data, code)
         )
         async with holder as trainer:
@@ -453,7 +460,7 @@ class Trainers:
                     if error.summary == NO_EXAMPLE_HERE:  # a site with data takes over
                         error.cause = "site"
                     raise
-        return self._result(job, request.file)
+        return self._result(job, request.file, trainer.folder.name)
 
     async def export(
         self,
@@ -476,7 +483,7 @@ class Trainers:
         """
         request = ExportRequest("model.onnx", columns=columns, fallback=fallback)
         data = _for_result(job, data) if code else None
-        async with self._single_use_trainer(job, data, code) as trainer:
+        async with self._result_trainer(job, data, code) as trainer:
             with opened(parameters) as descriptor:
                 try:
                     reply = await trainer.ask(
@@ -486,7 +493,12 @@ class Trainers:
                     what = "there is too little memory to export the model to ONNX"
                     raise OutOfMemory(what, why=error.what, summary=what) from None
         answers = reply.answers if reply.answers in (PREDICT, NAMES, *FALLBACKS) else ""
-        made = Exported(self._result(job, request.file), reply.error_max, reply.mixes_rows, answers)
+        made = Exported(
+            self._result(job, request.file, trainer.folder.name),
+            reply.error_max,
+            reply.mixes_rows,
+            answers,
+        )
         if data is not None or code is None or answers in ("", TENSORS):
             return made
         verdict = await self.check(job, None, parameters, made.path, code)
@@ -502,12 +514,12 @@ class Trainers:
     ) -> Path | None:
         """As ``export``, but as a tar file of a folder for transformers; None if the model is not one of theirs."""
         request = ExportRequest("folder.tar", as_folder=True)
-        async with self._single_use_trainer(job, _for_result(job, data), code) as trainer:
+        async with self._result_trainer(job, data, code) as trainer:
             if not trainer.loaded.has_folder:
                 return None
             with opened(parameters) as descriptor:
                 await trainer.ask(request, [descriptor], expect=Written, timeout_s=EXPORT_S_MAX)
-        return self._result(job, request.file)
+        return self._result(job, request.file, trainer.folder.name)
 
     async def release(self, job_id: str, *, is_paused: bool = False) -> None:
         """End the job's trainers; delete its folder unless the job is paused."""
@@ -627,10 +639,28 @@ class Trainers:
             yield
         except AttemptFailed as error:
             if self._is_at_site and data is not None and not error.withheld:
-                line = f"error: {error}"
+                log, line = (self._path(job.id) / folder).with_suffix(".log"), f"error: {error}"
                 withhold(error)
-                await asyncio.to_thread(append, self._path(job.id) / f"{folder}.log", line)
+                await asyncio.to_thread(append, log, line)
             raise
+
+    @contextlib.asynccontextmanager
+    async def _result_trainer(
+        self, job: Job, data: LocalData | None, code: JobFiles | None
+    ) -> AsyncIterator[JobTrainer]:
+        """Start the trainer that makes a file which leaves as it is: first parameters or an export.
+
+        Under a floor or in a protected job, own code gets neither rows nor the files that it has written beside rows.
+        """
+        policy, data = EgressPolicy.of(job, data), _for_result(job, data)
+        folder, outline = RESULT if code and policy.is_guarded else WORK, None
+        if folder == RESULT and data is not None:
+            async with self._warm_trainer(job, data, code) as reader:
+                data, outline = None, await reader.outline(policy)
+        async with self._single_use_trainer(
+            job, data, code, folder=folder, outline=outline
+        ) as trainer:
+            yield trainer
 
     @contextlib.asynccontextmanager
     async def _single_use_trainer(
@@ -641,13 +671,14 @@ class Trainers:
         *,
         is_loaded: bool = True,
         folder: str = WORK,
+        outline: DataOutline | None = None,
     ) -> AsyncIterator[JobTrainer]:
-        """Start a trainer for one request; ``is_loaded``: see ``JobTrainer.prepare``."""
+        """Start a trainer for one request; ``is_loaded``, ``outline``: see ``JobTrainer.prepare``."""
         async with (
             self._withholding(job, data, folder),
             self._started_once(job, data, code, folder) as trainer,
         ):
-            await trainer.prepare(job, self._secret, is_loaded=is_loaded)
+            await trainer.prepare(job, self._secret, is_loaded=is_loaded, outline=outline)
             yield trainer
 
     @contextlib.asynccontextmanager
@@ -847,7 +878,7 @@ async def _start_together(
 
 
 def _for_result(job: Job, data: LocalData | None) -> LocalData | None:
-    """The data from which a file may be made that leaves without noise; a recipe takes only the size of its images."""
+    """The data of which a file that leaves without noise may know, if only the outline; a recipe takes only the size of its images."""
     return None if job.privacy.epsilon and job.code else data
 
 

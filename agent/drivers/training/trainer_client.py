@@ -37,11 +37,14 @@ from agent.training.code_report_filter import (
     is_of_code,
     summary_for_others,
 )
-from agent.training.data_report_filter import data_report
+from agent.training.data_report_filter import data_report, told_columns
 from agent.training.egress_policy import EgressPolicy
 from agent.training.parameter_header import HEADER_BYTES_MAX, LENGTH_BYTES, header_of_update
 from agent.training.trainer_messages import (
     AttemptFailed,
+    DataOutline,
+    InputsReply,
+    InputsRequest,
     LoadReply,
     LoadRequest,
     LocalData,
@@ -158,8 +161,9 @@ class JobTrainer:
         self.has_independent_rows = False
         """It is known that ``load`` converts each row by itself."""
         self._columns: Sequence[ColumnInfo] = ()
+        self._image_size: tuple[int, ...] = ()
         self._job: Job | None = None
-        self._folder = folder
+        self.folder = folder
         self._training_cpu_s = 0.0
 
     def fits(self, job: Job, data: LocalData | None, code: OwnCode | None) -> bool:
@@ -179,11 +183,12 @@ class JobTrainer:
         *,
         is_loaded: bool = True,
         before_use: Callable[[int], Awaitable[None]] = do_nothing,
+        outline: DataOutline | None = None,
     ) -> None:
         """Read the data and load the job's code, unless that was done; ``site_secret``: see ``job_secret``.
 
         ``is_loaded``: False leaves own code to the next request. ``before_use`` gets the number of rows to train on
-        before any code sees them, or 0 before the error of unreadable data is raised.
+        before any code sees them, or 0 before the error of unreadable data is raised. ``outline``: for a trainer without data.
 
         Raises:
             AttemptFailed: the data or the code is unusable, or this site cannot confine the code.
@@ -195,7 +200,7 @@ class JobTrainer:
         for one in self.workers if self.code else ():
             check_confined(one.sandbox)
         files = (self.code.files.code, self.code.files.base) if self.code else ()
-        request = PrepareRequest(job, self.data, job_secret(site_secret, job))
+        request = PrepareRequest(job, self.data, job_secret(site_secret, job), outline)
         with ExitStack() as opening:
             given = [opening.enter_context(opened(one)) for one in files if one is not None]
             try:
@@ -223,7 +228,7 @@ class JobTrainer:
             )
         self._rows_change = reply.rows
         self.samples, self.holdout = reply.samples, reply.holdout
-        self._columns = reply.columns
+        self._columns, self._image_size = reply.columns, reply.image_size
 
     async def report(self, policy: EgressPolicy, *, has_gpu: bool) -> DataReport:
         """Return what other sites may know about the use of this site's data.
@@ -239,6 +244,20 @@ class JobTrainer:
         words = None if self.code is None else self.code.words
         report = await asyncio.to_thread(data_report, self._columns, use, words, policy)
         return replace(report, rows=self._rows_change)
+
+    async def outline(self, policy: EgressPolicy) -> DataOutline:
+        """Return what a process without rows may know about those of this one, which has loaded the job's own code.
+
+        Raises:
+            AttemptFailed: the process does not answer.
+        """
+        assert self.code is not None, "a recipe makes its results itself"
+        assert self.data is not None, "only data have an outline"
+        use = await self.ask(UseRequest(), expect=UseReply, timeout_s=PREPARE_S_MAX)
+        reply = await self.ask(InputsRequest(), expect=InputsReply, timeout_s=PREPARE_S_MAX)
+        columns = await asyncio.to_thread(told_columns, self._columns, use, self.code.words, policy)
+        is_folder = await asyncio.to_thread(Path(self.data.path).is_dir)
+        return DataOutline(columns, is_folder, self._image_size, reply.inputs)
 
     async def ask(
         self,
@@ -271,8 +290,8 @@ class JobTrainer:
                 advanced(TrainProgress(share, self.samples, is_guess=not self._training_cpu_s))
 
         pids = [one.pid for one in self.workers]
-        watch = CodeWatch(pids, self._folder, code.limits, code.threads, self._training_cpu_s)
-        await asyncio.to_thread(shorten, self._folder.with_suffix(".log"))
+        watch = CodeWatch(pids, self.folder, code.limits, code.threads, self._training_cpu_s)
+        await asyncio.to_thread(shorten, self.folder.with_suffix(".log"))
         self._each(WorkerProcess.resume)
         watching = asyncio.create_task(watch.excess(report_estimate))
         asking = asyncio.create_task(
@@ -320,7 +339,7 @@ class JobTrainer:
     def _make_room(self) -> None:
         """Delete the checkpoints if the folder is full, because each later request would be ended at once."""
         if self.room_bytes() == 0:
-            for one in self._folder.glob(f"{CHECKPOINT}-*"):
+            for one in self.folder.glob(f"{CHECKPOINT}-*"):
                 with suppress(OSError):  # the code may have made a folder instead
                     one.unlink()
 
@@ -355,7 +374,7 @@ class JobTrainer:
             cause = min(failed, key=lambda number: self.workers[number].is_alive, default=0)
             if failed:
                 line = f"process {cause}: {asked[cause].exception()}"
-                await asyncio.to_thread(append, self._folder.with_suffix(".log"), line)
+                await asyncio.to_thread(append, self.folder.with_suffix(".log"), line)
             return await asked[cause]
         except AttemptFailed:
             await self.end()
@@ -369,7 +388,7 @@ class JobTrainer:
         """How much a request may write to the work folder."""
         if self.code is None:
             return FREE_BYTES
-        return max(0, self.code.limits.disk_bytes - size_of(self._folder))
+        return max(0, self.code.limits.disk_bytes - size_of(self.folder))
 
     def checked(self, metrics: Metrics) -> Metrics:
         """Return the metrics that may leave the site, and the number of samples held out.

@@ -45,6 +45,8 @@ class Exporter:
     """What ``load`` has made of the held-out rows and of the others; empty without data."""
     sample: Callable[[Sequence[int]], Sample]
     """Returns a few rows of the site, or made-up ones for a model whose first input has this shape; raises ``Unproven``."""
+    inputs: Inputs
+    """Without data: made-up inputs with the shapes that a site's rows give; empty if those are not known."""
 
     def write(self, file: Path, fallback: str) -> Written:
         """Write the ONNX file; ``fallback``: as in ``ExportRequest``.
@@ -138,6 +140,8 @@ class Exporter:
         with self.code.reported():
             if (example := self.code.function("example")) is not None:
                 return named_inputs(self.model, example())
+            if self.inputs:
+                return named_inputs(self.model, self.inputs)
             for data in self.loaded or self._made_up():
                 if (found := self._first_inputs(data, rows)) is not None:
                     return named_inputs(self.model, found)

@@ -46,11 +46,14 @@ from agent.training.trainer_messages import (
     AttemptFailed,
     CheckReply,
     CheckRequest,
+    DataOutline,
     EvaluateReply,
     EvaluateRequest,
     ExportRequest,
     ForkRequest,
     InitialiseRequest,
+    InputsReply,
+    InputsRequest,
     LoadCheckReply,
     LoadCheckRequest,
     LoadReply,
@@ -110,6 +113,13 @@ from agent.workers.training.hugging_face.fine_tuned import (
 from agent.workers.training.job_code import JobCode, site_arguments, takes_table
 from agent.workers.training.load_check import check_load
 from agent.workers.training.metrics_validation import compared, differing, results
+from agent.workers.training.naming.made_up_data import (
+    check_same,
+    image_size,
+    made_up_inputs,
+    made_up_table,
+    specs_of,
+)
 from agent.workers.training.naming.row_tables import (
     Sample,
     kept_rows,
@@ -200,6 +210,8 @@ class Trainer:
         """A few rows as they were before ``load``, for the names of the exported model."""
         self._held_out: ColumnTable | None = None
         """The held-out rows as they were before ``load``, for ``predict``."""
+        self._outline: DataOutline | None = None
+        """Of the site's data, in a process that must not have them."""
         self._use = DataUse()
         self._loaded: tuple[Any, Any] = (None, None)
         """What the job's code has made of the tables."""
@@ -215,6 +227,8 @@ class Trainer:
         try:
             return self._answer(message, descriptors)
         except BaseException as error:
+            if self._outline is not None:
+                print("this step has had made-up rows instead of the site's; see docs/privacy.md")  # noqa: T201 - into the job's log
             if self._code is not None and self._prepared_job().code:
                 with self._code.reported():  # also methods of the model run anywhere
                     raise
@@ -234,6 +248,8 @@ class Trainer:
                 return self._load()
             case UseRequest(has_gpu), []:
                 return self._use.reply(has_gpu=has_gpu)
+            case InputsRequest(), []:
+                return self._inputs()
             case LoadCheckRequest(is_made_up), []:
                 return self._check_load(is_made_up=is_made_up)
             case ShardRequest(number, key, file), []:
@@ -295,15 +311,22 @@ class Trainer:
             if self._bundle.has_predict:
                 self._held_out = self._tables[1].take(range(self._tables[1].count))
                 self._held_out.reads = self._tables[1].reads
+        self._make_up_rows(prepare.outline, self._bundle)
         self._job, self._share, self._secret = prepare.job, self._bundle.share, prepare.secret
         if trees:
             tables = self._tables or ()
             self._trees = TreesTrainer(self._job, trees, tables, self._place, self._report_progress)
         if self._tables is None:
             return PrepareReply(0, 0)
-        return PrepareReply(
-            self._tables[0].count, self._tables[1].count, self._use.columns, self._use.rows
-        )
+        trained, held_out = self._tables
+        size = image_size(trained) if prepare.job.code else ()
+        return PrepareReply(trained.count, held_out.count, self._use.columns, self._use.rows, size)
+
+    def _make_up_rows(self, outline: DataOutline | None, bundle: CodeBundle) -> None:
+        self._outline = outline
+        if outline is not None:
+            table = made_up_table(outline, bundle)
+            self._kept, self._use = kept_rows(table), DataUse([table])
 
     def _load(self) -> LoadReply:
         job = self._prepared_job()
@@ -416,11 +439,15 @@ class Trainer:
         """``columns``: those that the sites have reported; this site's rows count only if they have all of them."""
         assert self._bundle is not None, "prepared together with the job"
         own, bundle, kept, data = self._use.columns, self._bundle, self._kept, self._data
+        outline = self._outline
         has_all = {one.name for one in columns[:COLUMNS_MAX]} <= {one.name for one in own}
 
         def sample(shape: Sequence[int]) -> Sample:
-            if kept and data and has_all:
-                return real_sample(kept, bundle, is_folder=Path(data.path).is_dir())
+            if kept and has_all:
+                is_folder = (
+                    Path(data.path).is_dir() if data else bool(outline and outline.is_folder)
+                )
+                return real_sample(kept, bundle, is_folder=is_folder)
             return made_up_sample(columns, bundle, shape)
 
         loaded = self._loaded[::-1] if self._tables else ()
@@ -432,7 +459,14 @@ class Trainer:
             self._prepared_job().code,
             loaded,
             sample,
+            {} if outline is None else made_up_inputs(outline),
         )
+
+    def _inputs(self) -> InputsReply:
+        if not self._loaded_code().function("example"):
+            with suppress(AttemptFailed):  # the export says so, if there is one
+                return InputsReply(specs_of(self._exporter(self._initial()[0]).example()))
+        return InputsReply()
 
     def _fine_tuned(self, model: nn.Module) -> FineTuned:
         assert self._bundle is not None, "prepared together with the job"
@@ -471,9 +505,19 @@ class Trainer:
         set_parameters(model, parameters, label, self._share)  # last: a tied weight is in both
         return model
 
-    def _build(self, table: ColumnTable | None) -> nn.Module:
+    def _build(self, table: ColumnTable | None, *, is_other: bool = False) -> nn.Module:
+        """``is_other``: as for ``made_up_table``."""
         seed_everything("initial", self._prepared_job().seed)
-        model = self._loaded_code().model(table)
+        code = self._loaded_code()
+        if (
+            table is None
+            and self._outline
+            and self._bundle
+            and code.builder
+            and takes_table(code.builder)
+        ):
+            table = made_up_table(self._outline, self._bundle, is_other=is_other)
+        model = code.model(table)
         if any(map(is_lazy, (*model.parameters(), *model.buffers()))):
             self._materialize_lazy_layers(model)
         if self._base is not None:
@@ -483,7 +527,7 @@ class Trainer:
     def _materialize_lazy_layers(self, model: nn.Module) -> None:
         """Run a model with lazy layers once: the first input gives them their shape."""
         code = self._loaded_code()
-        if self._tables is None and code.function("example") is None:
+        if not (self._tables or self._outline or code.function("example")):
             raise AttemptFailed(NEEDS_DATA, summary=NEEDS_DATA)
         inputs = self._exporter(model).example(NO_SHAPE)
         seed_everything("initial", self._prepared_job().seed)
@@ -492,10 +536,16 @@ class Trainer:
         model.train()
 
     def _initialise(self, file: str, start: Sequence[int]) -> Written:
+        def first(model: nn.Module) -> Parameters:
+            if start:
+                start_from(bytes(mapped(start[0])), model, self._share)
+            return parameters_of(model, label, self._share)
+
         model, label = self._initial()
-        if start:
-            start_from(bytes(mapped(start[0])), model, self._share)
-        parameters = parameters_of(model, label, self._share)
+        parameters, build = first(model), self._loaded_code().builder
+        # The made-up cells would stay in the model, where its author expects real ones.
+        if self._outline and build and takes_table(build):
+            check_same(parameters, first(self._build(None, is_other=True)))
         check_finite(parameters)
         return self._write(parameters, file)
 

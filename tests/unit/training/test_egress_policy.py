@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from agent.training.egress_policy import GUARDED, PLAIN, full_text, withhold
+from agent.training.egress_policy import GUARDED, PLAIN, EgressPolicy, full_text, withhold
+from agent.training.export_verdict import Verdict
 from agent.training.trainer_messages import AttemptFailed, LocalData
 from agent.workers.data.local_data import read_local_data
 
@@ -63,3 +64,9 @@ def test_a_withheld_error_has_its_cells_only_in_the_full_text() -> None:
         assert str(error).startswith("a cell is wrong; correct it; ")
         assert "J" not in f"{error}{error!r}{error.what}{error.why}"
         assert full_text(error) == "line 7 has 'Jane'; or 'John'; correct it"
+
+
+def test_the_verdict_on_an_export_has_no_metric_under_secure_sums() -> None:
+    verdict = Verdict("accuracy 0.5 instead of 0.875")
+    assert GUARDED.told_verdict(verdict) == verdict
+    assert "0." not in EgressPolicy(has_secure_sum=True).told_verdict(verdict).difference != ""

@@ -1,5 +1,6 @@
 """Rows as plain cells: taken from a site's table or made up, and turned into the table that a job's code gets."""
 
+import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from io import BytesIO
@@ -16,6 +17,7 @@ from agent.bundles.code_bundle import CodeBundle, words
 from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import ConfigError, UsageError
 from agent.serving.named.model_names import CLASS, DATE, IMAGE, INTEGER, NUMBER, TEXT, Cell, Column
+from agent.training.egress_policy import PLAIN
 from agent.wire.data_report import COLUMNS_MAX, NAME_CHARS_MAX, ColumnInfo
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 
@@ -37,7 +39,9 @@ _FORMS = {column_kinds.GREY: "grey", column_kinds.COLOUR: "rgb", column_kinds.ID
 
 NO_COLUMNS = "the site that has exported it does not know all columns of the data"
 NOT_SENT = "the code reads paths of files or boxes, which a request cannot have"
-MAY_BE_CELLS = "all columns are text, and the code does not name those that it reads"
+MAY_BE_CELLS = (
+    "the code reads columns without naming them, and their names may be cells of a first row"
+)
 
 
 class Unproven(Exception):
@@ -81,15 +85,17 @@ def real_sample(table: ColumnTable, bundle: CodeBundle, *, is_folder: bool) -> S
             values = lazy.sample(range(table.count), IMAGE_BYTES_MAX) if lazy else table[info.name]
         except ColumnUnclear:
             continue
-        column = _column(info, bundle, is_folder=is_folder)
+        column = column_of(info, bundle, is_folder=is_folder)
         if info.kind not in _TYPES or (is_folder and info.name == "path"):
             unfit[info.name] = NOT_SENT
         columns.append(column)
         is_plain = isinstance(values, Tensor) and column.type != IMAGE
         cells[info.name] = values.tolist() if is_plain else values  # type: ignore[union-attr]
-    if all(one.type == TEXT for one in columns):  # as ``data_report`` keeps such names at the site
-        source = words(bundle).casefold()
-        unfit |= {one.name: MAY_BE_CELLS for one in columns if not source.has_string(one.name)}
+    source = words(bundle).casefold()
+    told = PLAIN.told_names(
+        table.infos, {one.name for one in columns if source.has_string(one.name)}
+    )
+    unfit |= {one.name: MAY_BE_CELLS for one in columns if one.name not in told or _is_hidden(one)}
     rows = [{name: some[at] for name, some in cells.items()} for at in range(table.count)]
     return Sample(columns, rows, unfit)
 
@@ -104,10 +110,16 @@ def made_up_sample(infos: Sequence[ColumnInfo], bundle: CodeBundle, shape: Seque
         raise Unproven(NO_COLUMNS)
     if any(one.kind not in _TYPES or one.name == "path" for one in infos):
         raise Unproven(NOT_SENT)
-    columns = [_column(one, bundle, is_folder=False) for one in infos]
+    columns = [column_of(one, bundle, is_folder=False) for one in infos]
     is_unnamed = all(one.type == TEXT for one in columns)
     unfit = {one.name: MAY_BE_CELLS for one in infos if is_unnamed and not one.is_named}
+    unfit |= {one.name: MAY_BE_CELLS for one in columns if _is_hidden(one)}
     return Sample(columns, made_up_rows(columns, shape, 2)[:ROWS], unfit)
+
+
+def _is_hidden(column: Column) -> bool:
+    """Whether its site has kept its name. A text of this kind was only come across in a loop, and need not be sent."""
+    return column.type != TEXT and re.fullmatch(r"number \d+", column.name) is not None
 
 
 def made_up_rows(columns: Sequence[Column], shape: Sequence[int], largest: int) -> list[Row]:
@@ -184,7 +196,8 @@ def decoded(content: bytes, column: Column) -> Tensor:
     return pixels[0] if column.form == "idx" else pixels
 
 
-def _column(info: ColumnInfo, bundle: CodeBundle, *, is_folder: bool) -> Column:
+def column_of(info: ColumnInfo, bundle: CodeBundle, *, is_folder: bool) -> Column:
+    """Return a column of the data as a request has it."""
     name, kind = info.name, _TYPES.get(info.kind, TEXT)
     wanted = {column_name(key): one for key, one in bundle.types}.get(name, "")
     declared = next((one.names for one in bundle.classes if column_name(one.column) == name), ())

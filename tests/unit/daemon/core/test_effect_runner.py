@@ -31,7 +31,6 @@ from agent.site.site_events_and_effects import (
 )
 from agent.training.budget.plan import plan_for
 from agent.training.egress_policy import withhold
-from agent.training.export_verdict import Verdict
 from agent.training.trainer_messages import AttemptFailed, UpdatesRejected
 from agent.wire.catalog_documents import Privacy
 from agent.wire.membership_records import Endpoint
@@ -299,19 +298,3 @@ async def test_only_the_event_for_the_operator_has_the_withheld_text_of_an_error
     assert "Anna" in ended.event.reason
     assert "main.py:3" in caplog.text
     assert "Anna" not in caplog.text
-
-
-async def test_the_verdict_on_an_export_has_no_metric_under_secure_sums(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def check(*_: object) -> Verdict:
-        return Verdict("accuracy 0.5 instead of 0.875")
-
-    monkeypatch.setattr(rig.trainers, "check", check, raising=False)
-    blob = await rig.blobs.put_bytes(b"parameters")
-    for privacy in (Privacy(), Privacy(secure_sum=True)):
-        rig.effect_runner.perform(job.Check(replace(JOB, dataset="d", privacy=privacy), blob, blob))
-        await rig.settled()
-    assert [(one.event.verdict, "0.875" in one.event.reason) for one in rig.events] == [
-        ("differs", True), ("differs", False),
-    ]  # fmt: skip

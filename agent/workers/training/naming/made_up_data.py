@@ -1,0 +1,88 @@
+"""Stands in for a site's data in the process that makes first parameters or an export under a floor, or for a protected job.
+
+That process never has a row, so none can get into a file that leaves.
+"""
+
+from collections.abc import Mapping
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from agent.bundles.code_bundle import CodeBundle
+from agent.bundles.column_kinds import IDX
+from agent.serving.named.model_names import TEXT
+from agent.training.code_report_filter import TAKES_CELLS
+from agent.training.data_format_detection import IMAGE
+from agent.training.trainer_messages import AttemptFailed, DataOutline, InputSpec
+from agent.workers.aggregation.parameter_files import Parameters
+from agent.workers.data.column_table import ColumnTable
+from agent.workers.training.naming.row_tables import column_of, made_up_rows, table_of
+
+LARGEST = (2, 100)
+"""Of the numbers in the usual table and in the other one."""
+
+
+def made_up_table(
+    outline: DataOutline, bundle: CodeBundle, *, is_other: bool = False
+) -> ColumnTable:
+    """Return rows with the outline's columns and each of the job's classes.
+
+    ``is_other``: with other cells and more rows, to find out whether a model depends on them.
+    """
+    columns = [column_of(one, bundle, is_folder=outline.is_folder) for one in outline.columns]
+    shape = (1, *outline.image_size) if outline.image_size else ()
+    some = made_up_rows(columns, shape, LARGEST[is_other])
+    count = max(len(some), *(len(one.classes) for one in columns)) + is_other
+    rows = [
+        some[at % len(some)] | {one.name: at % len(one.classes) for one in columns if one.classes}
+        for at in range(count)
+    ]
+    if is_other:
+        rows[-1] |= {
+            one.name: "words that no other row has " * 20 for one in columns if one.type == TEXT
+        }
+    table = table_of(columns, rows)
+    table.infos = outline.columns
+    return table
+
+
+def specs_of(inputs: Mapping[str, Tensor]) -> tuple[InputSpec, ...]:
+    """Describe a model's inputs without their values."""
+    return tuple(
+        InputSpec(name, str(one.dtype).removeprefix("torch."), tuple(one.shape[1:]))
+        for name, one in inputs.items()
+    )
+
+
+def made_up_inputs(outline: DataOutline) -> dict[str, Tensor]:
+    """Return one row for each input. Whole numbers are 1, which serves as an index and as a mask."""
+    generator = torch.Generator().manual_seed(0)
+    found = {}
+    for one in outline.inputs:
+        dtype, shape = getattr(torch, one.dtype), (1, *one.shape)
+        values = (
+            torch.rand(shape, generator=generator) if dtype.is_floating_point else torch.ones(shape)
+        )
+        found[one.name] = values.to(dtype)
+    return found
+
+
+def check_same(first: Parameters, second: Parameters) -> None:
+    """Check that the two made-up tables give the same parameters.
+
+    Raises:
+        AttemptFailed: they do not.
+    """
+    for name in sorted({*first.tensors, *second.tensors}):
+        pair = [one.tensors.get(name) for one in (first, second)]
+        if pair[0] is None or pair[1] is None or not np.array_equal(pair[0], pair[1]):
+            raise AttemptFailed(TAKES_CELLS, why=f"{name} does", summary=TAKES_CELLS)
+
+
+def image_size(table: ColumnTable) -> tuple[int, ...]:
+    """Return the height and width that all images of a site have; nothing if they differ, or there are none."""
+    if (files := table.lazy_images) is not None:
+        return tuple(getattr(files, "size", None) or ())[::-1]
+    is_idx = any(one.kind == IDX for one in table.infos)
+    return tuple(torch.as_tensor(table.take([])[IMAGE]).shape[-2:]) if is_idx else ()

@@ -1,0 +1,230 @@
+"""Three sites with privacy floors and canaries in their data, and everything that has left them.
+
+A canary is a text, date or number that only one site's files have. tcpdump captures the sites' own addresses on the loopback
+card, and the traffic is decrypted with their keys (``packet_reading``).
+"""
+
+import contextlib
+import json
+import re
+import struct
+import subprocess
+import tarfile
+import time
+import urllib.error
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from daemon_cluster import CLI_S_MAX, Daemon, make_cluster, running, start_together, wait_for
+from packet_reading import read_capture, secrets
+from page_client import signed_in
+from PIL import Image
+from released_sites import released_program
+from tls_secrets import SECRETS
+from wire_cluster import PROGRAM, Tcpdump, gossip_key
+
+WEIGHTS = {"north": 61873.25, "south": 27419.75, "west": 93651.25}
+"""float32 holds them exactly. All rows of a site have one, so that their mean is a canary too."""
+BORN = {"north": "1911-03-07", "south": "1912-05-19", "west": "1913-08-23"}
+ROWS = 60
+ENDED = ("finished", "failed", "cancelled")
+FLOORS = {
+    "secure": "secure_sum = true",
+    "few": "sites_min = 3",
+    "noisy": "epsilon_total = 1000.0",
+    "open": "",
+    "bare": "sites_min = 3",
+    "broken": "secure_sum = true",
+    "pictures": "secure_sum = true",
+}
+"""By data set. ``bare`` has no header, and ``broken`` a line that does not fit."""
+PAGES = ("/1/status", "/1/jobs", "/1/privacy", "/1/models", "/1/rollouts", "/data/models")
+JOB_PAGES = ("/1/jobs/", "/data/job?job=", "/data/job/summary?job=", "/data/job/result/final?job=")
+
+
+def canaries(site: str) -> re.Pattern[bytes]:
+    """Matches the canaries of a site as text, and its number as in a tensor or a message."""
+    weight = WEIGHTS[site]
+    texts = (f"canary{site}", BORN[site], str(weight)[:-1])
+    packed = (re.escape(struct.pack(form, weight)) for form in ("<f", "<d", ">d"))
+    return re.compile(
+        b"|".join([*(rb"(?i:%s)\w*" % re.escape(one.encode()) for one in texts), *packed])
+    )
+
+
+def write_data(site: Daemon) -> dict[str, Path]:
+    """Write the files of each data set, with a canary in every name."""
+    mark, born, weight = f"Canary{site.name}", BORN[site.name], WEIGHTS[site.name]
+    rows = [
+        f"{mark}Name{n},{born},{weight},{f'{mark}Dose' if n == 7 else n},{n % 9},{n % 2}"
+        for n in range(ROWS)
+    ]
+    header = "name,born,weight,dose,age,ill"
+    files = {
+        "table": [header, *rows],
+        "bare": [f"{mark}Name{n},{born},{mark}Code{n}" for n in range(ROWS)],
+        "broken": [header, *rows, f"{rows[0]},{mark}Extra"],
+    }
+    paths = {name: site.folder / f"{mark}{name}.csv" for name in files}
+    for name, lines in files.items():
+        paths[name].write_text("\n".join(lines))
+    paths["pictures"] = site.folder / f"{mark}Pictures"
+    for n in range(24):
+        (folder := paths["pictures"] / (f"{mark}Class" if n % 2 else "well")).mkdir(
+            parents=True, exist_ok=True
+        )
+        Image.new("L", (6, 4), 10 * n).save(folder / f"{mark}File{n}.png")
+    (folder / f"{mark}Damaged.png").write_bytes(b"no picture")
+    return {name: paths.get(name, paths["table"]) for name in FLOORS}
+
+
+class Site(Daemon):
+    """With a ``release``, its agent and its commands are those of that program."""
+
+    release: tuple[str, ...] = ()
+
+    def cli(self, *arguments, ok=True):
+        if not self.release:
+            return super().cli(*arguments, ok=ok)
+        words = [*self.release, *arguments, "--config", str(self.config)]
+        done = subprocess.run(words, capture_output=True, text=True, timeout=CLI_S_MAX, check=False)
+        assert done.returncode == 0 or not ok, f"{arguments}: {done.stdout}{done.stderr}"
+        return done
+
+
+@dataclass
+class Watched:
+    """The running sites, and what others have got from them."""
+
+    sites: list[Site]
+    capture: Tcpdump
+    jobs: dict[str, str] = field(default_factory=dict)
+    """Ids by name."""
+    got: list[tuple[str, bytes, str]] = field(default_factory=list)
+    """Where it was seen, its content, and the site whose own canaries it may have."""
+
+    def ask(self, site: Site, *words: str, is_own: bool = False) -> str:
+        """Run a command and keep its output; ``is_own``: it is for the site's operator."""
+        done = site.cli(*words, ok=False)
+        text = done.stdout + done.stderr
+        self.got.append((f"atoll {' '.join(words[:2])}", text.encode(), site.name * is_own))
+        return text
+
+    def submit(self, name: str, code: str, more: str = "", **keys: object) -> None:
+        """Submit a job of one round at all sites; ``more``: the end of its file."""
+        folder = self.sites[0].folder
+        (folder / f"{name}.py").write_text(code)
+        keys = {"name": name, "code": f"{name}.py", "rounds": 1, "sites_min": 3, **keys}
+        lines = [f"{key} = {json.dumps(value)}" for key, value in keys.items()]
+        (path := folder / f"{name}.toml").write_text("\n".join([*lines, more]))
+        submitted = self.sites[0].json("job", "submit", str(path))
+        self.jobs[name] = submitted["id"]
+        if keys["dataset"] == "noisy":
+            for site in self.sites:
+                wait_for(
+                    lambda site=site: site.cli("code", "approve", submitted["code"]), 60, "approved"
+                )
+
+    def outcome(self, name: str) -> dict:
+        """Wait until a job has ended, or no site can begin it."""
+        job = self.jobs[name]
+
+        def look() -> dict | None:
+            found = self.sites[0].get(f"/1/jobs/{job}")
+            is_stuck = all(f"job {job}: Initialise failed" in one.log() for one in self.sites)
+            return found if found["state"] in ENDED or is_stuck else None
+
+        return wait_for(look, 300, f"the end of {name}", self.sites)
+
+    def look_around(self) -> None:
+        """Get all that admins, authors and helpers can get."""
+        for site, other in zip(self.sites, [*self.sites[1:], self.sites[0]], strict=True):
+            for words in (
+                ("logs", site.name, "--lines", "5000"),
+                ("doctor", site.name),
+                ("status", site.name),
+            ):
+                text = self.ask(self.sites[0], *words, "--json")
+                assert text.lstrip().startswith(("{", "[")), text
+            self.got.append(("the journal", site.log().encode(), ""))
+            self._read_page(site)
+            for job in self.jobs.values():
+                self.got.append(
+                    ("job show", json.dumps(other.get(f"/1/jobs/{job}")).encode(), other.name)
+                )
+
+    def _read_page(self, site: Site) -> None:
+        browser, page = signed_in(site)
+        for path in (*PAGES, *(start + job for start in JOB_PAGES for job in self.jobs.values())):
+            try:
+                response = browser.open(page + path, timeout=CLI_S_MAX)
+            except urllib.error.HTTPError as error:
+                assert "result" in path, f"{path}: {error.read()}"  # noqa: PT017 - failed jobs have none
+                response = error
+            with response:
+                self.got.append(("the web UI", response.read(), ""))
+
+    def fetch_result(self, name: str) -> Path:
+        out = self.sites[1].folder / f"result-{name}"
+        self.ask(self.sites[1], "job", "result", self.jobs[name], "--out", str(out))
+        self.got += [(f"the result's {one.name}", one.read_bytes(), "") for one in out.glob("*")]
+        return out
+
+    def pack_bundle(self, site: Site) -> None:
+        site.cli("support-bundle", str(file := site.folder / "bundle.tar.gz"))
+        with tarfile.open(file) as archive:
+            self.got += [
+                ("the support bundle", archive.extractfile(one).read(), "") for one in archive
+            ]
+
+    def decrypt(self) -> bytes:
+        """Stop the sites, and return all that they have sent each other."""
+        for site in self.sites:
+            site.clean_up()
+        time.sleep(1.2)  # tcpdump gets its last packets from the kernel after a second
+        self.capture.end()
+        known = secrets(*(site.folder / "keys" / SECRETS for site in self.sites))
+        clear = read_capture(
+            self.capture.file, known, {one.host: gossip_key(one) for one in self.sites}
+        )
+        assert not clear.closed, clear.closed[:10]
+        self.got += [("the traffic", text, "") for text in clear.texts]
+        return b"".join(clear.texts)
+
+    def leaks(self) -> dict[str, set[bytes]]:
+        """The canaries that were seen, by place."""
+        found: dict[str, set[bytes]] = {}
+        for name in WEIGHTS:
+            pattern = canaries(name)
+            for place, content, owner in self.got:
+                if name != owner and (seen := pattern.findall(content)):
+                    found.setdefault(place, set()).update(seen)
+        return found
+
+
+@contextlib.contextmanager
+def watched(folder: Path, commit: str = "") -> Iterator[Watched]:
+    """Start the sites; with a ``commit``, from that release."""
+    sites = [Site(folder, name) for name in WEIGHTS]
+    make_cluster(sites)
+    release = released_program(folder / "released", commit) if commit else ()
+    seeds = json.dumps([f"{site.host}:7411" for site in sites])
+    for site in sites:
+        settings = (
+            f'[discovery]\nmdns = false\nseeds = {seeds}\n[serving.code]\nallowed = "signers"\n'
+        )
+        for name, path in write_data(site).items():
+            settings += (
+                f'[datasets.{name}]\npath = "{path}"\ncode = "signers"\nstatistics = ["*"]\n'
+            )
+            settings += f"holdout = 0.25\nprivacy = {{ {FLOORS[name]} }}\n"
+        site.configure(settings)
+        site.script, site.release = (str(PROGRAM), str(site.folder / "keys")), release
+        if release:
+            site.program = (*release[:-2], *site.script)
+    hosts = " or ".join(f"dst host {site.host} or src host {site.host}" for site in sites)
+    capture = Tcpdump((), folder / "traffic.pcap", "lo", f"( {hosts} ) and portrange 7411-7412")
+    with contextlib.closing(capture), running(*sites):
+        start_together(*sites, timeout_s=240)
+        yield Watched(sites, capture)
