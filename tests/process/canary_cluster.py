@@ -184,7 +184,7 @@ class Watched:
             site.clean_up()
         time.sleep(1.2)  # tcpdump gets its last packets from the kernel after a second
         self.capture.end()
-        known = secrets(*(site.folder / "keys" / SECRETS for site in self.sites))
+        known = secrets(self.capture.file.with_name("keys") / SECRETS)
         clear = read_capture(
             self.capture.file, known, {one.host: gossip_key(one) for one in self.sites}
         )
@@ -220,9 +220,12 @@ def watched(folder: Path, commit: str = "") -> Iterator[Watched]:
             )
             settings += f"holdout = 0.25\nprivacy = {{ {FLOORS[name]} }}\n"
         site.configure(settings)
-        site.script, site.release = (str(PROGRAM), str(site.folder / "keys")), release
-        if release:
-            site.program = (*release[:-2], *site.script)
+        site.script = (str(PROGRAM), str(folder / "keys"))
+        site.program = site.release = release
+    if release:  # its gateway is no fork, so each of its processes must be told
+        (folder / "keys").mkdir()
+        hook = f"import runpy\nrunpy.run_path({str(PROGRAM)!r})['write_down']({str(folder / 'keys' / SECRETS)!r})"
+        (folder / "released/sitecustomize.py").write_text(hook)
     hosts = " or ".join(f"dst host {site.host} or src host {site.host}" for site in sites)
     capture = Tcpdump((), folder / "traffic.pcap", "lo", f"( {hosts} ) and portrange 7411-7412")
     with contextlib.closing(capture), running(*sites):
