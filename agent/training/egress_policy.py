@@ -26,6 +26,8 @@ from agent.wire.catalog_documents import Job
 from agent.wire.data_report import ColumnInfo
 
 SEE_LOG = "`atoll job logs` at that site says more"
+NUMBERED_MIN = 2
+"""A row may well have the cells 0 and 1."""
 _FROM_CELLS = (NUMBERS, DATES, TEXT, EMPTY)
 """A column of another kind has its name from Atoll, as in a folder of images, or from the job's ``classes``."""
 
@@ -74,8 +76,12 @@ class EgressPolicy:
         is_confirmed = bool(headings & known) or any(one.kind not in _FROM_CELLS for one in columns)
         has_values = any(one.is_like_cell for one in columns)
         is_header = is_confirmed or (bool(headings) and not has_values)
+        digits = {one.name for one in columns if one.name.isdigit()}
+        if len(digits) > NUMBERED_MIN and digits == {*map(str, range(len(digits)))}:
+            known |= digits  # as pandas numbers columns
         if not self.is_guarded:
-            return {one.name for one in columns} if is_header else known
+            others = headings if are_all_allowed else set()
+            return {one.name for one in columns} if is_header else known | others
         return known | headings if is_header and (known or are_all_allowed) else known
 
 

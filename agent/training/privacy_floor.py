@@ -33,7 +33,7 @@ class PrivacyFloor:
     @property
     def is_set(self) -> bool:
         """Whether it demands anything."""
-        return self != PrivacyFloor()
+        return self != PrivacyFloor(delta=self.delta)
 
 
 def floor_refusal(job: Job, floor: PrivacyFloor) -> str:

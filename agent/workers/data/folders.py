@@ -69,19 +69,19 @@ class Folder:
     def __init__(
         self, folder: Path, form: Format, classes: Mapping[str, Sequence[str]], types: Mapping[str, str],
         advanced: Callable[[float], object] = lambda _: None, select: Callable[[list[int]], Iterable[object]] | None = None,
-        *, is_paired: bool = False, has_paths: bool = False,
+        *, is_paired: bool = False, has_paths: bool = False, is_lenient: bool = False,
     ) -> None:  # fmt: skip
         """``form``: one of a folder. ``types``: may name the channels of ``image``. ``advanced``: gets the share read.
 
         ``select``: tells by their keys which files are rows. ``is_paired``: see ``are_paths_wanted``. ``has_paths``: images and
-        texts get the column ``path`` too.
+        texts get the column ``path`` too. ``is_lenient``: images with other bits than most are left out.
 
         Raises:
             ClassUndeclared: a subfolder or a box has no class of the job.
             ImagesUnsuitable: an image has more than 16 bits a channel, or they differ in that.
             DatasetUnreadable: most files are damaged, or a link leads to a file that jobs may not see.
         """
-        self._folder, self._advanced = folder, advanced
+        self._folder, self._advanced, self._is_lenient = folder, advanced, is_lenient
         files, links = list(files_in(folder)), dict(links_out_of(folder))
         _check_links(folder, links, form)
         listing = _paired(files) if is_paired else _listing(folder, files, form, classes)
@@ -167,6 +167,13 @@ class Folder:
         """Drop the damaged images, scale the boxes, and return the column."""
         facts = self._read_all(self._examine)
         pairs = list(zip(self.samples, facts, strict=True))
+        if self._is_lenient:
+            is_deep = 2 * sum(fact.is_deep for fact in facts) > len(facts)
+            odd = (one for one, fact in pairs if fact.is_deep != is_deep)
+            self._skipped += [f"{one.file}: most images have other bits a pixel" for one in odd]
+            fits = [fact.is_deep == is_deep for fact in facts]
+            pairs, self.readable = [*compress(pairs, fits)], [*compress(self.readable, fits)]
+            self.samples, facts = [one for one, _ in pairs], [fact for _, fact in pairs]
         # COCO does not say whether boxes are drawn on the upright photo. Its sizes tell, if some photo lies on its side.
         is_turned = not any(one.size == fact.stored != fact.upright for one, fact in pairs)
         sizes = [fact.upright if is_turned else fact.stored for fact in facts]

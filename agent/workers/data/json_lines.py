@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from itertools import chain
 from pathlib import Path
 from typing import Any
@@ -19,37 +20,53 @@ SPACE_CHARS_MAX = 1000
 """Blank characters before a list."""
 
 
-def read_json(path: Path) -> Cells:
+def read_json(path: Path, *, is_lenient: bool = False) -> Cells:
     """Return the cells of a JSON file. Lists and objects inside a cell stay JSON text.
+
+    ``is_lenient``: a line or item that is no object is left out.
 
     Raises:
         DatasetUnreadable: an item is not an object; the text names the line.
     """
     # Two passes, because a name may first occur in the last object.
-    encoding = encoding_of_file(path)
-    names = list(dict.fromkeys(chain.from_iterable(one for _, one in _objects(path, encoding))))
+    encoding, skipped = encoding_of_file(path), list[str]()
+    objects = _objects(path, encoding, skipped if is_lenient else None)
+    names = list(dict.fromkeys(chain.from_iterable(one for _, one in objects)))
     with open_text(path, encoding) as lines:
         is_list = lines.read(SPACE_CHARS_MAX).lstrip().startswith("[")
     cells = Cells(path.name, names, "item" if is_list else "line")
     cells.has_sure_text = encoding != CODE_PAGE
-    for line, found in _objects(path, encoding):
+    cells.skipped = skipped
+    for line, found in _objects(path, encoding, [] if is_lenient else None):
         if found:
             cells.add([_cell(found.get(name)) for name in names], line)
     cells.pack()
     return cells
 
 
-def _objects(path: Path, encoding: str) -> Iterator[tuple[int, Object]]:
-    """Yield the objects with their line, or with their place in the list."""
+def _objects(path: Path, encoding: str, skipped: list[str] | None) -> Iterator[tuple[int, Object]]:
+    """Yield the objects with their line, or with their place in the list; ``skipped`` gets the errors instead of the caller."""
+
+    @contextmanager
+    def tolerant() -> Iterator[None]:
+        try:
+            yield
+        except DatasetUnreadable as error:
+            if skipped is None:
+                raise
+            skipped.append(f"{error.what.removeprefix('cannot read ')}: {error.why}")
+
     with open_text(path, encoding) as lines:
         for number, line in enumerate(lines, start=1):
             if not (text := line.strip()):
                 continue
             if text.startswith("["):
                 for item, found in enumerate(_parsed(path, number, text + lines.read()), start=1):
-                    yield item, _object(path, f"item {item}", found)
+                    with tolerant():
+                        yield item, _object(path, f"item {item}", found)
                 return
-            yield number, _object(path, f"line {number}", _parsed(path, number, text))
+            with tolerant():
+                yield number, _object(path, f"line {number}", _parsed(path, number, text))
 
 
 def _object(path: Path, place: str, found: object) -> Object:

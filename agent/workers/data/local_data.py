@@ -106,7 +106,7 @@ def read_local_data(
             images and texts get their paths as a further column.
         wants_samples: with False, those are only paths too, unless the job has classes for them.
         is_for_recipe: refuse labels of IDX files that the shipped recipes do not know.
-        is_lenient: a cell that does not fit counts as missing, and a line that does not is left out.
+        is_lenient: a cell that does not fit counts as missing, and a line or image that does not is left out.
         advanced: called with the share of a folder's files that have been read.
         rows: those of an earlier reading for the same job; it learns those of the first.
 
@@ -139,6 +139,7 @@ def read_local_data(
                 rows.select if rows else None,
                 is_paired=is_paired,
                 has_paths=may_want_paths,
+                is_lenient=is_lenient,
             )
             first = partial(_folder_rows, data, folder.samples, group_column)
             trained, held = rows.split(first, folder.readable) if rows else first()
@@ -293,7 +294,7 @@ def _cells(path: Path, form: Format, query: str, *, is_lenient: bool) -> Cells:
 
             return read_workbook(path, query)
         case Format.JSON:
-            return read_json(path)
+            return read_json(path, is_lenient=is_lenient)
         case _:
             return read_delimited(path, is_lenient=is_lenient)
 

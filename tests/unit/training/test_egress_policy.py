@@ -55,6 +55,10 @@ def test_a_header_gives_all_names_and_under_a_floor_those_that_are_no_cells(tmp_
     assert GUARDED.told_names(found, {"ill"}) == {"age", "born", "ill"}
 
 
+def test_columns_that_are_only_numbered_keep_their_numbers(tmp_path: Path) -> None:
+    assert GUARDED.told_names(columns(tmp_path, "0,1,2", "5,6,7"), set()) == {"0", "1", "2"}
+
+
 def test_a_withheld_error_has_its_cells_only_in_the_full_text() -> None:
     error = AttemptFailed(
         "line 7 has 'Jane'", why="or 'John'", mend="correct it", summary="a cell is wrong"

@@ -12,8 +12,10 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 import torch
+from PIL import Image
 
 from agent.bundles.column_kinds import caveat_warnings
+from agent.foundation.errors import ConfigError
 from agent.training.trainer_messages import LocalData
 from agent.workers.data.column_table import ColumnUnclear
 from agent.workers.data.label_encoding import ClassUndeclared
@@ -246,3 +248,17 @@ def test_read_leniently_a_column_in_which_most_cells_have_two_meanings_is_still_
 ) -> None:
     with pytest.raises(ColumnUnclear, match="two meanings"):
         read_leniently(save(tmp_path, ["01/02/2020"] * 30))
+
+
+def test_read_leniently_a_line_of_json_or_an_image_that_does_not_fit_is_left_out(
+    tmp_path: Path,
+) -> None:
+    (lines := tmp_path / "rows.jsonl").write_text('{"a": 1}\n' * 10 + '{"a": \n7\n')
+    (images := tmp_path / "images").mkdir()
+    for n in range(12):
+        Image.new("I;16" if n < 2 else "L", (2, 2)).save(images / f"{n}.png")
+    for path in (lines, images):
+        with pytest.raises(ConfigError):
+            read_local_data(LocalData(str(path)), {})
+        trained, held = read_local_data(LocalData(str(path)), {}, is_lenient=True)
+        assert (trained.count + held.count, len(trained.skipped)) == (10, 2)
