@@ -68,7 +68,9 @@ RAISING = "def answer(name: str) -> int:\n    print(name)\n    raise ValueError(
 
 def usual_work(cluster: Watched) -> None:
     """Jobs and statistics that fail on the canaries, or would take them along."""
-    scaled = SIZED.replace("SCALE", 'self.register_buffer("scale", table["weight"].max())')
+    scaled = SIZED.replace(
+        "SCALE", 'self.scale = 0.01; self.register_buffer("top", table["weight"].max())'
+    )
     cluster.submit(
         "classes", CODE, f'classes = {{ name = ["nobody"] }}\n{SECURE}', dataset="secure"
     )
