@@ -28,6 +28,8 @@ WEIGHTS = {"north": 61873.25, "south": 27419.75, "west": 93651.25}
 """float32 holds them exactly. All rows of a site have one, so that their mean is a canary too."""
 BORN = {"north": "1911-03-07", "south": "1912-05-19", "west": "1913-08-23"}
 ROWS = 60
+COMMAND_S_MAX = 600.0
+"""A support bundle reads each data set in a new process."""
 ENDED = ("finished", "failed", "cancelled")
 FLOORS = {
     "secure": "secure_sum = true",
@@ -86,9 +88,11 @@ class Site(Daemon):
 
     def cli(self, *arguments, ok=True):
         if not self.release:
-            return super().cli(*arguments, ok=ok)
+            return super().cli(*arguments, ok=ok, timeout_s=COMMAND_S_MAX)
         words = [*self.release, *arguments, "--config", str(self.config)]
-        done = subprocess.run(words, capture_output=True, text=True, timeout=CLI_S_MAX, check=False)
+        done = subprocess.run(
+            words, capture_output=True, text=True, timeout=COMMAND_S_MAX, check=False
+        )
         assert done.returncode == 0 or not ok, f"{arguments}: {done.stdout}{done.stderr}"
         return done
 
