@@ -162,7 +162,8 @@ class EffectRunner:
                 if not self._left_because:
                     self._gossip.send(target, endpoint, message)
             case Ask():
-                self._run(self._ask(effect))
+                # Decided now: a copy's last calls, which tell the others of it, come just before it leaves.
+                self._run(self._ask(effect, self._left_because))
             case SendReply():
                 self._answer(effect)
             case Resolved():
@@ -245,10 +246,10 @@ class EffectRunner:
             "limited": gossip.limited,
         }  # fmt: skip
 
-    async def _ask(self, effect: Ask) -> None:
-        """Call a member; always ends in ``CallEnded``."""
-        if self._left_because:
-            self._feed(CallEnded(effect.call, effect.site, None, self._left_because))
+    async def _ask(self, effect: Ask, why_not: str) -> None:
+        """Call a member unless there is a reason ``why_not``; always ends in ``CallEnded``."""
+        if why_not:
+            self._feed(CallEnded(effect.call, effect.site, None, why_not))
             return
         try:
             site, reply = await self._mesh.call(

@@ -32,7 +32,7 @@ RESTORED_STARTS = 1 << 15
 OVERTAKEN_MIN = 3
 """Records that show a living original. This process outbids each, so a dead one leaves one, or two if members lag."""
 CONTEST_S, LOOK_AGAIN_S = 60.0, 3.0
-"""For how long, and how often, a process that has met the other makes a new record and asks members whether it was outbid.
+"""For how long, and how often, a process that has seen a record of the other makes a new record and asks members whether it was outbid.
 Gossip reaches only one of two copies, and the regular syncs are too rare. The other's last record may have the same sequence
 as this one's; no sync shows that, and members would keep the wrong address."""
 COPIED = "copied"
@@ -116,8 +116,7 @@ class DuplicateIdentities:
         is_comparable = len(record.mark) == len(self._mark) == MARK_BYTES
         has_moved = is_comparable and self._mark[0] > record.mark[0]
         self._overtaken += has_moved
-        if is_live or (is_comparable and self._mark[0] != record.mark[0]):
-            self._contested_until = now + CONTEST_S
+        self._contested_until = now + CONTEST_S
         if is_live or (has_moved and self._overtaken >= OVERTAKEN_MIN):
             must_leave = (
                 self._must_leave(record)

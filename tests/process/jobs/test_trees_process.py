@@ -10,6 +10,7 @@ from unittest.mock import patch
 
 import pytest
 from daemon_cluster import ROOT, Daemon, that_met, wait_for
+from released_sites import released_program
 from test_trained_models_process import curl, trained, visits
 
 from tests.effort import PROVES
@@ -115,3 +116,26 @@ def test_a_table_is_closed_to_trees_until_its_operator_opens_it(sites: list[Daem
     )  # fmt: skip
     assert not sites[0].get(f"/1/jobs/{job}")["round"]
     sites[0].cli("job", "cancel", job)
+
+
+if PROVES:
+
+    def test_a_site_with_coarse_bins_still_grows_trees_with_newer_ones(
+        work: Path, tmp_path: Path
+    ) -> None:
+        def bind(site: Daemon) -> None:
+            site.configure(f'[datasets.visits]\npath = "{work}/north.csv"\ntrees = ["*"]')
+            if site.name == "old":
+                site.program = released_program(tmp_path, "e815cd27")
+
+        with that_met({"new": "DE", "old": "DE"}, bind) as (new, old):
+            keys, text = "rounds = 4\nsites_min = 2", EXAMPLE.replace('publish = "risk"\n', "")
+            weighted = job_file(work, keys, "class_weights = { high = 3 }", text)
+            assert (
+                "older Atoll runs at old"
+                in new.cli("job", "submit", str(weighted), ok=False).stderr
+            )
+            done = new.cli("job", "submit", str(job_file(work, keys, text=text)), "--json")
+            assert "only the first four digits" in done.stderr
+            path = f"/1/jobs/{json.loads(done.stdout)['id']}"
+            wait_for(lambda: new.get(path)["state"] == "finished", 300, "it ends", [new, old])

@@ -76,6 +76,19 @@ def test_a_copy_on_the_same_machine_leaves_and_neither_votes() -> None:
         assert "join it again with a new token" in checks["voting"]["evidence"]
 
 
+def test_a_site_that_leaves_in_its_first_run_asks_the_members_that_it_has_met() -> None:
+    def has_moved(site: Daemon) -> None:
+        if site.name == "paris":
+            write_last_machine(site.state_dir / "machine", LastMachine((), moves=1))
+
+    with that_met({"berlin": "DE", "paris": "FR"}, has_moved) as (hub, paris):
+        stays = copied(paris)
+        (stays.state_dir / "machine").unlink()
+        with running(stays):
+            stays.start().wait_ready()
+            waiting_copy(hub, paris)
+
+
 def test_a_cloned_disk_becomes_a_new_site_and_a_moved_one_stays_the_old() -> None:
     with that_met({"berlin": "DE", "paris": "FR"}) as (hub, paris):
         paris.stop()

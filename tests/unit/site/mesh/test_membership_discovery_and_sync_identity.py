@@ -171,6 +171,25 @@ def test_the_site_that_stays_replaces_the_last_record_of_the_one_that_left(world
         assert (member.state, member.record.endpoint) == ("alive", one.where)
 
 
+def test_a_site_replaces_the_last_record_of_a_copy_that_never_called_it(world: World) -> None:
+    one, other, third = trio(world)
+
+    def tell(node: Node, record: SiteRecord) -> None:
+        push = Push((call_of(one, record).message.me,), ())
+        world.feed(
+            node, CallReceived(900_005, third.site.me if node is other else other.site.me, push)
+        )
+
+    first = doubled(one, boot_epochs=1)
+    for node in (other, third):
+        tell(node, replace(first, sequence=first.sequence + 1))
+    tell(one, first)
+    world.run(30)
+    for node in (other, third):
+        member = node.site.swim.members()[one.site.me]
+        assert (member.state, member.record.endpoint) == ("alive", one.where)
+
+
 def test_a_newer_record_of_ones_own_key_bars_and_calls_whoever_made_it(world: World) -> None:
     one, other, _ = trio(world)
     record = doubled(one, boot_epochs=3)
