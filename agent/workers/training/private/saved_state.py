@@ -138,6 +138,8 @@ class SavedState:
                 self._resets.append(partial(np.copyto, one, one.copy()))
         elif one.layout == torch.strided and not one.is_meta:
             self._resets.append(partial(_reset_tensor, one, one.detach().clone()))
+            if isinstance(one, torch.nn.Parameter):
+                self._resets.append(partial(one.requires_grad_, one.requires_grad))
 
     def _save_contents(self, one: Any) -> None:
         if isinstance(one, dict):

@@ -4,11 +4,13 @@ from pathlib import Path
 
 import pytest
 import torch
+from PIL import Image
 
-from agent.bundles.code_bundle import CodeBundle, SourceFile
+from agent.bundles.code_bundle import Classes, CodeBundle, SourceFile
 from agent.training.code_report_filter import ACROSS_ROWS, KEEPS_ITERATOR, MORE_SAMPLES, ONE_ROW
-from agent.training.trainer_messages import AttemptFailed
+from agent.training.trainer_messages import AttemptFailed, LocalData
 from agent.workers.data.column_table import ColumnTable
+from agent.workers.data.data_use import read_for_job
 from agent.workers.training.job_code import imported_anew
 from agent.workers.training.private.made_up_tables import made_up_tables
 from agent.workers.training.private.row_samples import RowSamples
@@ -95,3 +97,21 @@ def test_a_mistake_in_the_code_is_raised(tmp_path: Path, source: str, error: typ
 def test_a_trial_is_told_of_a_row_that_fails(tmp_path: Path) -> None:
     with pytest.raises(AssertionError):
         samples(tmp_path, HARMLESS["fails for a row"], first=1e6).of([0], is_strict=True)
+
+
+@pytest.mark.parametrize("growth", [0, 1], ids=["one size", "many sizes"])
+def test_images_of_a_folder_are_decoded_one_at_a_time(tmp_path: Path, growth: int) -> None:
+    for number in range(ROWS):
+        (folder := tmp_path / "ab"[number % 2]).mkdir(exist_ok=True)
+        Image.new("RGB", (8 + growth * number, 6), (number, 0, 9)).save(folder / f"{number}.png")
+    bundle = CodeBundle("main.py", (), classes=(Classes("label", ("a", "b")),))
+    table, _ = read_for_job(LocalData(str(tmp_path)), bundle, is_recipe=False, is_lenient=True)
+
+    def load(table: ColumnTable) -> object:
+        return table.dataset(lambda image: image.resize((4, 4)))
+
+    made = RowSamples(load, table, made_up_tables(table, bundle))
+    found = made.of(range(table.count), is_strict=True)
+    assert len(found) == table.count
+    assert all(int(pixels[0, 0, 0, 0]) % 2 == int(label) for pixels, label in found)
+    assert made.trial[0].shape == found[0][0].shape == (1, 3, 4, 4)

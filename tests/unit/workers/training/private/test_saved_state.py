@@ -26,6 +26,7 @@ PLACES = {
     "slots": "@dataclasses.dataclass(slots=True)\nclass C: s: int = 0\nS = C()\ndef add(x):\n S.s += x; return S.s",
     "partial": "add = functools.partial(lambda s, x: s.append(x) or sum(s), [])",
     "tensor": "S = torch.zeros(())\ndef add(x):\n S.data += x; return int(S)",
+    "frozen": "S = torch.nn.Linear(1, 1).bias\ndef add(x):\n x *= S.requires_grad; S.requires_grad_(False); return x",
     "array": "S = (np.zeros(2),)\ndef add(x):\n S[0][1] += x; return S[0][1]",
     "cache": "S = functools.lru_cache(4)(lambda: [])\ndef add(x):\n S().append(x); return sum(S())",
     "filled cache": "S = functools.cache(lambda: [])\nS()\ndef add(x):\n S().append(x); return sum(S())",
