@@ -28,7 +28,7 @@ from agent.workers.training.answers.predict_evaluation import Predictor
 from agent.workers.training.answers.predict_function import rows_of
 from agent.workers.training.export import ERROR_MAX, Inputs
 from agent.workers.training.export_check import HALF_ERROR_MAX
-from agent.workers.training.metric_counting import IGNORED
+from agent.workers.training.metric_counting import ELEMENTS_AT_ONCE, IGNORED
 from agent.workers.training.metrics_validation import OUTPUTS, as_logits
 from agent.workers.training.model_outputs import named_tensors
 from agent.workers.training.naming.predictions import are_probabilities
@@ -179,9 +179,7 @@ class Evaluated:
             output = forward(*args, **kwargs)
             tensors = [one.detach() for _, one in named_tensors(output)]
             self._is_half |= any(one.dtype in HALF for one in tensors)
-            self._outputs.append(
-                outputs_by_row((one.cpu().double().numpy() for one in tensors), count)
-            )
+            self._outputs += _by_row(tensors, count)
             return output
 
         with replaced_forward(model, watched), torch.no_grad():
@@ -258,9 +256,18 @@ class Evaluated:
         return room
 
 
+def _by_row(tensors: Sequence[Tensor], count: int) -> Iterator[Numbers]:
+    """As ``outputs_by_row``, for so few rows at a time that their copies in float64 take little memory."""
+    rows = [one for one in tensors if one.shape[:1] == (count,)]
+    step = max(1, count * ELEMENTS_AT_ONCE // max(1, sum(one.numel() for one in rows)))
+    for at in range(0, count, step):
+        some = (one[at : at + step].cpu().double().numpy() for one in rows)
+        yield outputs_by_row(some, min(step, count - at))
+
+
 def _of_blocks(blocks: Iterator[tuple[Tensor, Tensor]]) -> Mapping[str, Tensor]:
-    """Return what an ``evaluate`` would for the blocks of the default one, unless a row has many targets, as a mask does."""
-    kept = [(scores, targets) for scores, targets in blocks if targets.dim() <= 2]  # noqa: PLR2004 - rows of values
+    """Return what an ``evaluate`` would for the blocks of the default one, unless a row has scores for many pixels or tokens."""
+    kept = [(scores, targets) for scores, targets in blocks if scores.shape[2:].numel() == 1]
     if not kept:
         return {}
     scores, targets = (torch.cat(some) for some in zip(*kept, strict=True))
