@@ -41,10 +41,10 @@ def performing(runner: EffectRunner, effect: object) -> None:
     perform(runner, effect)
 
 
-async def asking(runner: EffectRunner, effect: Ask) -> None:
+async def asking(runner: EffectRunner, effect: Ask, *more: object) -> None:
     """Die when the first answer is there, so that some sites have done the step and others may not."""
     call, before = effect.message, last
-    await ask(runner, effect)
+    await ask(runner, effect, *more)
     if isinstance(call, SumCall):
         reach(f"{call.cohort.round} {type(call).__name__}")
     elif isinstance(call, Keep) and before:

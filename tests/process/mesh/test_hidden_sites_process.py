@@ -139,6 +139,8 @@ def test_with_relay_in_the_shops_exchange_models_and_requests(sites):
     for site in sites:
         wait_for(lambda: all(row["ok"] for row in checks(site).values()), 20, "no problem", sites)  # noqa: B023
     assert "relay residency" not in checks(hub)
+    # Requests can use the relay before the first probe has crossed it.
+    wait_for(lambda: members(lyon)["paris"]["rtt_ms"], 20, "a probe is answered", sites)
     row = members(lyon)["paris"]
     assert (row["connection"], row["hidden"], row["homes"]) == ("relayed", True, ["hub"])
     assert row["rtt_ms"] > 0
