@@ -2,6 +2,7 @@
 
 import argparse
 import sys
+import time
 from collections.abc import Sequence
 
 from agent.cli.shared.client import AdminClient, Json
@@ -9,6 +10,8 @@ from agent.cli.shared.output import abridged
 from agent.foundation.errors import NotFound, RemoteFault, UsageError
 
 NAMES_SHOWN_MAX = 20
+PAUSE_S = 15
+"""Time to read a few warnings."""
 
 _OF_A_SITE = {
     "only_copies": "no other running site has the files of {names}; to keep them, first deploy them at another site"
@@ -22,17 +25,15 @@ _OF_A_SITE = {
 
 
 def warn_first(args: argparse.Namespace, warnings: Sequence[str]) -> None:
-    """Print the warnings, and ask a person whether to go on. A script goes on, as it did before there were warnings.
+    """Print the warnings, and give a person time to stop the command.
 
-    Raises:
-        UsageError: the person does not agree.
+    It asks nothing: a script that is started at a terminal has that terminal as its input, and would wait for ever.
     """
     for text in warnings:
         print(f"atoll: WARNING: {text}", file=sys.stderr)
     if warnings and not (args.yes or args.json) and sys.stdin.isatty():
-        print("Continue? [y/N] ", end="", file=sys.stderr, flush=True)
-        if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-            raise UsageError("nothing was changed")
+        print(f"atoll: going on in {PAUSE_S} s; Ctrl-C stops, and changes nothing", file=sys.stderr)
+        time.sleep(PAUSE_S)
 
 
 def warn_of_site(args: argparse.Namespace, client: AdminClient, name: str, site: str = "") -> Json:

@@ -70,7 +70,7 @@ def test_a_classifier_keeps_its_labels_only_if_requests_get_what_was_evaluated(
     model, published = code.model(None), code.model(None)
     published.load_state_dict(model.state_dict())
     sample = partial(real_sample, kept_rows(trained), bundle, is_folder=False)
-    exporter = Exporter(published, code, bundle, tmp_path, b"", (), lambda _: sample())
+    exporter = Exporter(published, code, bundle, tmp_path, b"", (), lambda _: sample(), {})
     fine_tuned = FineTuned(published, bundle, tmp_path, code.variables)
     assert exporter.write_fine_tuned(fine_tuned, "pipeline", tmp_path / "file", "").answers == NAMES
 
