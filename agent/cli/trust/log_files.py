@@ -36,7 +36,7 @@ class VerifiedTrustLog:
 
     log: TrustLog = field(repr=False)
     sites: tuple[Json, ...]
-    """id, name, issuer, self and is_away of each member, also if its certificate has expired."""
+    """id, name, issuer and self of each member, also if its certificate has expired; is_away if it cannot be reached."""
     issuers: tuple[Json, ...]
     """See ``agent.daemon.trust.log_report.report``."""
     revoked: tuple[Json, ...] = ()

@@ -60,9 +60,8 @@ class AdminTrust:
                 name = names[identity.site] = identity.claims.name
                 certified.setdefault(identity.issuer, []).append(name)
                 row = {"id": identity.site.hex(), "name": name, "issuer": identity.issuer.hex()}
-                sites.append(
-                    {**row, "self": identity.site == site.me, "is_away": identity.site not in here}
-                )
+                away = {} if identity.site in here else {"is_away": True}
+                sites.append({**row, "self": identity.site == site.me, **away})
         for key in self.trust_log.revoked():
             if (gone := site.identities.known(SiteId(key))) is not None:
                 names[key] = gone.claims.name
