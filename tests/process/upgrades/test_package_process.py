@@ -335,8 +335,24 @@ def test_a_version_goes_to_all_sites_and_back(systems):
     for system in systems:
         system.run("sh", "-euc", OTHER, "sh", wanted, "")
     berlin.run("mv", f"{wanted}.deb", file)
+    consent = berlin.run(*MANUAL.step("atoll upgrade digest atoll_").split()).strip()
+    settings = shop.root / "etc/atoll/atoll.toml"
+    before = settings.read_text()
+
+    def set_upgrades(lines: str) -> None:
+        text, count = re.subn(r"(?m)^\[upgrades\]$", f"[upgrades]\n{lines}", before)
+        settings.write_text(text if count else f"{before}\n[upgrades]\n{lines}\n")
+        shop.run("atoll", "reload")
+
+    set_upgrades("needs_consent = true")
     berlin.type(f"{command} --observe 1s")
+    wait_for(lambda: keeps(berlin, wanted), 120, "the site that needs no consent has it")
+    wait_for(lambda: consent in shop.attempt("atoll", "upgrade", "status").stdout, 60, "it asks")
+    assert (shop.root / "opt/atoll/current").readlink() == Path("versions", OLDER)
+    set_upgrades(f"needs_consent = true\n{consent}")
     wait_for(lambda: all(keeps(one, wanted) for one in systems), 120, "all have it")
+    settings.write_text(before)
+    shop.run("atoll", "reload")
     assert wanted in berlin.run(*MANUAL.step("journalctl -u atoll-upgrade").split())
     berlin.type(MANUAL.step("atoll upgrade back"))
     wait_for(lambda: all(keeps(one, OLDER) for one in systems), 120, "all are back")
