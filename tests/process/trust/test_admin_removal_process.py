@@ -235,3 +235,30 @@ def test_an_import_takes_over_with_the_key_of_another_admin(sites):
     berlin.cli("trust", "import", entry, *as_frank)
     assert bodies(berlin) == before
     assert authors(berlin) == {frank}
+
+
+def test_a_site_that_is_restored_from_before_a_removal_has_what_the_admin_signed(sites):
+    berlin, paris = sites
+    ida, as_ida = new_admin(berlin, "ida")
+    kept, leaked = (new_token(berlin, name, *as_ida) for name in ("scanner", "printer"))
+    wait_for(lambda: status(paris, kept) == status(paris, leaked) == 200, 20, "the tokens", sites)
+    (secret := paris.folder / "secret").write_text("battery staple\n")
+    backup = str(paris.folder / "backup"), "--passphrase-file", str(secret)
+    paris.cli("backup", *backup)
+    berlin.cli("app", "token", "revoke", "printer", "--fleet", *as_ida)
+    before = bodies(berlin)
+    berlin.cli("admin", "remove", ida, *root(berlin))
+    paris.stop()
+    paris.cli("restore", *backup, "--replace")
+    for _ in range(2):  # the second start has only what the site has stored since
+        paris.start().wait_ready()
+        wait_for(lambda: bodies(paris) == before, 20, "the catalog", sites)
+        wait_for(
+            lambda: [status(paris, one) for one in (kept, leaked)] == [200, 401],
+            20,
+            "the tokens",
+            sites,
+        )
+        assert ida not in authors(paris)
+        paris.stop()
+    assert bodies(berlin) == before
