@@ -250,7 +250,9 @@ class Daemon:
 
     def clean_up(self) -> None:
         if self.process is not None and self.process.poll() is None:
-            children = self.children()
+            children = []
+            with contextlib.suppress(psutil.NoSuchProcess):  # it may end by itself at any moment
+                children = self.children()
             with contextlib.suppress(subprocess.TimeoutExpired):
                 self.stop()
             if self.process is not None:
